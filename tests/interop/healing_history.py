@@ -1,7 +1,7 @@
 """Turns the lines of the clients of `interop.healing` into a history for each topic. A key is KIND-NUMBER.
 
-The clauses get fewer excuses than they allow: a send with any status counts as accepted, no message may become a dead letter, and all
-timers count as of one term.
+The clauses get fewer excuses than they allow: no message may become a dead letter, and all timers count as of one term. A send with any
+status counts as accepted, except while a group has two masters.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ KINDS = ("ordered", "plain", "async", "timer", "delayed", "transaction", "trmq")
 KEYS = 8
 """Ordered messages whose numbers are equal modulo this have one sharding key."""
 BROKER_GROUP, UNKNOWN = "broker-a", -1
+"""Only the first broker group has the ordered topic."""
 QUEUES = frozenset((BROKER_GROUP, id) for id in range(4))
 PRECISION_S = 1
 """A timer may be so much earlier by the clients' clock. It includes the clause's own tolerance."""
@@ -49,6 +50,9 @@ class Recorder:
         """The sends that did not get SEND_OK."""
         self.owed: set[tuple[str, str]] = set()
         """(group, key) of the messages that were acknowledged or committed, and are not handled yet."""
+        self.has_two_masters = False
+        """The replaced one will drop the messages that its slave lacks. Those did not get SEND_OK."""
+        self._droppable: set[str] = set()
         self._handled: set[tuple[str, str]] = set()
         self._due_ms: dict[str, int] = {}
         self._running: dict[tuple[str, str], list[HandlerBegan]] = {}
@@ -85,6 +89,8 @@ class Recorder:
             case "due":
                 self._due_ms[key] = int(detail)
                 yield TimerSent(key, int(detail) / 1000 - PRECISION_S + CLOCK_S, term=0, calm=False)
+            case "sent" if self.has_two_masters and detail != "SEND_OK":
+                self._droppable.add(key)
             case "sent" if not key.startswith("transaction-"):
                 yield self._accept(at, key)
             case "committed":
@@ -92,7 +98,7 @@ class Recorder:
                 yield self._accept(at, key)
             case "rolled_back":
                 yield WorkDone(key, False, 0.0, at)
-            case "placed":
+            case "placed" if key not in self._droppable:
                 yield KeyPlaced(number_of(key), number_of(key) % KEYS, (BROKER_GROUP, int(detail)), QUEUES, at)
             case "began":
                 group, member, queue_id = detail.split()

@@ -18,12 +18,12 @@ from process.rig.nodes import Broker
 from process.rig.overload import overloaded, throttled
 from process.rig.probes import log_ends
 from process.rig.stage import Stage
-from support.waiting import wait_until
+from support.waiting import COMMAND_PAUSE_S, wait_until
 from trmq_lab.bad_input import samples
 
 Meanwhile = Callable[[str], None]
 NEARLY_FULL = 0.88
-HANG_UP_S = 25
+HANG_UP_S, OPERATOR_S = 25, 120
 SLOW_FLUSH_S, HUNG_S = 2, 86_400
 
 
@@ -124,6 +124,41 @@ def transfer(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
         members = [one for one in mq.admin.cluster() if one.broker_name == victim.setting("brokerName")]
         mq.admin.elections.transfer(victim.address, next(one.address for one in members if one.broker_id))
     meanwhile("replaced")
+
+
+def switch(stage: Stage, victim: Broker, meanwhile: Meanwhile, *, with_cut: bool = False) -> None:
+    """An operator swaps the roles of a manual pair, as docs/operate.md says. With a cut, the victim loses some or all servers before one
+    of the steps, or after the last. A step that fails is repeated after the cut."""
+    master, slave = stage.pair_of(victim)
+    heirs: list[Broker] = []
+
+    def compare_logs() -> bool:
+        with suppress(OSError):
+            heirs.append(max(slave, master, key=lambda broker: log_ends(broker.port, broker.ip)[1]))
+        return bool(heirs)
+
+    steps = [partial(stage.demote, master), compare_logs, lambda: stage.promote(heirs[0]), lambda: True]
+    cut_before = stage.rng.choice(steps) if with_cut else None
+    with ExitStack() as cuts:
+        for step in steps:
+            if step is cut_before:
+                cuts.enter_context(stage.cut_off(victim, stage.rng.choice((None, (), stage.cluster.name_servers))))
+            meanwhile("switching")
+            if not step():
+                assert with_cut, "a step of the switch failed without a fault"
+                cuts.close()
+                wait_until(step, "a step of the switch succeeds", OPERATOR_S, COMMAND_PAUSE_S)
+        meanwhile("switched")
+
+
+def replace_cut_master(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
+    """The master of the victim's manual pair loses everybody. An operator promotes the slave, and demotes the old master at its return."""
+    master, slave = stage.pair_of(victim)
+    with stage.cut_off(master):
+        meanwhile("switching")
+        assert stage.promote(slave)
+        meanwhile("switched")
+    wait_until(partial(stage.demote, master), "the old master is demoted", OPERATOR_S, COMMAND_PAUSE_S)
 
 
 def cut(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
@@ -267,6 +302,9 @@ FAULTS: dict[str, Callable[[Stage, Broker, Meanwhile], None]] = {
     "servers": servers,
     "rolling": rolling,
     "transfer": transfer,
+    "switch": switch,
+    "switch-cut": partial(switch, with_cut=True),
+    "replace-cut-master": replace_cut_master,
     "cut": cut,
     "cut-peers": cut_peers,
     "cut-servers": cut_servers,

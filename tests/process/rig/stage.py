@@ -6,6 +6,8 @@ import os
 import random
 import shutil
 import signal
+import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -17,6 +19,7 @@ from process.rig.cluster import Cluster
 from process.rig.links import Link
 from process.rig.nodes import Broker, Node, start_together
 from process.rig.slow_disk import set_delays
+from trmq.config import updates
 from trmq_specs.history import BrokerStarted, Event, FaultBegan, FaultEnded, NodePaused, NodeResumed, NodeStopped
 
 WRONG_S = 8 * 3600
@@ -90,6 +93,36 @@ class Stage:
     def close(self, broker: Broker) -> None:
         code = self.stop(broker)
         assert code == 0, f"{broker.name} ended with exit code {code} after SIGTERM: {broker.output()[-1000:]}"
+
+    def pair_of(self, broker: Broker) -> tuple[Broker, Broker]:
+        """The master and the slave of its manual group."""
+        master, slave = sorted(self.cluster.members(broker.setting("brokerName")), key=lambda member: member.setting("brokerId"))
+        return master, slave
+
+    def demote(self, master: Broker) -> bool:
+        """Returns whether the operator's command succeeded. The slave has the id 1 or 2, so this one takes the other."""
+        (peer,) = self.cluster.peers_of(master)
+        free_id = 2 if peer.setting("brokerId") == 1 else 1
+        if done := self._operate("demote", master, "--broker-id", str(free_id)):
+            master.settings |= {"brokerRole": "SLAVE", "brokerId": free_id}
+        return done
+
+    def promote(self, slave: Broker) -> bool:
+        """Like `demote`. A master that is down will return as the slave."""
+        (peer,) = self.cluster.peers_of(slave)
+        if not self._operate("promote", slave):
+            return False
+        slave.settings |= {"brokerRole": "SYNC_MASTER", "brokerId": 0}
+        if not peer.running:
+            peer.settings |= {"brokerRole": "SLAVE", "brokerId": 1}
+            for saved_role in peer.store.glob(f"{updates.PATH}*"):  # of its own promotion
+                saved_role.unlink()
+        return True
+
+    def _operate(self, verb: str, broker: Broker, *options: str) -> bool:
+        words = ["ha", verb, f"{broker.ip}:{broker.port}", *options, "-n", self.cluster.name_server]
+        print(f"{self.now():.3f} trmq", *words, flush=True)
+        return subprocess.run([sys.executable, "-m", "trmq", *words], stdin=subprocess.DEVNULL).returncode == 0
 
     @contextmanager
     def paused(self, broker: Broker) -> Iterator[None]:
