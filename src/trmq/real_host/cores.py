@@ -20,7 +20,8 @@ def use_batch_scheduling() -> None:
     """Choose Linux's SCHED_BATCH for this thread, unless the operator has chosen a policy. Its share of CPU time stays the same.
 
     Input then wakes the thread on a free core, but does not let it displace a running one. Where servers share busy cores, each would
-    else interrupt the other for the first message of a burst, and pay for a whole round of its event loop.
+    else interrupt the other for the first message of a burst, and pay for a whole round of its event loop. But at a low load, each
+    request waits for the time slice of a busy neighbour. So it is not the default.
     """
     if sys.platform == "linux":
         with suppress(OSError):  # a sandbox may forbid it, and musl lacks it

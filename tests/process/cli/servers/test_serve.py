@@ -194,8 +194,8 @@ def test_without_arguments_it_is_loopback_and_the_usual_ports() -> None:
 
 
 @pytest.mark.skipif(not hasattr(os, "SCHED_BATCH"), reason="only Linux has this policy")
-@pytest.mark.parametrize(("settings", "policy"), [({}, "SCHED_BATCH"), ({"batchScheduling": "false"}, "SCHED_OTHER")])
-def test_a_broker_uses_batch_scheduling_unless_it_is_switched_off(tmp_path, settings, policy):
+@pytest.mark.parametrize(("settings", "policy"), [({}, "SCHED_OTHER"), ({"batchScheduling": "true"}, "SCHED_BATCH")])
+def test_a_broker_uses_batch_scheduling_only_if_it_is_switched_on(tmp_path, settings, policy):
     if os.sched_getscheduler(0) != os.SCHED_OTHER:
         pytest.skip("a broker keeps the policy that these tests were started with")
     server = Server(tmp_path, **settings).start()
