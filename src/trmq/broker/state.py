@@ -186,7 +186,7 @@ class BrokerState:
         self.tables = Tables(self.metadata)
         self.tables.add(self.updates)  # a slave copies it first, because the tables of progress may wait long for the log
         self.users = self.tables.add(users.UserTable(config, partial(self.metadata.mark, users.PATH)))
-        self.topics = self.tables.add(TopicTable(config, self.now_ms, self._topics_changed))
+        self.topics = self.tables.add(TopicTable(config, self.now_ms, self._topics_changed, self.clock_ms))
         auto, made_max = config.auto_create_subscription_group, config.auto_create_subscription_group_max
         changed = partial(self.metadata.mark, groups.PATH)
         self.groups = self.tables.add(GroupTable(auto, self.now_ms, changed, made_max=made_max, in_use=self._keeps_group))

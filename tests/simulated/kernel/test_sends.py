@@ -15,6 +15,7 @@ from simulated.broker.secured import ROOT, SECURED, member, user
 from simulated.kernel.frames import FORMS, LETTERS, batch, fields, frame, ordinary, sends
 from simulated.kernel.paths import needs_kernel
 from simulated.kernel.stories import CONFIGS, codes, plain, request, same_on_both, topic_frame, writes
+from trmq.broker.tables.old_routes import OLD_ROUTE_MS
 from trmq.log.commitlog.scan import Scan
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.signature import signature, signed_values
@@ -76,18 +77,31 @@ def test_runs_cross_segments_and_index_files():
 @pytest.mark.parametrize(
     ("change", "code"),
     [
-        (topic_frame("T", perm="4"), ResponseCode.NO_PERMISSION),
+        (topic_frame("T", perm="4"), 0),
+        (topic_frame("T", perm="4", attributes="+trmq.state.sends=paused"), ResponseCode.NO_PERMISSION),
         (topic_frame("T", readQueueNums="1", writeQueueNums="1"), ResponseCode.INVALID_PARAMETER),
         (request(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"}), 0),
-        (request(RequestCode.UPDATE_BROKER_CONFIG, {}, b"brokerPermission=4"), ResponseCode.NO_PERMISSION),
+        (request(RequestCode.UPDATE_BROKER_CONFIG, {}, b"brokerPermission=4"), 0),
+        (request(RequestCode.UPDATE_BROKER_CONFIG, {}, b"brokerPermission=4\nannounceWritable=false"), ResponseCode.NO_PERMISSION),
     ],
-    ids=["read only", "fewer queues", "deleted", "broker read only"],
+    ids=["read only", "paused", "fewer queues", "deleted", "broker read only", "drained"],
 )
 def test_a_change_applies_to_the_next_send(change, code):
     seen, taken = same_on_both({}, writes, [plain(0, 4) + change, plain(11, 1), plain(20, 4)])
     assert codes(seen[0]) == [0] * 5
     assert codes(seen[1]) == [code]
     assert taken >= 4
+
+
+@pytest.mark.parametrize("change", [topic_frame("T", perm="4"), request(RequestCode.UPDATE_BROKER_CONFIG, {}, b"brokerPermission=4")])
+def test_read_only_refuses_sends_when_no_route_is_old_enough(change):
+    async def story(peer):
+        early = await writes(peer, [plain(0, 4) + change, plain(10, 4)])
+        await trio.sleep(OLD_ROUTE_MS / 1000)
+        return [early[1], await peer.ask(plain(20, 4))]
+
+    seen, _ = same_on_both({}, story)
+    assert [codes(some) for some in seen] == [[0] * 4, [ResponseCode.NO_PERMISSION] * 4]
 
 
 def test_a_full_disk_refuses_each_send_of_a_run():

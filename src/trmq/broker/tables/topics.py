@@ -54,6 +54,7 @@ from trmq.wire.retention import RESERVE_TIME, UNTIL_READ
 
 from .mappings import PATH as MAPPINGS_PATH
 from .mappings import MappingFile
+from .old_routes import OldRoutes
 from .table import WHOLE, Entry, Key, Table
 
 PATH = "config/topics.json"
@@ -148,7 +149,10 @@ class TopicTable(Table):
     path, kinds, copied_by = PATH, (TopicEntry,), RequestCode.GET_ALL_TOPIC_CONFIG
     supplement: TopicFile
 
-    def __init__(self, config: BrokerConfig, now_ms: Callable[[], int], changed: Callable[[Iterable[str]], None]) -> None:
+    def __init__(
+        self, config: BrokerConfig, now_ms: Callable[[], int], changed: Callable[[Iterable[str]], None], clock_ms: Callable[[], int]
+    ) -> None:
+        """`now_ms` is the date, and `clock_ms` is monotonic."""
         self._config = config
         self._now_ms = now_ms
         self._changed = changed
@@ -162,6 +166,7 @@ class TopicTable(Table):
         """Those of the static topics. A mapping is copied and deleted with its topic's entry, and shares the table's version."""
         self.had_mappings = False
         """Only then is their file written."""
+        self.old_routes = OldRoutes(config, clock_ms)
         self.with_retention: dict[str, None] = {}
         """Each topic that has an attribute of retention. `TopicRetention` removes the others, and need not search the table."""
         self.system: frozenset[str] = frozenset()
@@ -230,12 +235,14 @@ class TopicTable(Table):
         """Create or replace a topic. Without `mapping`, a static topic keeps its own."""
         if mapping is not None:
             self.mappings[config.topic_name], self.had_mappings = mapping, True
+        self.old_routes.note_topic(config.topic_name, self.table.get(config.topic_name), config)
         self.table[config.topic_name] = config
         self._note_retention(config.topic_name, config)
         self._entries_changed((config.topic_name,))
 
     def delete(self, topic: str) -> bool:
         self.mappings.pop(topic, None)
+        self.old_routes.note_topic(topic, self.table.get(topic), None)
         if self.table.pop(topic, None) is None:
             self.on_change(TopicEntry, topic)  # no committed record may have an earlier deletion
             return False
@@ -256,6 +263,7 @@ class TopicTable(Table):
     def reconfigure(self, config: BrokerConfig) -> None:
         """Apply a new configuration. All topics are registered again, because permissions may have changed."""
         self._config = config
+        self.old_routes.reconfigure(config)
         self._add_system_topics()
         self._next(list(self.table))
 
@@ -315,6 +323,8 @@ class TopicTable(Table):
             if pace.due():
                 yield
         self.touched.update(changed, self.table.keys() - table.keys())
+        for name in changed:
+            self.old_routes.note_topic(name, self.table.get(name), table[name])
         self.table, self.mappings = table, {name: mapping for name, mapping in mappings.items() if name in table}
         self.had_mappings |= bool(mappings)
         for name in changed:

@@ -27,7 +27,7 @@ def topic_table(config: BrokerConfig = CONFIG) -> tuple[TopicTable, list[list[st
     def changed(names: Iterable[str]) -> None:
         changes.append(list(names))
 
-    return TopicTable(config, lambda: 1_700_000_000_000, changed), changes
+    return TopicTable(config, lambda: 1_700_000_000_000, changed, lambda: 0), changes
 
 
 def test_the_system_topics_are_those_of_apache() -> None:
@@ -285,7 +285,7 @@ def test_a_removal_takes_the_offsets_that_came_after_its_search(shrinks: bool) -
 @pytest.mark.parametrize(("controller", "queues"), [("", 8), ("10.0.0.5:9878", 4)])
 def test_under_a_controller_an_adopted_topic_gets_no_queue_that_the_former_master_lacks(controller: str, queues: int) -> None:
     config = BrokerConfig(enable_controller_mode=bool(controller), controller_addr=controller)
-    adopted = TopicTable(config, lambda: 0, lambda _: None).adopt("T", 4)
+    adopted = TopicTable(config, lambda: 0, lambda _: None, lambda: 0).adopt("T", 4)
     assert adopted is not None
     assert (adopted.read_queue_nums, adopted.write_queue_nums) == (queues, queues)
 

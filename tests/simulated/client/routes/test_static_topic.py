@@ -187,7 +187,7 @@ def test_a_mapping_that_would_change_the_offset_of_a_message_is_refused(epoch: i
 
 
 def test_the_change_record_of_a_topic_carries_its_mapping() -> None:
-    master, slave = (Mock(topics=TopicTable(BrokerConfig(), lambda: 0, lambda names: None)) for _ in range(2))
+    master, slave = (Mock(topics=TopicTable(BrokerConfig(), lambda: 0, lambda names: None, lambda: 0)) for _ in range(2))
     for parts in [FIRST], [FIRST, SECOND]:  # only the mapping changes
         master.topics.update(queues("S", 1), QueueMapping("S", "a", total_queues=1, hosted_queues={0: parts}))
         (change,) = ChangeDecoder([TopicEntry]).decode(msgspec.json.encode([TopicEntry.read(master.topics, "S", None)]))
@@ -197,7 +197,7 @@ def test_the_change_record_of_a_topic_carries_its_mapping() -> None:
 
 
 def test_a_topic_gets_the_queues_of_a_mapping_that_was_saved_before_it() -> None:
-    saved, loaded = (TopicTable(BrokerConfig(), lambda: 0, lambda names: None) for _ in range(2))
+    saved, loaded = (TopicTable(BrokerConfig(), lambda: 0, lambda names: None, lambda: 0) for _ in range(2))
     saved.update(queues("S", 4), QueueMapping("S", "a", total_queues=1, hosted_queues={0: [Part("a", 0, 3)]}))
     loaded.load_mappings(b"".join(saved.encode_mappings()))
     assert (loaded.get("S"), loaded.mappings) == (saved.get("S"), saved.mappings)

@@ -314,8 +314,8 @@ def _no_such_queue(topic: str, config: TopicConfig, queue_id: int) -> RemoteProt
 
 def admit(broker: BrokerState, header: SendMessage) -> TopicConfig:
     """The topic a message may be sent to, created if need be. Raises the refusal (16, 17, 29) otherwise."""
-    topic = header.topic
-    if not broker.writable:
+    topic, old_routes = header.topic, broker.topics.old_routes
+    if not broker.writable and not old_routes.lead_to_broker(broker.topics.get(topic)):
         raise RemoteProtocolError(
             f"the broker[{broker.config.broker_ip1}] sending message is forbidden: brokerPermission lacks write", ResponseCode.NO_PERMISSION
         )
@@ -332,7 +332,7 @@ def admit(broker: BrokerState, header: SendMessage) -> TopicConfig:
         config = broker.topics.create_for_send(topic, header.default_topic, header.default_topic_queue_nums, flag)
     if config is None:
         raise RemoteProtocolError(f"topic[{topic}] not exist, apply first please!", ResponseCode.TOPIC_NOT_EXIST)
-    if not config.perm & WRITE:
+    if not config.perm & WRITE and not old_routes.lead_to_topic(topic):
         raise RemoteProtocolError(f"the topic[{topic}] sending message is forbidden", ResponseCode.NO_PERMISSION)
     return config
 
