@@ -211,12 +211,20 @@ class Sweep:
             has_queues = topic in self._queue_ids
             if has_queues and (deletions >= DELETIONS_MAX or any(group in self._may_run for group in self._users(topic))):
                 continue
-            if (topic in of_gone or len(found) < excess) and not waiting.count(topic):
+            is_left_behind = topic in of_gone and (has_queues or not self._may_be_prepared(topic))
+            if (is_left_behind or len(found) < excess) and not waiting.count(topic):
                 with suppress(*UNUSABLE):
                     if await loaded(broker.host.disk, partial(self._is_spare, topic)):
                         found.append(topic)
                         deletions += has_queues
         return found
+
+    def _may_be_prepared(self, topic: str) -> bool:
+        """Whether an operator may have created this topic, which never had a message, for a group that is still to come.
+
+        The broker creates a dead-letter topic only for a message. It creates a retry topic with the group, and may have removed that."""
+        removes_groups = self._broker.groups.is_at_limit or self._broker.config.idle_group_expiry_sec > 0
+        return topic.startswith(DLQ_PREFIX) or not removes_groups
 
     def _users(self, topic: str) -> set[str]:
         return {owner_of(topic) or "", *self._readers.get(topic, ())}

@@ -12,6 +12,7 @@ from simulated.failover.group import MODES, group
 from trmq.broker import stats
 from trmq.broker.base.census import Census
 from trmq.broker.clients.pullers import Pullers
+from trmq.broker.operations.leftovers import INTERVAL_MAX_S
 from trmq.broker.operations.sweep import GRACE_S, owner_of
 from trmq.broker.service import Broker
 from trmq.broker.tables.groups import GroupTable
@@ -93,6 +94,19 @@ async def test_groups_topics_and_routes_stay_bounded_across_failovers(autojump_c
             assert owners(made[name].topics.table) == {"x", "y"}
             assert not made[name].deleted.table
         assert owners(made.lab.name_servers["names"].registry.queues.topics) == {"x", "y"}
+
+
+@pytest.mark.parametrize(("crowd", "kept"), [((), {RETRIES, "%DLQ%g"}), (("x", "y"), {"%DLQ%g"})])
+async def test_topics_that_an_operator_prepares_wait_for_their_group(autojump_clock, crowd, kept):
+    """Go's consumer does not start without its topic. Only at the limit of groups may a retry topic be that of a removed one."""
+    async with running(**TWO_GROUPS) as lab:
+        client = await lab.client()
+        for topic in RETRIES, "%DLQ%g":
+            shape = {"defaultTopic": "TBW102", "readQueueNums": "1", "writeQueueNums": "1", "perm": "6", "topicFilterType": "SINGLE_TAG"}
+            assert (await client.ask(Code.UPDATE_AND_CREATE_TOPIC, shape | {"topic": topic, "order": "false"})).code == OK
+        await visit(client, *crowd)
+        await trio.sleep(INTERVAL_MAX_S + SWEPT_S)
+        assert {topic for topic in lab.broker.topics.table if owner_of(topic) == "g"} == kept
 
 
 @pytest.mark.parametrize("kind", ["stored", "waiting", "dead"])
