@@ -150,7 +150,7 @@ def keys(ports: Ports) -> None:
     """Batches in which messages have as many keys as they may have, and more."""
     whole = send_request("large", 0, 1)
     header = json.loads(whole[8 : 8 + int.from_bytes(whole[5:8], "big")])["extFields"] | {"m": "true"}
-    for count, parts in ((1000, 40), (10_000, 100)):
+    for count, parts in ((5000, 8), (10_000, 100)):
         own = b"KEYS\x01" + b" ".join(b"%x" % n for n in range(count)) + b"\x02"
         own = own[:32_000]
         part = struct.pack(">iiiii", 23 + len(own), 0, 0, 0, 1) + b"x" + struct.pack(">h", len(own)) + own

@@ -58,8 +58,9 @@ DEAD_LETTER_ORIGINAL = "DEAD_LETTER_ORIGINAL"  # trmq's own: what a dead letter 
 MOVED_FROM = "TRMQ_MOVED_FROM"  # trmq's own: the timer or dead letter of a drained broker group of which this message is a copy
 CHECKER = "TRMQ_CHECKER"  # trmq's own: a hash of the name of the checker of a producer without a group
 KEY_SEPARATOR = " "
-KEYS_MAX = 1_000
-"""Of one message, at a broker of trmq."""
+KEYS_MAX = 5_000
+"""Of one message, at a broker of trmq, which indexes them in one step. A trace message of Java 4 has the ids and keys of hundreds of
+messages: a few thousand fit its properties."""
 
 # --- sysFlag bits (MessageSysFlag)
 COMPRESSED = 0x1

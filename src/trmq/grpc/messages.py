@@ -16,7 +16,6 @@ from trmq import kernel
 from trmq import message as names
 from trmq.client.values.forwarding import BORN_HOST, OF_APACHES_BROKER, SYSTEM, TRACE_CONTEXT
 from trmq.client.values.messages import Received, host_text
-from trmq.message import KEYS_MAX
 from trmq.wire.lite import check_lite_topic
 from trmq.wire.transaction import CHECK_IMMUNITY, CHECK_TIMES, RELEASED, TRANSACTION_ID
 
@@ -27,7 +26,7 @@ from .status import Refused
 if TYPE_CHECKING:
     from trmq._kernel import GrpcTranslator
 
-PROPERTIES_MAX, PROPERTY_BYTES_MAX, GROUP_BYTES_MAX = 128, 16 << 10, 63
+PROPERTIES_MAX, KEYS_MAX, PROPERTY_BYTES_MAX, GROUP_BYTES_MAX = 128, 1_000, 16 << 10, 63
 """Apache's limits."""
 ID_BYTES_MAX = 255
 TIME_MS_MAX = 253_402_300_799_000

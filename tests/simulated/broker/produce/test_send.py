@@ -10,11 +10,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock
 
-from simulated.broker.harness import BrokerRig, running, send_header
+from simulated.broker.harness import BrokerRig, bodies, running, send_header
 from trmq.common.record import decode_record
 from trmq.message import decode_message_id, decode_properties, property_of
 from trmq.wire.batch import encode_batch
-from trmq.wire.codes import ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_request
 
 
@@ -171,7 +171,7 @@ REFUSALS = [
     ({"properties": {"TRAN_MSG": "true"}}, ResponseCode.MESSAGE_ILLEGAL, "PGROUP"),
     ({"properties": {"TIMER_DELAY_SEC": "999999"}}, ResponseCode.MESSAGE_ILLEGAL, "timer"),
     ({"properties": {"DELAY": "soon"}}, ResponseCode.MESSAGE_ILLEGAL, "DELAY"),
-    ({"properties": {"KEYS": "k " * 1000 + "k"}}, ResponseCode.MESSAGE_ILLEGAL, "1000 keys"),
+    ({"properties": {"KEYS": "k " * 5000 + "k"}}, ResponseCode.MESSAGE_ILLEGAL, "5000 keys"),
     ({"batch": True, "body": b"garbage"}, ResponseCode.MESSAGE_ILLEGAL, "batch"),
     ({"batch": True, "body": MANY_KEYS}, ResponseCode.MESSAGE_ILLEGAL, "in parts"),
     ({"batch": True, "body": encode_batch([(0, b"x", b"DELAY\x013\x02")])}, ResponseCode.MESSAGE_ILLEGAL, "batch"),
@@ -193,6 +193,16 @@ async def test_every_refusal_has_its_code_and_stores_nothing(
         assert word in (answer.remark or "")
         assert lab.broker.store.max_phy == end
         assert (await client.send("T")).code == 0, "the connection lives on"
+
+
+async def test_a_trace_message_of_java_4_is_found_by_its_last_key(autojump_clock: MockClock) -> None:
+    """It has the id and the keys of each message that it reports."""
+    keys = [key for number in range(600) for key in (f"{number:032X}", f"o{number}", f"c{number}", f"s{number}")]
+    async with running() as lab:
+        client = await lab.client()
+        assert (await client.send("T", b"trace", {"KEYS": " ".join(keys)})).code == 0
+        query = {"topic": "T", "key": keys[-1], "maxNum": "8", "beginTimestamp": "0", "endTimestamp": str(1 << 62)}
+        assert bodies(await client.ask(RequestCode.QUERY_MESSAGE, query)) == [b"trace"]
 
 
 async def test_a_missing_field_is_named(autojump_clock: MockClock) -> None:
