@@ -32,7 +32,7 @@ GROUP = "_INNER_TRACE_PRODUCER"
 LINGER_S = 0.5
 BUFFER_CHARS_MAX, BODY_CHARS_MAX = 16 << 20, 128 << 10
 KEYS_MAX, KEY_CHARS_MAX = 1_000, 6_000
-"""The keys of one trace message: a broker of 0.3 takes no more, and they must fit its properties, also with four bytes for each character."""
+"""The keys of one trace message: a broker of 0.3 takes no more, and they must fit its properties, also at four bytes a character."""
 
 
 class MessageTrace:
