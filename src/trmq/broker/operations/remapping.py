@@ -51,23 +51,29 @@ async def mapping_confirmed(broker: BrokerState) -> None:
             raise RemoteProtocolError(remark, ResponseCode.SLAVE_NOT_AVAILABLE)
 
 
-def watch_remapping(broker: BrokerState, topic: str) -> None:
-    """Call this on a master for each mapping that it starts with or gets."""
-    if topic not in broker.routes.moving and _undecided(broker, topic):
+def watch_remapping(broker: BrokerState, topic: str, *, is_inherited: bool = False) -> None:
+    """Call this on a master for each mapping that it gets, or starts with (`is_inherited`)."""
+    # An earlier master may have finished a move, and ended before all groups had the new epoch.
+    untold = is_inherited and bool(_moved_here(broker, topic))
+    if topic not in broker.routes.moving and (untold or _undecided(broker, topic)):
         broker.routes.moving.add(topic)
-        broker.nursery.start_soon(_finish, broker, topic)
+        broker.nursery.start_soon(_finish, broker, topic, untold)
+
+
+def _moved_here(broker: BrokerState, topic: str) -> dict[int, Part]:
+    """The last part of each queue that this group leads, if it follows another."""
+    if (mapping := broker.topics.mappings.get(topic)) is None:
+        return {}
+    return {number: mapping.hosted_queues[number][-1] for number in mapping.led() if len(mapping.hosted_queues[number]) > 1}
 
 
 def _undecided(broker: BrokerState, topic: str) -> set[tuple[int, int]]:
-    """The queues that this group leads, and whose last part follows another and has no logical offsets, each with that part's gen."""
-    if (mapping := broker.topics.mappings.get(topic)) is None:
-        return set()
-    led = {number: mapping.hosted_queues[number] for number in mapping.led()}
-    return {(number, parts[-1].gen) for number, parts in led.items() if len(parts) > 1 and parts[-1].logic_offset < 0}
+    """The moved queues whose last part has no logical offsets, each with that part's gen."""
+    return {(number, last.gen) for number, last in _moved_here(broker, topic).items() if last.logic_offset < 0}
 
 
-async def _finish(broker: BrokerState, topic: str) -> None:
-    untold = False
+async def _finish(broker: BrokerState, topic: str, untold: bool) -> None:
+    """`untold`: other groups may lack the mapping's epoch."""
     try:
         while (waiting := _undecided(broker, topic)) or untold:
             await trio.sleep(PAUSE_S)

@@ -132,7 +132,7 @@ class MasterRole:
             for feature in broker.features:
                 feature.start(nursery)
             for topic in broker.topics.mappings:
-                watch_remapping(broker, topic)
+                watch_remapping(broker, topic, is_inherited=True)
         if broker.failover is None and config.namesrv_addresses:
             broker.routes.unchecked = set(broker.topics.mappings) if broker.divergences.losses else set()
             broker.routes.sends_wait_until = trio.current_time() + SENDS_WAIT_S

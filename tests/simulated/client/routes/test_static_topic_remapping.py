@@ -202,7 +202,6 @@ async def test_a_new_epoch_hides_no_move_from_a_master_that_has_missed_it(autoju
         assert [0 in lab.brokers[name].topics.mappings["S"].led() for name in "ab"] == [False, True]
 
 
-@known_defect("a restart forgets the groups that lack a mapping's epoch")
 async def test_all_groups_get_the_epoch_although_the_new_leader_restarts(autojump_clock: MockClock) -> None:
     async with running("a", "b", "c") as lab:
         operator = Operator(lab)
