@@ -67,6 +67,15 @@ def test_a_manual_masters_death_excuses_a_shared_queue_for_one_lease(began_ms: i
     assert broken(recorder) == clauses
 
 
+@pytest.mark.parametrize(("status", "clauses"), [("SLAVE_NOT_AVAILABLE", []), ("SEND_OK", ["P-APP-1", "P-APP-4"])])
+def test_a_replaced_master_may_drop_only_what_got_no_send_ok(status: str, clauses: list[str]) -> None:
+    recorder = recorded("sent ordered-8 SEND_OK")
+    recorder.has_two_masters = True
+    for line in f"sent ordered-0 {status}", "placed ordered-0 0", "began ordered-8 orderly one 0", "handled ordered-8 orderly one":
+        recorder.note(0, *line.split(maxsplit=2))
+    assert broken(recorder) == clauses
+
+
 def play(tmp_path: Path, *options: str) -> None:
     if shutil.which("go") is None:
         pytest.skip("Go is needed for this test")
@@ -83,6 +92,6 @@ def test_retries_and_timers_outlast_a_failover_with_a_wrong_clock(mode: str, tmp
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("mode", ["vote", "controller", "manual"])
-def test_the_consumers_miss_nothing_under_each_fault(mode: str, seed: int, tmp_path: Path, java_home: Path) -> None:
-    play(tmp_path, "--rounds", "11", "--modes", mode, "--seed", str(seed))
+@pytest.mark.parametrize(("mode", "groups"), [("vote", "1"), ("controller", "1"), ("manual", "2")])
+def test_the_consumers_miss_nothing_under_each_fault(mode: str, groups: str, seed: int, tmp_path: Path, java_home: Path) -> None:
+    play(tmp_path, "--rounds", "11", "--modes", mode, "--groups", groups, "--seed", str(seed))

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from simulated.grpc_proxy.rig import bodies, producer_settings, refused, running
+from trmq.broker.tables.old_routes import OLD_ROUTE_MS
 from trmq.client.core.instance import Instance
 from trmq.grpc import schema as pb
 from trmq.message import encode_host
@@ -37,6 +38,18 @@ async def test_a_topic_is_found_as_soon_as_it_exists_and_until_it_is_deleted(aut
         await trio.sleep(2)
         with refused("TOPIC_NOT_FOUND"):
             await client.call("QueryRoute", topic="F")
+
+
+async def test_a_topic_that_has_just_become_read_only_takes_the_sends_of_an_old_route(autojump_clock, seed):
+    async with running(seed) as rig:
+        client = rig.client()
+        await client.send("T", b"before")
+        await rig.admin.create_topic("T", perm=4)
+        await client.send("T", b"after")
+        await trio.sleep(OLD_ROUTE_MS / 1000)
+        with refused("FORBIDDEN"):
+            await client.send("T", b"late")
+        assert len(await rig.stored("T")) == 2
 
 
 async def test_a_repeat_names_the_earlier_connections_to_its_broker(autojump_clock, seed):

@@ -35,6 +35,17 @@ async def served(lab, **where):
     return stream
 
 
+async def test_a_topic_that_has_just_become_read_only_takes_the_sends_of_an_old_route(autojump_clock):
+    async with cluster("a") as lab:
+        await lab.start_proxy()
+        stream = await served(lab)
+        async with lab.connect() as mq:
+            await mq.admin.create_topic("T", perm=4)
+        await trio.sleep(29)
+        await stream.send_all(send(2))
+        assert (await answers(stream, 1))[0].code == ResponseCode.SUCCESS
+
+
 async def test_a_connection_outlives_a_restart_of_its_broker(autojump_clock):
     async with cluster("a") as lab:
         await lab.start_proxy()
