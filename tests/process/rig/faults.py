@@ -16,7 +16,7 @@ import trmq.sync
 from process.rig.links import BEHIND, Link
 from process.rig.nodes import Broker
 from process.rig.overload import overloaded, throttled
-from process.rig.probes import log_ends
+from process.rig.probes import log_ends, runtime_info
 from process.rig.stage import Stage
 from support.waiting import COMMAND_PAUSE_S, wait_until
 from trmq_lab.bad_input import samples
@@ -134,7 +134,10 @@ def switch(stage: Stage, victim: Broker, meanwhile: Meanwhile, *, with_cut: bool
 
     def compare_logs() -> bool:
         with suppress(OSError):
-            heirs.append(max(slave, master, key=lambda broker: log_ends(broker.port, broker.ip)[1]))
+            tables = {broker: runtime_info(broker.port, broker.ip) for broker in (slave, master)}
+            ends = {broker: int(table["commitLogMaxOffset"]) for broker, table in tables.items() if table}
+            if len(ends) == 2:
+                heirs.append(master if ends[slave] < ends[master] else slave)
         return bool(heirs)
 
     steps = [partial(stage.demote, master), compare_logs, lambda: stage.promote(heirs[0]), lambda: True]
