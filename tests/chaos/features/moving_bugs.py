@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from support.seeded import Patch, bug
+from trmq.broker.tables import old_routes
 from trmq.moving import broker_group, dead_letters, order, remains, routes, timers
 
 FIRST = range(0, 48, 4)
@@ -53,6 +54,7 @@ def a_moved_timer_is_early(patch: Patch) -> None:
 @bug("P-MOV-3", seeds=FIRST)
 def drain_refuses_sends_at_once(patch: Patch) -> None:
     patch.setattr(broker_group.BrokerGroup, "withdraw_routes", broker_group.BrokerGroup.refuse_sends)
+    patch.setattr(old_routes, "OLD_ROUTE_MS", 0)
 
 
 @bug("P-MOV-4", seeds=FIRST)
