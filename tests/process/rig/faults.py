@@ -260,9 +260,15 @@ def retention(stage: Stage, victim: Broker, meanwhile: Meanwhile) -> None:
     stage.kill(victim)
     meanwhile("behind")
     with ExitStack() as disks:
-        for peer in peers:
-            disks.enter_context(stage.filled(peer, NEARLY_FULL))
-        wait_until(lambda: all(log_ends(peer.port, peer.ip)[0] > beyond for peer in peers), "retention passes the slave", 180)
+        refills = {peer: disks.enter_context(stage.filled(peer, NEARLY_FULL)) for peer in peers}
+
+        def have_passed() -> bool:
+            behind = [peer for peer in peers if log_ends(peer.port, peer.ip)[0] <= beyond]
+            for peer in behind:  # in a long log, it would have room again before it has deleted enough
+                refills[peer]()
+            return not behind
+
+        wait_until(have_passed, "retention passes the slave", 180)
     meanwhile("passed")
     stage.start(victim)
 

@@ -167,15 +167,20 @@ class Stage:
             set_delays(broker, 0, 0)
 
     @contextmanager
-    def filled(self, broker: Broker, share: float) -> Iterator[None]:
+    def filled(self, broker: Broker, share: float) -> Iterator[Callable[[], None]]:
+        """Yields a function that takes the space again which the broker has freed since."""
         disk = broker.store.parent
         assert disk.is_mount(), f"{broker.name} needs a file system of its own"
         goal = int(share * shutil.disk_usage(disk).total)
         with self.suffering(broker, "full"), tempfile.TemporaryFile(dir=disk) as ballast:
-            while (more := goal - shutil.disk_usage(disk).used) > 0:
-                with suppress(OSError):  # the broker has taken some of it meanwhile
-                    os.posix_fallocate(ballast.fileno(), os.fstat(ballast.fileno()).st_size, min(more, 64 << 20))
-            yield
+
+            def fill() -> None:
+                while (more := goal - shutil.disk_usage(disk).used) > 0:
+                    with suppress(OSError):  # the broker has taken some of it meanwhile
+                        os.posix_fallocate(ballast.fileno(), os.fstat(ballast.fileno()).st_size, min(more, 64 << 20))
+
+            fill()
+            yield fill
 
     def move_wrong_clock(self, broker: Broker) -> None:
         """Only this broker's clock is wrong from now on. It needs `own_clock` before its start."""
