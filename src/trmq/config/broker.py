@@ -215,7 +215,7 @@ class BrokerConfig(ServerConfig):
     enable_lmq: bool = f.flag(False, "lite topics work without it; with it, a message for another light message queue is refused")
     # --- limits (trmq's own; `ServerConfig` has more)
     buffer_bytes_max: int = buffer_bytes(512 << 20)
-    batch_scheduling: bool = f.flag(False, "use Linux's SCHED_BATCH: less CPU time at full load, slower answers beside a busy process")
+    batch_scheduling: bool = f.flag(True, "use Linux's SCHED_BATCH at a high load, which saves CPU time where servers share busy cores")
     holds_max: int = f.whole(100_000, "maximum pulls held at a time", 1)
     hold_ms_max: int = f.whole(30_000, "ms a pull is held at most, whatever the client asks", 1)
 

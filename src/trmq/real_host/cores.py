@@ -5,9 +5,19 @@ from __future__ import annotations
 import math
 import os
 import sys
-from collections.abc import Iterator
+import threading
+import time
+from collections import deque
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
+
+import trio
+
+SAMPLE_S, BUSY_SAMPLES = 1.0, 5
+"""A start, an election or one large request is over sooner."""
+BUSY_SHARE = 0.1
+"""Of one core. A slave needs more at full load, and a master far less for 100 messages a second."""
 
 
 def usable_cores(root: Path = Path("/")) -> int:
@@ -16,17 +26,31 @@ def usable_cores(root: Path = Path("/")) -> int:
     return min([cores, *_quotas(root)])
 
 
-def use_batch_scheduling() -> None:
-    """Choose Linux's SCHED_BATCH for this thread, unless the operator has chosen a policy. Its share of CPU time stays the same.
+async def use_batch_scheduling() -> None:
+    """Choose Linux's SCHED_BATCH while this process is busy, unless the operator has chosen a policy. Run this as a task.
 
-    Input then wakes the thread on a free core, but does not let it displace a running one. Where servers share busy cores, each would
-    else interrupt the other for the first message of a burst, and pay for a whole round of its event loop. But at a low load, each
-    request waits for the time slice of a busy neighbour. So it is not the default.
+    Input then wakes a thread on a free core, but does not let it displace a running one. Where servers share busy cores, each would else
+    interrupt the other for the first message of a burst, and pay for a whole round of its event loop. At a low load there is no burst to
+    wait for, and each request would only wait for the time slice of a busy neighbour.
     """
     if sys.platform == "linux":
         with suppress(OSError):  # a sandbox may forbid it, and musl lacks it
-            if os.sched_getscheduler(0) == os.SCHED_OTHER:
-                os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+            policy, shares = os.SCHED_OTHER, deque[float](maxlen=BUSY_SAMPLES)
+            while os.sched_getscheduler(0) == policy:
+                began, used = trio.current_time(), time.process_time()
+                await trio.sleep(SAMPLE_S)
+                shares.append((time.process_time() - used) / (trio.current_time() - began))
+                wanted = os.SCHED_BATCH if is_busy(shares, was_busy=policy == os.SCHED_BATCH) else os.SCHED_OTHER
+                if wanted != policy and os.sched_getscheduler(0) == policy:
+                    policy = wanted
+                    for thread in threading.enumerate():
+                        with suppress(ProcessLookupError):  # it has just ended
+                            os.sched_setscheduler(thread.native_id or 0, policy, os.sched_param(0))
+
+
+def is_busy(shares: Sequence[float], *, was_busy: bool) -> bool:
+    """`shares` are the latest samples of the share of a core. The policy itself lowers that share, so it ends only well below its start."""
+    return shares[-1] >= BUSY_SHARE / 2 if was_busy else len(shares) >= BUSY_SAMPLES and min(shares) >= BUSY_SHARE
 
 
 def _quotas(root: Path) -> Iterator[int]:

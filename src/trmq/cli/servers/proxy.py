@@ -54,8 +54,6 @@ async def _serve(config: BrokerConfig, shared_ports: int | None, stop: trio.Even
     """With `shared_ports`, this is a worker. Its supervisor serves the metrics, tells systemd, and checks the masters."""
     is_worker = shared_ports is not None
     raise_file_limit()
-    if config.batch_scheduling:
-        use_batch_scheduling()
     host = RealHost(".") if shared_ports is None else WorkerHost(shared_ports)
     config = config.resolved(host.name, host.local_ip())
     budget = server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
@@ -83,6 +81,8 @@ async def _serve(config: BrokerConfig, shared_ports: int | None, stop: trio.Even
                 nursery.start_soon(check.run)
         else:
             nursery.start_soon(keep_reporting, problem, *counts)
+        if config.batch_scheduling:
+            nursery.start_soon(use_batch_scheduling)
         settle_memory()
         await stop.wait()
         async with trio.open_nursery() as draining:

@@ -97,8 +97,6 @@ async def _serve(
 ) -> None:
     """Run the servers. The name server stops last, so that the broker can unregister."""
     raise_file_limit()
-    if loaded.config.batch_scheduling:
-        use_batch_scheduling()
     expect_objects()
     folder, config = store_of(loaded.config), with_linked_log(loaded.config)
     budget = server_budget(RealHost(folder), connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
@@ -120,6 +118,8 @@ async def _serve(
             relay = own_relay(RealHost(folder), broker.config, budget, with_own_name_server=broker.registration.with_own_name_server)
             if proxy is None and relay is None and namesrv_port is None:
                 allow_priority()
+            if config.batch_scheduling:
+                inner.start_soon(use_batch_scheduling)
             orphaned = trio.Event() if siblings is None else siblings.orphaned
             inner.start_soon(_end_with, stop, inner.cancel_scope, broker, (proxy, relay), drains, orphaned)
             if siblings is not None:

@@ -7,6 +7,7 @@ import signal
 import socket
 import subprocess
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from process.rig.ports import free_port
 from process.rig.probes import call
 from process.server import CLEAN_ENV, Command, Server, trmq
 from support.waiting import COMMAND_PAUSE_S, wait_until
+from trmq.wire.codes import RequestCode
 
 pytestmark = pytest.mark.slow
 
@@ -194,11 +196,13 @@ def test_without_arguments_it_is_loopback_and_the_usual_ports() -> None:
 
 
 @pytest.mark.skipif(not hasattr(os, "SCHED_BATCH"), reason="only Linux has this policy")
-@pytest.mark.parametrize(("settings", "policy"), [({}, "SCHED_OTHER"), ({"batchScheduling": "true"}, "SCHED_BATCH")])
-def test_a_broker_uses_batch_scheduling_only_if_it_is_switched_on(tmp_path, settings, policy):
+def test_a_broker_uses_batch_scheduling_only_while_it_is_busy(tmp_path):
     if os.sched_getscheduler(0) != os.SCHED_OTHER:
         pytest.skip("a broker keeps the policy that these tests were started with")
-    server = Server(tmp_path, **settings).start()
-    chosen = os.sched_getscheduler(server.process.pid)
+    server = Server(tmp_path).start()
+    policy = partial(os.sched_getscheduler, server.process.pid)
+    assert policy() == os.SCHED_OTHER
+    with server.peer() as peer:
+        wait_until(lambda: peer.ask(RequestCode.GET_BROKER_RUNTIME_INFO) and policy() == os.SCHED_BATCH, "the busy policy", pause=0)
+    wait_until(lambda: policy() == os.SCHED_OTHER, "the ordinary policy")
     assert server.end() == 0
-    assert chosen == getattr(os, policy)
