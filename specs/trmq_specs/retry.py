@@ -125,13 +125,18 @@ def comebacks(history: History) -> Iterator[tuple[MessageDelivered, float | None
 
 @clause(
     "P-RTY-1",
-    "A message that was sent back after k tries arrives as try k+1, and not before the delay of level 3+k (or the requested level).",
+    "A message that was sent back after k tries arrives as try k+1, and not before the delay of level 3+k (or the requested level). "
+    "Exception: the clock of a single broker was set (P-TMR-1).",
     source=SEND_BACK,
     mutants=("retry_level_off_by_one", "retry_keeps_the_count"),
 )
 def never_before_its_delay(history: History) -> Witnesses:
+    faults, tries = Faults.of(history), Tries()
+    for event in history.events:
+        tries.step(event)
     for event, due in comebacks(history):
-        yield event, due is not None and event.at >= due - CLOCK_S
+        was_hurried = any(faults.may_have_seen_a_pause(back.at, event.at, back.node) for back in tries.before(event))
+        yield event, due is not None and (was_hurried or event.at >= due - CLOCK_S)
 
 
 @clause(

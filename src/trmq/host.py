@@ -225,6 +225,10 @@ class Host(Protocol):
         """A clock that nobody sets. It is the same in all processes with one `boot_id`."""
         ...
 
+    def clock_is_synchronised(self) -> bool:
+        """Whether the system reports that a time service keeps the wall clock right. False if it cannot tell."""
+        ...
+
     def secret_bits(self, count: int) -> int:
         """A random number that no peer can predict. `random` can be predicted from its earlier numbers."""
         ...

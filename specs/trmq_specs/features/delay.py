@@ -4,7 +4,7 @@ A recoverable fault loses no message (ref:articles#reliability). That includes a
 `messageDelayLevel` of Apache RocketMQ 5.4.0: "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h".
 
 The broker stores a delayed message separately, and copies it to its topic when it is due. The broker records its progress. After a crash it
-may deliver the last messages again, but it skips none. Setting the wall clock of a running broker forward or back changes no delay.
+may deliver the last messages again, but it skips none. In a group of several brokers, setting a wall clock changes no delay.
 
 Other sources: `ScheduleMessageService`; ref:ha-semantics#P-DLY-1 to #P-DLY-3; ref:client#8.
 
@@ -122,7 +122,7 @@ def arrivals(history: History) -> Iterator[tuple[MessageDelivered, DelayedMessag
 @clause(
     "P-DLY-1",
     "No consumer gets a delayed message before its delay has passed, even if clocks jump. Exception: it waited across a reboot with wrong "
-    "clocks in its broker group (P-TMR-1).",
+    "clocks in its broker group, or the clock of a single broker was set (P-TMR-1).",
     source=SCHEDULE,
     mutants=("delay_too_early",),
     upstream="after the clock was set back it delivers at once",
@@ -130,7 +130,7 @@ def arrivals(history: History) -> Iterator[tuple[MessageDelivered, DelayedMessag
 def never_early(history: History) -> Witnesses:
     for event, waiting in arrivals(history):
         request = waiting.requested[event.id]
-        if not waiting.health.faults.may_have_lost_the_time(request.at, event.at, request.node):
+        if not waiting.health.faults.may_be_early(request.at, event.at, request.node):
             yield event, event.at >= waiting.due[event.id] - CLOCK_S
 
 

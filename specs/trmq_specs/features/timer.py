@@ -4,7 +4,7 @@ A producer names any delay or time for a message. The broker stores the message 
 a second before that, the producer can recall it.
 
 A *term* is the time for which one broker process is the master without a break. The next master continues the group's clock.
-Setting a wall clock shortens no delay.
+In a group of several brokers, setting a wall clock shortens no delay. A single broker takes a step ahead for a pause of its machine.
 
 Sources: ref:features#2.1 to #2.4.
 
@@ -87,7 +87,7 @@ class Timers:
         self.now = 0.0  # the latest time that an event has named
         self.sent_at: dict[str, float] = {}
 
-    def may_be_early(self, id: str) -> bool:
+    def may_have_lost_the_time(self, id: str) -> bool:
         return self.faults.may_have_lost_the_time(self.sent_at[id], self.now)
 
     def step(self, event: object) -> None:
@@ -101,7 +101,7 @@ class Timers:
                 self.owed.add(id)
             case RecallSent(id=id):
                 self.owed.discard(id)
-            case RecallAccepted(id=id) if not self.may_be_early(id):
+            case RecallAccepted(id=id) if not self.may_have_lost_the_time(id):
                 self.recalled.add(id)
             case TimerConsumed(id=id):
                 self.consumed.add(id)
@@ -119,7 +119,7 @@ def replay(history: History) -> Iterator[tuple[object, Timers]]:
     "P-TMR-1",
     "No consumer gets a timer message before its time. Exception: while it waited, its term ended and a machine of its broker group "
     "rebooted, and most wall clocks of the group were wrong in the 35 s up to the send, or after that reboot and before the group "
-    "had run for 125 s without a fault.",
+    "had run for 125 s without a fault. Or the wall clock of a single broker was set while it waited, or in the 35 s before.",
     source=DELIVERY,
     modes=FEATURE_MODES,
     mutants=("timer_is_due_in_its_slot", "timer_follows_the_wall_clock"),
@@ -129,7 +129,8 @@ def never_early(history: History) -> Witnesses:
     for event, timers in replay(history):
         if isinstance(event, TimerConsumed):
             sent = timers.sent[event.id]
-            if sent.term == event.term or not timers.may_be_early(event.id):
+            lost_the_time = sent.term != event.term and timers.may_have_lost_the_time(event.id)
+            if not lost_the_time and not timers.faults.may_have_seen_a_pause(timers.sent_at[event.id], event.at):
                 yield event, event.at >= sent.due - CLOCK_S
 
 

@@ -126,7 +126,8 @@ def once(history: History) -> Witnesses:
 
 @clause(
     "P-TXN-4",
-    "The delay of a half message begins no earlier than its commit. Exception: it waited across a reboot with wrong clocks (P-TMR-1).",
+    "The delay of a half message begins no earlier than its commit. Exception: it waited across a reboot with wrong clocks, or the clock "
+    "of a single broker was set (P-TMR-1).",
     source=SOURCE,
     mutants=("a_commit_drops_the_delay",),
     upstream="loses the message (ref:features#T2)",
@@ -138,5 +139,5 @@ def delayed_from_the_commit(history: History) -> Witnesses:
     for one, model in steps(history):
         if isinstance(one, TransactionDelivered):
             work = model.committed.get(one.id)
-            if work is not None and work.delay_s and not faults.may_have_lost_the_time(work.at, one.at):
+            if work is not None and work.delay_s and not faults.may_be_early(work.at, one.at):
                 yield one, one.at >= work.at + work.delay_s - CLOCK_S

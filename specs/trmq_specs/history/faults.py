@@ -186,6 +186,17 @@ class Faults:
                 return True
         return False
 
+    def may_have_seen_a_pause(self, since: float, until: float, node: str | None = None) -> bool:
+        """Whether the wall clock of a single broker was set while a message waited. To that broker, a step ahead looks like a pause."""
+        groups = self._groups.values() if node is None else [self.group_of(node)]
+        single = {broker for group in groups if len(group) == 1 for broker in group}
+        steps = (at for span in self.spans if span.why == "jump" and span.node in single for at in (span.began, span.ended))
+        return any(since - CORRECTED_S <= at <= until for at in steps)
+
+    def may_be_early(self, since: float, until: float, node: str | None = None) -> bool:
+        """The exemptions of P-TMR-1."""
+        return self.may_have_lost_the_time(since, until, node) or self.may_have_seen_a_pause(since, until, node)
+
     def _end_of_doubt(self, group: set[str], reboot: float) -> float:
         """When the group has first run for `DOUBT_S` without a fault since this reboot."""
         calm = reboot

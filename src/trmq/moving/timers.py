@@ -23,7 +23,7 @@ from trmq.errors import RemoteRefused
 from trmq.message import TIMER_TOPIC, MessageQueue, StoredMessage
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.limits import MOVED
-from trmq.wire.recall import CLOCK_STEPS, MovedTimers, RecallHandle, clock_ahead_ms, first_offset
+from trmq.wire.recall import CLOCK_ALONE, CLOCK_STEPS, MovedTimers, RecallHandle, clock_ahead_ms, first_offset
 
 from .broker_group import BrokerGroup
 from .copies import CATCH_UP_S, CATCH_UP_STEP_S, Move, copy_once, has_copy, send, way_mark
@@ -60,6 +60,7 @@ class PendingTimers:
     def __init__(self) -> None:
         self._scanned = 0
         self._clock_steps: list[tuple[int, int]] = []
+        self._is_alone = False
         self._timers: dict[Slot, dict[str, Timer]] = {}
         self._recalled_below: dict[Slot, float] = {}
         self._unrecallable: set[Slot] = set()
@@ -78,7 +79,7 @@ class PendingTimers:
         delivered_before_ms = int.from_bytes(checkpoint.body[:8], signed=True)
         self._clock_ms = delivered_before_ms - trio.current_time() * 1000
         if (steps := msgspec.json.decode(checkpoint.ext.get(CLOCK_STEPS, "[]"), type=list[tuple[int, int]])) != self._clock_steps:
-            self._clock_steps, self._scanned = steps, 0
+            self._clock_steps, self._is_alone, self._scanned = steps, CLOCK_ALONE in checkpoint.ext, 0
         self._scanned = max(self._scanned, queue.start)
         while self._scanned < queue.stop:
             on_read(queue.stop - self._scanned)
@@ -111,6 +112,7 @@ class PendingTimers:
         else:
             slot = Slot(record.properties.get(names.UNIQ_KEY, ""), out_ms)
             later = sum(ms for phy, ms in self._clock_steps if phy > record.phy_offset) - clock_ahead_ms(record)
+            later = min(later, 0) if self._is_alone else later
             self._timers.setdefault(slot, {})[_identity(record)] = Timer(topic, record.queue_offset, record.phy_offset, first or 0, later)
         below = self._recalled_below.get(slot, 0)
         if left := {identity: timer for identity, timer in self._timers.pop(slot, {}).items() if timer.first >= below}:

@@ -28,6 +28,8 @@ from .stream import RealStream, fast_stream
 from .threads import NO_THREAD_AT_EXIT, unless_no_thread
 
 BACKLOG = 4096
+TIME_ERROR, TIMEX_BYTES = 5, 512
+"""What `ntp_adjtime` returns for a clock that is not synchronised, and room for the `struct timex` of any system."""
 
 
 class RealHost:
@@ -58,6 +60,15 @@ class RealHost:
             return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000  # it also counts while the machine sleeps
         else:
             return time.monotonic_ns() // 1_000_000
+
+    def clock_is_synchronised(self) -> bool:
+        with suppress(ImportError, AttributeError, OSError, TypeError):  # Windows has no such call
+            import ctypes  # imported late: clients do not need it
+
+            ask = ctypes.CDLL(None)["adjtimex" if sys.platform == "linux" else "ntp_adjtime"]
+            state: int = ask(ctypes.create_string_buffer(TIMEX_BYTES))  # its `modes` is 0, so the call only reads
+            return 0 <= state < TIME_ERROR
+        return False
 
     def secret_bits(self, count: int) -> int:
         return random.SystemRandom().getrandbits(count)

@@ -41,6 +41,9 @@ class Clock:
 
     def __init__(self) -> None:
         self.skew_ms = 0
+        self.is_synchronised = False
+        """What the system reports."""
+        self.slept_ms = 0
         self._rate = 1.0
         self._since = 0.0
         self._elapsed_ms = 0.0
@@ -56,6 +59,11 @@ class Clock:
         now = trio.current_time()
         self._elapsed_ms += (now - self._since) * 1000 * self._rate
         self._since, self._rate = now, rate
+
+    def sleep(self, ms: int) -> None:
+        """The machine has slept. Its wall clock and its uptime count that, and Trio's clock does not."""
+        self.skew_ms += ms
+        self.slept_ms += ms
 
     def now_ms(self) -> int:
         fault = (self.skew_ms, self._rate)
@@ -227,7 +235,10 @@ class SimHost(Endpoint):
         return self.clock.now_ms()
 
     def uptime_ms(self) -> int:
-        return int(trio.current_time() * 1000)
+        return int(trio.current_time() * 1000) + self.clock.slept_ms
+
+    def clock_is_synchronised(self) -> bool:
+        return self.clock.is_synchronised
 
     def secret_bits(self, count: int) -> int:
         return self.random.getrandbits(count)

@@ -14,7 +14,7 @@ def timer_is_due_in_its_slot(patch: Patch) -> None:
     patch.setattr(timer_code, "SLOT_MS_MAX", 1)
 
 
-@bug("P-TMR-1", seeds=(200, 360, 372, 32, 212))
+@bug("P-TMR-1", seeds=(85, 141, 150, 170, 186))
 def timer_follows_the_wall_clock(patch: Patch) -> None:
     patch.setattr(eras.Eras, "now_ms", lambda self, era: self.clock._wall_ms())
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from simulated.broker.harness import Client
+from simulated.broker.harness import BrokerRig, Client
 from trmq.broker.service import Broker
 from trmq.common.record import decode_records
 from trmq.message import StoredMessage
@@ -21,6 +21,13 @@ async def later(client: Client, seconds: float, body: bytes = b"x", **properties
     answer = await client.send("T", body, {"TIMER_DELAY_MS": str(int(seconds * 1000)), **properties})
     assert answer.code == 0, answer.remark
     return answer.ext["recallHandle"]
+
+
+async def set_clock_back(lab: BrokerRig, ms: int) -> None:
+    """The broker will take the step that undoes this one for a correction, and not for a pause."""
+    await (await lab.client()).send("Other")
+    lab.world.host("broker").clock.skew_ms -= ms
+    await trio.sleep(10)
 
 
 async def recall(client: Client, handle: str, topic: str = "T") -> Command:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from itertools import product
 from typing import Any
 
 import pytest
 import trio
 
-from simulated.broker.timed import after, later, recall
+from simulated.broker.timed import RESTFUL, after, later, recall
 from simulated.failover.group import OK, Group, group
 from trmq.broker.clock.keeper import COMPARE_S, DOUBT_ALONE_S, ClockKeeper
 from trmq.broker.handlers.admin import runtime_info
@@ -121,9 +122,9 @@ async def test_a_master_whose_clock_steps_keeps_the_groups_and_is_reported(autoj
 
 @pytest.mark.slow
 @both_ways
-@pytest.mark.parametrize(("mode", "how"), [("single", "kill"), ("manual", "kill"), ("manual", "power")])
-async def test_a_master_that_restarts_with_a_wrong_clock_is_punctual(autojump_clock, mode, how, skew_ms):
-    async with brokers(mode) as made:
+@pytest.mark.parametrize("how", ["kill", "power"])
+async def test_a_master_that_restarts_with_a_wrong_clock_is_punctual(autojump_clock, how, skew_ms):
+    async with brokers("manual") as made:
         await send_timers(made, "0", due := trio.current_time() + 30)
         await trio.sleep(12)
         await restart(made, "0", skew_ms, how)
@@ -177,15 +178,88 @@ async def test_a_single_broker_counts_a_long_outage_in_the_end(autojump_clock, b
         assert await after(made["0"], DOUBT_ALONE_S) == [b"x"]
 
 
-@pytest.mark.parametrize(("marks", "code"), [({}, ResponseCode.SERVICE_NOT_AVAILABLE), ({"TRMQ_MOVED_FROM": "old:1:x"}, 0)])
-async def test_a_master_in_doubt_takes_a_far_date_with_an_old_born_time_only_from_a_drain(autojump_clock, marks, code):
+@pytest.mark.parametrize("reported_after_s", [0, 20])
+async def test_a_single_broker_believes_a_synchronised_clock_at_once(autojump_clock, reported_after_s):
+    async with brokers("single") as made:
+        await send_timers(made, "0", trio.current_time() + 1800)
+        await power_cut(made, 2000)
+        clock = made.world.host("broker-0").clock
+        clock.is_synchronised = not reported_after_s
+        await made.start("0")
+        if reported_after_s:
+            assert await after(made["0"], reported_after_s) == []
+            clock.is_synchronised = True
+        assert len(await after(made["0"], 3)) == 2
+
+
+async def test_in_a_group_a_wrong_clock_that_calls_itself_synchronised_changes_nothing(autojump_clock):
+    async with brokers("manual") as made:
+        await send_timers(made, "0", trio.current_time() + 500)
+        await power_cut(made, 20)
+        set_clocks(made, HOURS_MS, "0")
+        made.world.host("broker-0").clock.is_synchronised = True
+        assert await after(await made.start("0"), 60) == []
+
+
+async def send_each_kind(made: Group, name: str) -> None:
+    """A delay, a date and a delay level are due in ten minutes. Another delay is due 30 s after `HOURS_MS`."""
+    await send_timers(made, name, trio.current_time() + 600)
+    await (client := await made.client(name)).send("T", b"x", {"DELAY": "14"})
+    await later(client, HOURS_MS / 1000 + 30, b"last")
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+@pytest.mark.parametrize("how", ["sleep", "pause"])
+async def test_overdue_messages_come_soon_after_a_single_brokers_sleep_or_pause(autojump_clock, how, is_stopped):
+    async with brokers("single", **RESTFUL) as made:
+        clock, due = made.world.host("broker-0").clock, trio.current_time() + 30
+        await send_each_kind(made, "0")
+        await trio.sleep(1)
+        if is_stopped:
+            made.crash("0", "kill")
+        clock.sleep(HOURS_MS) if how == "sleep" else set_clocks(made, HOURS_MS)
+        if is_stopped:
+            await made.start("0")
+        assert await after(made["0"], 10) == [b"x"] * 3
+        assert await counts_around(made, "0", due) == (3, 4)
+
+
+@pytest.mark.slow
+@replicated
+@pytest.mark.parametrize(("how", "overdue"), [("sleep", 3), ("pause", 1)])
+async def test_after_the_pause_of_a_whole_group_only_the_dates_are_overdue(autojump_clock, mode, how, overdue):
+    async with brokers(mode) as made:
+        await send_each_kind(made, master := await made.master())
+        for name in made.names:
+            made.world.host(f"broker-{name}").clock.sleep(HOURS_MS // 2) if how == "sleep" else set_clocks(made, HOURS_MS // 2, name)
+        assert await after(made[master], COMPARE_S + 1) == [b"x"] * overdue
+
+
+@pytest.mark.slow
+@both_ways
+@pytest.mark.parametrize("mode", ["single", "manual"])
+async def test_a_date_follows_each_correction_whatever_its_born_time_and_its_copies(autojump_clock, mode, skew_ms):
+    async with brokers(mode) as made:
+        date_ms, due = true_ms(made) + 2 * HOURS_MS, trio.current_time() + 100
+        await (await made.client("0")).send("T", b"x", {"TIMER_DELIVER_MS": str(date_ms)}, born_timestamp=true_ms(made))
+        made["0"].timers.roll(made["0"].store.max_phy)
+        for now_ms in skew_ms, -2 * HOURS_MS, 2 * HOURS_MS - 100_000:
+            await trio.sleep(12)
+            set_clocks(made, now_ms)
+        assert await counts_around(made, "0", due) == (0, 1)
+        assert await after(made["0"], 100) == [b"x"]
+
+
+async def test_a_master_in_doubt_takes_a_far_date_which_then_follows_the_confirmed_clock(autojump_clock):
     async with brokers("manual") as made:
         await send_timers(made, "0", trio.current_time() + 500)
         await power_cut(made, 20)
         set_clocks(made, HOURS_MS, "0")
         await made.start("0")
-        properties = {"UNIQ_KEY": "A1", "WAIT": "false", "TIMER_DELIVER_MS": str(true_ms(made) + 2 * HOURS_MS), **marks}
-        assert (await (await made.client("0")).send("T", b"x", properties, born_timestamp=true_ms(made))).code == code
+        properties = {"WAIT": "false", "TIMER_DELIVER_MS": str(true_ms(made) + HOURS_MS + 30_000)}
+        assert (await (await made.client("0")).send("T", b"x", properties, born_timestamp=true_ms(made))).code == OK
+        await made.start("1")
+        assert await after(made["0"], 60) == []
 
 
 @pytest.mark.slow
@@ -196,9 +270,8 @@ async def test_a_master_doubts_its_clock_across_a_restart_until_its_slave_return
         set_clocks(made, HOURS_MS, "0")
         await made.start("0")
         await later(client := await made.client("0"), due - trio.current_time())
-        for ahead_ms in 60_000, HOURS_MS + 60_000:
-            dated = await client.send("T", b"x", {"TIMER_DELIVER_MS": str(true_ms(made) + ahead_ms)}, born_timestamp=true_ms(made))
-            assert dated.code == ResponseCode.SERVICE_NOT_AVAILABLE
+        dated = await client.send("T", b"x", {"TIMER_DELIVER_MS": str(true_ms(made) + 60_000)}, born_timestamp=true_ms(made))
+        assert dated.code == ResponseCode.SERVICE_NOT_AVAILABLE
         await restart(made, "0", HOURS_MS)
         await trio.sleep(400)
         await made.start("1")
@@ -236,8 +309,7 @@ async def test_one_timer_from_the_future_of_another_kind_of_master_hurries_no_ot
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mode", ["single", "manual", "vote", "controller"])
-@pytest.mark.parametrize("skew_ms", [70_000, -HOURS_MS])
+@pytest.mark.parametrize(("mode", "skew_ms"), [("single", 70_000), *product(["manual", "vote", "controller"], [70_000, -HOURS_MS])])
 async def test_a_clock_that_is_corrected_everywhere_takes_effect_and_outlasts_the_master(autojump_clock, mode, skew_ms):
     async with brokers(mode, skew_ms) as made:
         master, due = await made.master(), trio.current_time() + 40 + max(0, skew_ms / 1000)
@@ -261,23 +333,25 @@ async def test_a_timer_that_follows_a_correction_to_its_date_comes_once(autojump
 
 @both_ways
 async def test_the_log_has_a_correction_that_a_crash_kept_from_the_file(autojump_clock, monkeypatch, skew_ms):
-    async with brokers("single") as made:
+    async with brokers("manual") as made:
         monkeypatch.setattr(ClockFile, "save", lambda self: trio.lowlevel.checkpoint())
         await later(await made.client("0"), 30)
         due = trio.current_time() + 30
         set_clocks(made, skew_ms)
         await trio.sleep(12)
         await later(await made.client("0"), due - trio.current_time())
+        set_clocks(made, 0)
         await restart(made, "0", 0)
         assert await counts_around(made, "0", due) == (0, 2)
 
 
 @both_ways
 async def test_a_rolled_timer_keeps_its_clock_when_the_correction_has_left_the_log(autojump_clock, skew_ms):
-    async with brokers("single", mapped_file_size_commit_log=1 << 16) as made:
+    async with brokers("manual", mapped_file_size_commit_log=1 << 16) as made:
         await later(client := await made.client("0"), 60)
         due = trio.current_time() + 60
         set_clocks(made, skew_ms)
+        await trio.sleep(12)
         for _ in range(2):
             await client.send("Other", bytes(40_000))
         assert await made["0"].timers.copied_out(1 << 16)
@@ -288,8 +362,7 @@ async def test_a_rolled_timer_keeps_its_clock_when_the_correction_has_left_the_l
 
 
 @pytest.mark.slow
-@both_ways
-@pytest.mark.parametrize("mode", ["single", "manual"])
+@pytest.mark.parametrize(("mode", "skew_ms"), [("single", -HOURS_MS), ("manual", -HOURS_MS), ("manual", HOURS_MS)])
 async def test_a_recall_succeeds_only_before_the_delivery(autojump_clock, mode, skew_ms):
     async with brokers(mode) as made:
         client, name = await made.client("0"), made.names[-1]
@@ -300,6 +373,16 @@ async def test_a_recall_succeeds_only_before_the_delivery(autojump_clock, mode, 
         handles.append(await later(client := await made.client(name), 10))
         assert [(await recall(client, handle)).code for handle in handles] == [ResponseCode.ILLEGAL_OPERATION, OK, OK]
         assert await after(made[name], 30) == [b"delivered"]
+
+
+async def test_after_a_pause_a_single_broker_recalls_only_what_still_waits(autojump_clock):
+    async with brokers("single") as made:
+        client = await made.client("0")
+        handles = [await later(client, 600, b"overdue"), await later(client, HOURS_MS / 1000 + 30)]
+        set_clocks(made, HOURS_MS)
+        await trio.sleep(10)
+        assert [(await recall(client, handle)).code for handle in handles] == [ResponseCode.ILLEGAL_OPERATION, OK]
+        assert await after(made["0"], 60) == [b"overdue"]
 
 
 @pytest.mark.slow

@@ -115,9 +115,22 @@ async def test_a_timer_whose_file_expires_between_scan_and_copy_still_moves(auto
 
 
 @pytest.mark.slow
+async def test_a_timer_from_before_a_pause_of_a_single_broker_counts_the_pause_when_it_moves(autojump_clock):
+    async with two_groups() as (lab, mq, producer):
+        await producer.send("orders", b"x", queue=OLD, delay=DAY_S)
+        due_ms = lab.brokers["b"].now_ms() + DAY_S * 1000
+        for name in "broker-a", "broker-b":
+            lab.world.host(name).clock.skew_ms = 200_000
+        await trio.sleep(11)
+        assert (await drain(mq))[1]
+        assert lab.brokers["b"].timers.pending.earliest_ms == pytest.approx(due_ms, abs=1100)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("skew_ms", [200_000, -200_000])
 async def test_a_timer_from_before_a_correction_of_the_clock_keeps_its_delay_when_it_moves(autojump_clock, skew_ms):
     async with two_groups() as (lab, mq, producer):
+        await producer.send("orders", b"the log keeps only the steps after its first record", queue=OLD)
         lab.world.host("broker-a").clock.skew_ms = skew_ms
         await trio.sleep(11)
         await producer.send("orders", b"x", queue=OLD, delay=DAY_S)

@@ -18,23 +18,25 @@ from trmq.broker.feature import BrokerServices, Feature
 from trmq.broker.write.put_hooks import PutRequest
 from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, DiskFull
-from trmq.log.base.clock import Corrections, Step, fitted, sum_after
+from trmq.log.base.clock import JUMP_MS, Corrections, Step, fitted, sum_after
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import TIMER_TOPIC
 from trmq.remoting import RemotingClient
 from trmq.runtime.signals import Signal
 
-from .peers import Peer, Reading, Skew, after_outage, ask_peers, correction_ms, peer_addresses
+from .peers import Peer, Reading, Skew, after_outage, ask_peers, correction_ms, counts_pauses, peer_addresses
 
 logger = logging.getLogger("trmq.broker")
 
 QUEUE = 2
 """Of the timer topic. Its last record has the `Corrections`. Apache's brokers and earlier releases copy it, and do not read it."""
 COMPARE_S, COMPARE_SOON_S = 30.0, 2.0
+LOOK_ALONE_S = 5.0
+"""Nothing announces the end of a machine's sleep or pause. So a single broker looks at its clocks this often."""
 CORRECT_EVERY_S = 1.0
 """At most, although a wall clock that stands still asks for more."""
 LONG_OUTAGE_MS, DOUBT_ALONE_S = 1_800_000, 120.0
-"""A single broker doubts only a long outage, for as long as a time server needs to set the clock of a machine that has booted."""
+"""A single broker doubts only a long outage, until a time server has set the clock of its machine, or has had the time to."""
 
 
 class ClockKeeper(Feature):
@@ -69,6 +71,11 @@ class ClockKeeper(Feature):
     def _is_single(self) -> bool:
         """A master that has lost its slaves is not single: its own clock may be the wrong one."""
         return not self.broker.is_slave and not self.broker.group_file.known.slaves
+
+    @property
+    def _is_vouched_for(self) -> bool:
+        """A single broker has no other clock to ask than the system's time service."""
+        return self._is_single and self.broker.store_service.host.clock_is_synchronised()
 
     def compare_soon(self) -> None:
         """A link between this broker and another has come up."""
@@ -156,7 +163,7 @@ class ClockKeeper(Feature):
         is_long = outage_ms >= (LONG_OUTAGE_MS if self._is_single else COMPARE_S * 1000)
         if not self._is_single:
             self._doubt_until, until = inf if is_long else trio.current_time() + COMPARE_S, "when another broker of the group answers"
-        elif self._file.was_found and (is_long or self._clock.skew_ms()):
+        elif self._file.was_found and (is_long or self._clock.skew_ms()) and not self._is_vouched_for:
             self._doubt_until, until = trio.current_time() + DOUBT_ALONE_S, f"in {DOUBT_ALONE_S:.0f} s, unless the clock is set by then"
         else:
             self._clock.doubt, self._is_unsaved = None, True
@@ -175,6 +182,7 @@ class ClockKeeper(Feature):
     async def run(self) -> None:
         clock = self._clock
         assert self._replication is not None
+        slept_ms = self._slept_ms()
         while True:
             self._lead.clear()
             peers = await self._ask(peer_addresses(self._replication))
@@ -186,7 +194,8 @@ class ClockKeeper(Feature):
                 logger.warning("the clock of this broker group is set by %+.1f s, as its wall clocks say", step_ms / 1000)
                 self._move(step_ms, since=0)
             has_changed = before != (clock.doubt, clock.corrections)
-            if has_changed:
+            if has_changed or self._slept_ms() > slept_ms + JUMP_MS:
+                slept_ms = self._slept_ms()
                 self._on_change()
             await self._write()
             if has_changed or self._is_unsaved:
@@ -194,8 +203,12 @@ class ClockKeeper(Feature):
                 await self._save()
             if clock.corrections != before[1]:
                 await trio.sleep(CORRECT_EVERY_S)
-            with trio.move_on_after(COMPARE_SOON_S if clock.doubt or clock.skew_ms() else inf if self._is_single else COMPARE_S):
+            with trio.move_on_after(COMPARE_SOON_S if clock.doubt or clock.skew_ms() else LOOK_ALONE_S if self._is_single else COMPARE_S):
                 await self._lead.wait()
+
+    def _slept_ms(self) -> int:
+        """It grows while the machine sleeps. The group's clock counts that time, but the tasks that wait for it use Trio's."""
+        return self.broker.store_service.host.uptime_ms() - int(trio.current_time() * 1000)
 
     def _settle(self, peers: Sequence[Peer]) -> None:
         """End the doubt, if another clock or the time allows it."""
@@ -206,7 +219,7 @@ class ClockKeeper(Feature):
         if running := [(peer.group, peer.corrections) for peer in peers if peer.group and peer.corrections]:
             skew, corrections = max(running, key=lambda one: one[1].count)
             skew = skew.plus(clock.corrections.total_ms - corrections.total_ms)
-        elif peers or was_set or trio.current_time() >= self._doubt_until:
+        elif peers or was_set or self._is_vouched_for or trio.current_time() >= self._doubt_until:
             skew = after_outage([Skew(own_ms, own_ms), *(peer.wall for peer in peers)], doubt.ms)
         else:
             return
@@ -219,7 +232,9 @@ class ClockKeeper(Feature):
         """The clock was wrong for the records from log offset `since` on. `_write` must follow before any other append."""
         clock, former = self._clock, self._clock.corrections
         clock.set(clock.now_ms() + step_ms)
-        clock.corrections = replace(former, count=former.count + 1, total_ms=former.total_ms + (0 if since else step_ms))
+        total_ms = former.total_ms + (0 if since else step_ms)
+        alone = self._is_single and not since and counts_pauses(former, step_ms)
+        clock.corrections = replace(former, count=former.count + 1, total_ms=total_ms, alone=alone)
         self._fit_to_log(Step(since, -step_ms), Step(self._store.log.next_phy, step_ms))
 
     async def _write(self) -> None:

@@ -68,6 +68,14 @@ def correction_ms(own_ms: int, others: Sequence[Skew]) -> int:
     return own_ms if abs(own_ms - step_ms) <= NEAR_MS else step_ms
 
 
+def counts_pauses(former: Corrections, step_ms: int) -> bool:
+    """A single broker's `Corrections.alone` after this step. A step that undoes the last one shows a wrong clock, and no pause."""
+    if abs(step_ms) <= NEAR_MS:
+        return former.alone
+    undoes_last_step = bool(former.steps) and abs(former.steps[-1].ms + step_ms) <= NEAR_MS
+    return not undoes_last_step and (former.alone or step_ms > 0)
+
+
 def after_outage(walls: Sequence[Skew], outage_ms: int) -> Skew:
     """The wall clock to believe when all brokers have lost the group's: the middle one, and of two the earlier. One that shows a time
     before the outage is wrong."""

@@ -7,9 +7,9 @@ matters. A `DelayWorker` delivers.
 delayOffset.json is durable only after the copies that it counts (`metadata`). After a power loss, a copy that was not durable is delivered
 again (P-DLY-3). The price is duplicates from at most one interval of the file.
 
-**Never early (P-DLY-1).** A message is due when the wall clock says so, as it was set when the message was stored (`log.clock`). It is also
-due when its full delay has passed on the monotonic clock since this process first saw it. Both rules matter only if the wall clock is set.
-If it is set ahead, all messages would be due at once. If it is set back, Apache delivers at once, and waiting for it could take years.
+**Never early (P-DLY-1).** A message is due when the group's clock says so (`log.base.clock`). It is also due when its full delay has passed
+on the monotonic clock since this process first saw it. Both rules matter only if the wall clock is set. If it is set ahead in a group, all
+messages would be due at once. If it is set back, Apache delivers at once, and waiting for it could take years.
 
 **A level that was removed from the configuration** takes no messages. Its waiting messages are delivered at the times in their units. Its
 offset stays in the file, so nothing is delivered twice if the level comes back.

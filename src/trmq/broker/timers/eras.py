@@ -2,6 +2,8 @@
 
 A timer is due by the group's clock as it was set when the timer was stored (`log.base.clock`). So each correction begins a new *era*. A
 rolled copy keeps the clock of its original, with the property `CLOCK_AHEAD`. Each master finds the same eras in the log.
+
+A timer that names a date is copied into the present era instead (`Worker`).
 """
 
 from __future__ import annotations
@@ -62,7 +64,7 @@ class Eras:
 
     def lead_ms(self, era: Era) -> int:
         """How far the era's clock is ahead of the group's. After a small step back, a timer waits for the time that it names."""
-        lead_ms = era.ahead_ms + era.future_ms - self.clock.corrected(era.phy, 0)
+        lead_ms = self.clock.lead_ms(era.phy, era.ahead_ms + era.future_ms)
         return 0 if 0 <= lead_ms <= STEP_BACK_MS else lead_ms - ROUNDING_MS
 
     def now_ms(self, era: Era) -> int:

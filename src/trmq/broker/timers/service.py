@@ -27,7 +27,6 @@ from trmq.log.base.timer_code import SLOT_MS_MAX
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.message import (
     HOST_V6_SIZE,
-    MOVED_FROM,
     PROPERTIES_BYTES_MAX,
     TIMER_DEL_UNIQKEY,
     TIMER_DELIVER_MS,
@@ -65,9 +64,6 @@ GIVE_UP_S = 60.0
 RECORDS_OF_A_KEY = 16
 ROLL_BYTES = 32
 """Room in the properties for TIMER_ROLL_TIMES."""
-
-BORN_AGO_MS_MAX = 60_000
-"""A producer whose clock agrees sends a message within this time of its birth."""
 
 
 def _rest_s(delivered: int) -> float:
@@ -133,15 +129,12 @@ class TimerService(Feature):
         return moved
 
     def check_date(self, properties: Mapping[str, str], born_ms: int) -> None:
-        """Raises `RemoteProtocolError` for a date that a clock in doubt would bring earlier than its producer's clock."""
+        """Raises `RemoteProtocolError` for a date that lay ahead at the send, and has passed only if the outage in doubt is true."""
         if (doubt := self._clock.doubt) is None or TIMER_OUT_MS in properties or TIMER_DELIVER_MS not in properties:
             return
         now_ms = self.broker.now_ms()
         date_ms = checked_ms(properties, self.broker.config, now_ms)
-        may_lie_ahead = date_ms > max(born_ms, now_ms - doubt.ms) + SLOT_MS_MAX
-        # A drain's copy keeps its born time, and the drain has compared the clocks.
-        producer_denies_outage = MOVED_FROM not in properties and BORN_AGO_MS_MAX < now_ms - born_ms <= doubt.ms + BORN_AGO_MS_MAX
-        if may_lie_ahead and (date_ms < now_ms or producer_denies_outage):
+        if max(born_ms, now_ms - doubt.ms) + SLOT_MS_MAX < date_ms < now_ms:
             complaint = "this broker's clock is ahead of the producer's, and unconfirmed since a reboot: check it, and send the timer again"
             raise RemoteProtocolError(complaint, ResponseCode.SERVICE_NOT_AVAILABLE)
 
@@ -190,13 +183,13 @@ class TimerService(Feature):
         """For how long the timer can still be recalled, by its own clock. Raises `WouldBlock`."""
         clock, pending = self._clock, self.pending
         left_ms = handle.out_ms + 1 - stamp_ms(self.broker.now_ms(), self._store.last_store_ms)
-        leads = {0, *(-clock.corrected(step.phy - 1, 0) for step in clock.steps)}
+        leads = {0, *(clock.lead_ms(step.phy - 1) for step in clock.steps)}
         leads.update(() if pending is None else map(pending.eras.lead_ms, pending.timers))
         if leads == {0} or (timer := read_nowait(self._store.disk, partial(self._newest_record, handle))) is None:
             return left_ms - max(leads)
         offset = timer.queue_offset
         if pending is None or offset >= pending.scanned:
-            return handle.out_ms + 1 - clock.now_at(timer.phy_offset) - clock_ahead_ms(timer)
+            return handle.out_ms + 1 - clock.now_at(timer.phy_offset, clock_ahead_ms(timer))
         return handle.out_ms + 1 - pending.eras.now_ms(pending.eras.at(offset, offset + 1)[0]) if pending.has(offset) else 0
 
     def _newest_record(self, handle: RecallHandle) -> StoredMessage | None:

@@ -21,17 +21,8 @@ from trmq.errors import DiskFull, MessageIllegal
 from trmq.log import StoreService
 from trmq.log.base.cold_reads import loaded, read_nowait
 from trmq.log.base.index_files import UNUSABLE
-from trmq.log.base.timer_code import SLOT_MS_MAX
-from trmq.message import (
-    REAL_QID,
-    REAL_TOPIC,
-    TIMER_DEL_UNIQKEY,
-    TIMER_DELAY_MS,
-    TIMER_DELAY_SEC,
-    TIMER_ROLL_TIMES,
-    TIMER_TOPIC,
-    StoredMessage,
-)
+from trmq.log.base.timer_code import SLOT_MS_MAX, names_a_date
+from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_ROLL_TIMES, TIMER_TOPIC, StoredMessage
 from trmq.wire.recall import CLOCK_AHEAD, FIRST_OFFSET, first_offset
 
 from .admission import QUEUE
@@ -75,12 +66,6 @@ def steady_ms() -> int:
 def _own_properties(message: StoredMessage) -> Mapping[str, str]:
     found = message.properties
     return found if PRIVATE.isdisjoint(found) else {name: value for name, value in found.items() if name not in PRIVATE}
-
-
-def _names_a_right_date(message: StoredMessage, lead_ms: int) -> bool:
-    """Whether it names a date, and its producer's clock was nearer to the corrected clock than to the one that stored it."""
-    is_absolute = message.properties.keys().isdisjoint((TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_ROLL_TIMES))
-    return is_absolute and abs(message.store_ms - lead_ms - message.born_ms) < abs(lead_ms) / 2
 
 
 class Worker:
@@ -279,14 +264,16 @@ class Worker:
         """After a correction, copy a batch of the timers that name a date, so that they follow the corrected clock. Each copy cancels its
         original. Returns whether more may be left."""
         pending, progress = self._pending, self._pending.progress
+        last_stepped = max((era.start for era, agenda in pending.timers.items() if agenda and self._has_stepped(era)), default=-1)
         for era, agenda in () if pending.eras.clock.doubt else pending.timers.items():
             end = pending.eras.at(era.start, pending.scanned)[1]
-            if not agenda or progress.redated_below >= end or not self._has_stepped(era):
+            # No era before a stepped one is left out, because a later correction would not return to it.
+            if not agenda or progress.redated_below >= end or era.start > last_stepped:
                 continue
-            start, lead_ms = max(progress.redated_below, agenda.lowest()), pending.eras.lead_ms(era)
+            start = max(progress.redated_below, agenda.lowest())
             end, dated = min(end, start + BATCH_MAX, start // BLOCK * BLOCK + BLOCK), list[StoredMessage]()
             for offset in sorted(offset for offset in agenda.offsets(start // BLOCK) if start <= offset < end):
-                if (message := await self._queue.read(offset)) is not None and _names_a_right_date(message, lead_ms):
+                if (message := await self._queue.read(offset)) is not None and names_a_date(message.properties):
                     dated.append(message)
                     if sum(one.size for one in dated) >= BATCH_BYTES:
                         end = offset + 1

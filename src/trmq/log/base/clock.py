@@ -3,6 +3,9 @@
 It runs with the steady clock, so a wall clock that is set does not move it. Only a master *corrects* it (`broker.clock`). A correction is
 a `Step` at a log offset. The records before that offset keep the clock under which they were stored (`now_at`). So for each record time
 passes evenly, and a correction neither shortens nor lengthens a wait.
+
+A single broker is the exception. It cannot tell a clock that is set ahead from a pause of its virtual machine, which stops the steady
+clock. The pause is the ordinary case, so waits count that time. Retention does not.
 """
 
 from __future__ import annotations
@@ -61,6 +64,8 @@ class Corrections(msgspec.Struct, frozen=True):
     count: int = 0
     total_ms: int = 0
     steps: tuple[Step, ...] = ()
+    alone: bool = False
+    """A single broker has taken a step ahead for a pause. So no step makes a wait longer than its record says."""
 
 
 class GroupClock:
@@ -108,9 +113,16 @@ class GroupClock:
     def steps(self) -> tuple[Step, ...]:
         return self.corrections.steps if self.doubt is None else (*self.corrections.steps, self.doubt)
 
-    def now_at(self, phy: int) -> int:
-        """The time by the clock under which the record at this log offset was stored."""
-        return self.now_ms() - sum_after(self.steps, phy)
+    def lead_ms(self, phy: int, ahead_ms: int = 0) -> int:
+        """How far the clock by which the record at this log offset waits is ahead of the group's. It was stored with `ahead_ms`."""
+        lead_ms = ahead_ms - sum_after(self.corrections.steps, phy)
+        if self.corrections.alone:
+            lead_ms = max(0, lead_ms)
+        return lead_ms if self.doubt is None else lead_ms - sum_after([self.doubt], phy)
+
+    def now_at(self, phy: int, ahead_ms: int = 0) -> int:
+        """The time by the clock of `lead_ms`."""
+        return self.now_ms() + self.lead_ms(phy, ahead_ms)
 
     def next_step(self, phy: int) -> float:
         """The log offset up to which the records share their clock with the one at `phy`."""

@@ -32,6 +32,11 @@ def asked_ms(properties: Mapping[str, str], now_ms: int) -> int | None:
     return int(properties[TIMER_DELIVER_MS]) if TIMER_DELIVER_MS in properties else None
 
 
+def names_a_date(properties: Mapping[str, str]) -> bool:
+    """False for a timer that names a delay."""
+    return TIMER_DELAY_SEC not in properties and TIMER_DELAY_MS not in properties
+
+
 def timer_code(properties: Mapping[str, str], store_ms: int) -> int | None:
     """The code of a record in the timer topic, None if it is no timer."""
     try:

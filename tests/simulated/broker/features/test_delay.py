@@ -8,6 +8,7 @@ from trio.testing import MockClock
 
 from simulated.broker.delayed import QUICK, lateness, send_delayed
 from simulated.broker.harness import bodies, running
+from simulated.broker.timed import set_clock_back
 from trmq.common.record import decode_records
 from trmq.message import PROPERTIES_BYTES_MAX
 from trmq.sim.world import World
@@ -228,8 +229,9 @@ async def test_a_clock_that_was_set_back_a_little_for_a_while_delivers_nothing_e
         assert 5 <= trio.current_time() - start <= 5.2
 
 
-async def test_a_clock_set_ahead_delivers_nothing_early_and_nothing_late(autojump_clock: MockClock) -> None:
+async def test_a_clock_set_ahead_again_delivers_nothing_early_and_nothing_late(autojump_clock: MockClock) -> None:
     async with running(World(7), **QUICK) as lab:
+        await set_clock_back(lab, 80 * 3_600_000)
         client = await lab.client()
         arrived: dict[bytes, float] = {}
         await send_delayed(lab, client, 4, body=b"before")

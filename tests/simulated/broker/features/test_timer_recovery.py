@@ -12,7 +12,7 @@ from trio.testing import MockClock
 from simulated.broker.harness import BrokerRig, running
 from simulated.broker.pair import pair
 from simulated.broker.stopping import stops
-from simulated.broker.timed import RESTFUL, after, later, messages, recall
+from simulated.broker.timed import RESTFUL, after, later, messages, recall, set_clock_back
 from trmq.broker.feature import Feature
 from trmq.broker.timers import wheel, worker
 from trmq.broker.timers.heap import BLOCK, TimerHeap
@@ -106,8 +106,8 @@ async def test_a_torn_end_of_the_log_loses_no_timer(autojump_clock: MockClock, t
 async def test_after_a_restart_a_clock_that_was_years_ahead_costs_a_minute(autojump_clock: MockClock) -> None:
     async with running(world := World(7)) as lab:
         client = await lab.client()
-        await later(client, 9000, b"before")
         world.host("broker").clock.skew_ms = 10**11
+        await trio.sleep(6)
         await later(client, 10)
         await trio.sleep(1)
     world.host("broker").clock.skew_ms = 0
@@ -182,10 +182,11 @@ async def test_a_filling_disk_rolls_timers_out_of_the_oldest_file(autojump_clock
 @pytest.mark.parametrize("jump_ms", [3_600_000, -3_600_000])
 async def test_timers_from_before_a_step_of_the_clock_outlive_a_forced_deletion(autojump_clock: MockClock, jump_ms: int) -> None:
     async with running(mapped_file_size_commit_log=1 << 16) as lab:
+        await set_clock_back(lab, 3_600_000)
         client, start = await lab.client(), trio.current_time()
         await later(client, 100.7, b"before")
         await recall(client, await later(client, 100, b"recalled"))
-        lab.world.host("broker").clock.skew_ms = jump_ms
+        lab.world.host("broker").clock.skew_ms += jump_ms
         await later(client, 90, b"after")
         for _ in range(2):
             end = lab.broker.store.max_phy

@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker.harness import running
-from simulated.broker.timed import after, later, messages, recall
+from simulated.broker.timed import after, later, messages, recall, set_clock_back
 from trmq.broker.timers.wheel import Checkpoint
 from trmq.message import TIMER_TOPIC
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -160,13 +160,14 @@ async def test_a_bad_recall_is_refused_with_apaches_code(autojump_clock: MockClo
 
 
 @pytest.mark.parametrize("jump_ms", [500, DAY_MS, -DAY_MS, -400 * DAY_MS])
-async def test_a_jump_of_the_clock_changes_no_delay(autojump_clock: MockClock, jump_ms: int) -> None:
+async def test_a_correction_of_the_clock_changes_no_delay(autojump_clock: MockClock, jump_ms: int) -> None:
     async with running() as lab:
+        await set_clock_back(lab, DAY_MS)
         client = await lab.client()
         await later(client, 1, b"first")
         await later(client, 20, b"before")
         await trio.sleep(5)
-        lab.world.host("broker").clock.skew_ms = jump_ms
+        lab.world.host("broker").clock.skew_ms += jump_ms
         await later(client, 10, b"after")
         assert await after(lab.broker, 9.9) == [b"first"]
         assert await after(lab.broker, 0.2) == [b"first", b"after"]

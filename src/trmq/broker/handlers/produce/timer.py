@@ -22,7 +22,7 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.send import RecallMessage
 from trmq.wire.names import check_topic
-from trmq.wire.recall import CLOCK_STEPS, RecallHandle
+from trmq.wire.recall import CLOCK_ALONE, CLOCK_STEPS, RecallHandle
 
 RECALL_TAG = "_RECALL_TAG_"
 ENGINE_FIELD, WHEEL_ENGINE = "E_T", "F"
@@ -89,8 +89,10 @@ def checkpoint(broker: BrokerState, conn: Connection, command: Command) -> Answe
     found = broker.timers.checkpoint()
     if found is None:
         raise RemoteProtocolError("only a master that has read its timers has a checkpoint: ask it again", ResponseCode.SYSTEM_ERROR)
-    steps = broker.store_service.clock.corrections.steps  # not an outage in doubt: the target's clock judges a moved timer's date
-    fields = {CLOCK_STEPS: msgspec.json.encode(steps).decode()} if steps else None
+    corrections = broker.store_service.clock.corrections  # not an outage in doubt: the target's clock judges a moved timer's date
+    fields = {CLOCK_STEPS: msgspec.json.encode(corrections.steps).decode()} if corrections.steps else None
+    if fields and corrections.alone:
+        fields[CLOCK_ALONE] = "true"
     return encode_response(command, ResponseCode.SUCCESS, fields, body=found.encode())
 
 
