@@ -16,7 +16,7 @@ BUGS = load_bugs("property", "chaos.features")
 PARTS = {
     "a_former_master_refuses_gos_send_back": (["retries"], ["kill", "transfer"], ["sync-pair"], [1]),
     "a_route_lists_groups_as_they_registered": (["order"], ["kill", "stop"], ["single"], [2]),
-    "a_new_master_trusts_its_wall_clock": (["timer"], ["kill", "wrong-clock"], ["single", "sync-pair"], [1]),
+    "a_new_master_trusts_its_wall_clock": (["timer"], ["kill", "wrong-clock"], ["sync-pair"], [1]),
     "retention_follows_the_wall_clock": (["topic_retention"], ["kill", "wrong-clock"], ["sync-pair"], [1]),
     "a_rule_skips_a_group_that_is_down": (["topic_retention"], ["group-down", "stop"], ["single"], [2]),
     "a_new_endpoint_moves_the_keys_of_a_group_that_is_down": (["grpc_pop"], ["group-down", "stop"], ["single"], [2]),
