@@ -8,7 +8,7 @@ from functools import cache
 from pathlib import Path
 from types import ModuleType
 
-from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, PAGES, PROXY, RAFT, SITES, STORE
+from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, HEALTHY_DAY, PAGES, PROXY, RAFT, SITES, STORE
 from trmq_specs.citations import ANCHOR, CITATION, TITLES, label
 from trmq_specs.clause import REGISTRY, Clause
 from trmq_specs.pages import clauses, facts, prose
@@ -37,6 +37,7 @@ GROUPS = {
     "HEALING": HEALING,
     "SITES": SITES,
     "PROXY": PROXY,
+    "HEALTHY_DAY": HEALTHY_DAY,
     "RAFT": RAFT,
     "CONTROLLER": CONTROLLER,
     "FEATURES": FEATURES,

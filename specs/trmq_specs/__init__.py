@@ -16,6 +16,7 @@ from . import (
     elections,
     ha_transfer,
     healing,
+    healthy_day,
     loss,
     once,
     order,
@@ -67,7 +68,7 @@ FEATURE_PAGES: tuple[ModuleType, ...] = (
     applications,
 )
 """Each of these pages has its own events and its own story."""
-PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, healing, sites, proxy, raft, controller, *FEATURE_PAGES)
+PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, healing, sites, proxy, healthy_day, raft, controller, *FEATURE_PAGES)
 STORE = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in STORE_PAGES})
 ELECTIONS = tuple(
     id for id, clause in REGISTRY.items() if clause.page == "elections" or (clause.page == "order" and clause.modes == ELECTED)
@@ -76,7 +77,8 @@ ELECTIONS = tuple(
 HEALING = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == healing.__name__)
 SITES = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == sites.__name__)
 PROXY = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == proxy.__name__)
+HEALTHY_DAY = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == healthy_day.__name__)
 RAFT = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == raft.__name__)
 CONTROLLER = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == controller.__name__)
 FEATURES = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in FEATURE_PAGES})
-CLUSTER = tuple(id for id in REGISTRY if id not in STORE + ELECTIONS + HEALING + SITES + PROXY + RAFT + CONTROLLER + FEATURES)
+CLUSTER = tuple(id for id in REGISTRY if id not in STORE + ELECTIONS + HEALING + SITES + PROXY + HEALTHY_DAY + RAFT + CONTROLLER + FEATURES)

@@ -29,13 +29,14 @@ from chaos.store_faults import upkeep
 from simulated.controller import random_requests
 from simulated.failover import healing_stories, stories
 from simulated.failover.sites import stories as site_stories
+from simulated.healthy_day import stories as day_stories
 from simulated.raft import stories as raft_stories
 from simulated.relay import stories as proxy_stories
 from support.seeded import Bug, load_bugs
 from trmq.log.durability import marks
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim import play as event_sim
-from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, PAGES, PROXY, RAFT, SITES, STORE, pages
+from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, HEALTHY_DAY, PAGES, PROXY, RAFT, SITES, STORE, pages
 from trmq_specs.clause import REGISTRY, Verdict
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
@@ -71,6 +72,7 @@ SUBJECTS = (
     (load_bugs("simulated.failover.healing_bugs"), healing_stories.SCENARIOS, HEALING),
     (load_bugs("simulated.failover.sites.clause_bugs"), site_stories.SCENARIOS, SITES),
     (load_bugs("simulated.relay"), proxy_stories.SCENARIOS, PROXY),
+    (load_bugs("simulated.healthy_day"), day_stories.SCENARIOS, HEALTHY_DAY),
 )
 """The seeded bugs, the stories and the clauses of each subject."""
 Key = tuple[str, str]

@@ -37,7 +37,8 @@ class PushConsumer:
     def __init__(self, link: Link, settings: Settings, observer: Observer, rng: random.Random) -> None:
         self._link, self._settings = link, settings
         self._member = Member(link, settings, observer, rng, Producer(link), link.host.wall_ms())
-        self._topics = (settings.topic,) if settings.only_queue else (settings.topic, settings.retry_topic)
+        self._broadcasts = settings.file is not None
+        self._topics = (settings.topic,) if settings.only_queue or self._broadcasts else (settings.topic, settings.retry_topic)
         self._readers: dict[MessageQueue, QueueReader] = {}
         self._running, self._between_polls = trio.CancelScope(), trio.CancelScope()
         self._rebalance_wanted = trio.Event()
@@ -112,7 +113,8 @@ class PushConsumer:
         settings = self._settings
         topics = [SubscriptionData(topic=topic, sub_string="*", sub_version=self._member.sub_version) for topic in self._topics]
         start = "CONSUME_FROM_FIRST_OFFSET" if settings.from_first else "CONSUME_FROM_LAST_OFFSET"
-        group = ConsumerData(settings.group, consume_from_where=start, subscription_data_set=topics)
+        model = "BROADCASTING" if self._broadcasts else "CLUSTERING"
+        group = ConsumerData(settings.group, message_model=model, consume_from_where=start, subscription_data_set=topics)
         body = encode_body(HeartbeatData(client_id=settings.client_id, consumer_data_set=[group]))
         await self._link.ask(address, RequestCode.HEART_BEAT, None, body)
 
@@ -137,22 +139,26 @@ class PushConsumer:
 
     async def _rebalance(self, topic: str) -> None:
         """Without a list of the members, the consumer keeps its queues."""
-        link, settings = self._link, self._settings
+        link = self._link
         if not link.readable(topic):
             await link.poll(topic)
         if not (queues := link.readable(topic)):
             return
-        _, address = self._member.choose(self._member.rng.choice(queues).broker_name)
-        answer = await link.ask(address, RequestCode.GET_CONSUMER_LIST_BY_GROUP, GetConsumerListByGroup(settings.group))
-        if answer is None or answer.code != ResponseCode.SUCCESS:
+        if (mine := queues if self._broadcasts else await self._share_of(queues)) is None:
             return
-        mine = share(queues, decode_body(answer.body, ConsumerList).consumer_id_list, settings.client_id)
         for queue, reader in self._readers.items():
             if queue.topic == topic and queue not in mine:
                 reader.dropped.set()
         for queue in mine:
             if queue not in self._readers or self._readers[queue].ended.is_set():
                 self._take(queue)
+
+    async def _share_of(self, queues: list[MessageQueue]) -> list[MessageQueue] | None:
+        _, address = self._member.choose(self._member.rng.choice(queues).broker_name)
+        answer = await self._link.ask(address, RequestCode.GET_CONSUMER_LIST_BY_GROUP, GetConsumerListByGroup(self._settings.group))
+        if answer is None or answer.code != ResponseCode.SUCCESS:
+            return None
+        return share(queues, decode_body(answer.body, ConsumerList).consumer_id_list, self._settings.client_id)
 
     def _take(self, queue: MessageQueue) -> None:
         self._readers[queue] = QueueReader(self._member, queue)

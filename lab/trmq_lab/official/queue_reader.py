@@ -60,6 +60,8 @@ class Settings:
     """The pause after a request for a queue has failed."""
     only_queue: MessageQueue | None = None
     """The consumer takes this queue without a rebalance, and reads no retry topic."""
+    file: dict[MessageQueue, int] | None = None
+    """With it, the consumer broadcasts: it keeps its offsets here, and reads no retry topic."""
 
     @property
     def retry_topic(self) -> str:
@@ -157,12 +159,17 @@ class QueueReader:
             await self._commit(self._finished)
 
     async def _commit(self, offset: int) -> None:
+        if self._settings.file is not None:
+            self._settings.file[self._queue] = offset
+            return
         _, address = self._member.choose(self._queue.broker_name)
         fields = UpdateConsumerOffset(self._settings.group, self._queue.topic, self._queue.queue_id, offset)
         await self._link.tell(address, RequestCode.UPDATE_CONSUMER_OFFSET, fields)
 
     async def _start_offset(self) -> int | None:
         link, settings, queue = self._link, self._settings, self._queue
+        if settings.file is not None:
+            return settings.file[queue] if queue in settings.file else await self._first_offset()
         _, address = self._member.choose(queue.broker_name)
         fields = QueryConsumerOffset(settings.group, queue.topic, queue.queue_id)
         if (answer := await link.ask(address, RequestCode.QUERY_CONSUMER_OFFSET, fields, within=QUERY_S)) is None:
@@ -171,6 +178,10 @@ class QueueReader:
             return int(answer.ext["offset"])
         if answer.code != ResponseCode.QUERY_NOT_FOUND and link.habits.refused_offset_query == "wait":
             return None
+        return await self._first_offset()
+
+    async def _first_offset(self) -> int | None:
+        link, settings, queue = self._link, self._settings, self._queue
         if settings.from_first or queue.topic == settings.retry_topic:
             return 0
         answer = await link.ask(self._master, RequestCode.GET_MAX_OFFSET, GetMaxOffset(queue.topic, queue.queue_id))
@@ -191,13 +202,14 @@ class QueueReader:
     async def _pull(self, offset: int) -> bool:
         """Returns whether the next pull follows at once."""
         broker_id, address = self._member.choose(self._queue.broker_name, self._suggested)
+        commits = self._finished and broker_id == MASTER and self._settings.file is None
         fields = PullMessage(
             consumer_group=self._settings.group,
             topic=self._queue.topic,
             queue_id=self._queue.queue_id,
             queue_offset=offset,
             max_msg_nums=32,
-            sys_flag=PULL_SUSPEND | (PULL_COMMIT_OFFSET if self._finished and broker_id == MASTER else 0),
+            sys_flag=PULL_SUSPEND | (PULL_COMMIT_OFFSET if commits else 0),
             commit_offset=self._finished,
             suspend_timeout_millis=SUSPEND_S * 1000,
             sub_version=self._member.sub_version,

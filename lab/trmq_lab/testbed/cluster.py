@@ -21,7 +21,7 @@ from trmq_lab.testbed.plan import Plan
 from trmq_lab.testbed.servers import Servers
 from trmq_lab.testbed.settings import CONTROLLER_PORT, NAMES, PROXY, PROXY_PORT
 from trmq_lab.testbed.supervisor import Supervisor
-from trmq_specs.history import Event, History, NameServerStarted
+from trmq_specs.history import Event, History, NameServerStarted, NodeStopped
 from trmq_specs.proxy import MasterListed
 
 
@@ -37,6 +37,7 @@ class Testbed(Supervisor):
         self._config = config
         self._homes: dict[str, Servers] = {}
         self._names: NameServer | None = None
+        self._proxy: Relay | None = None
         if plan.tapped:
             assert plan.manual, "the observer cannot decode the replication of groups that elect"
             self.observer = Observer(self, lambda node: self.group_of(node).name, lambda node: node in self.serving)
@@ -110,11 +111,21 @@ class Testbed(Supervisor):
             vars(controller.state)["apply"] = partial(self._apply, host, controller, controller.state.apply)
             return controller
         if node == "proxy":
-            return Relay(host, BrokerConfig(bind_address=PROXY, namesrv_addr=f"{NAMES}:9876", remoting_listen_port=PROXY_PORT))
+            self._proxy = Relay(host, BrokerConfig(bind_address=PROXY, namesrv_addr=f"{NAMES}:9876", remoting_listen_port=PROXY_PORT))
+            return self._proxy
         if self.observer:
             self.note(NameServerStarted(node, trio.current_time()))
         self._names = NameServer(host, NamesrvConfig(bind_address=NAMES))
         return self._names
+
+    async def stop_proxy(self, down_s: float) -> None:
+        """As `trmq proxy` does at SIGTERM."""
+        assert self._proxy is not None
+        self.note_at("proxy", NodeStopped("proxy", "close", trio.current_time()))
+        self._down_s["proxy"] = down_s
+        await self._proxy.drain()
+        self.world.hosts["proxy"].crash()  # the end of a process closes its connections
+        self._on_exit("proxy")
 
     # --- observing
 

@@ -1,0 +1,273 @@
+"""# A day without a fault
+
+The other pages allow duplicates and delays, because a recoverable fault must lose no message (ref:articles#reliability). So they do not
+notice a defence that strikes when nothing has failed. This page does: without a fault, a consumer is never moved, held or given a message
+again, unless it or an operator causes that.
+
+A *planned change* is no fault. It is a clean restart of a broker or of the proxy, or a hand-over of the master's role. It lasts until the
+broker group is whole and listed again. A clean restart of a client is no fault either. The clauses judge a history up to its first fault.
+
+A consumer's *place* is the offset of its next message. The application may choose it, and an operator may reset it.
+
+Source: ref:client#4, #5.
+
+**Not promised**:
+
+- Anything about a rebalance between running members, a failed message, a rate limit or an expired message. Other pages have these.
+- Anything about consumers that pop.
+- That a commit arrives during a planned change, or in time if an official client's old route leads it to a former master.
+- A quick end of the official clients' own waits: 3 s after an error, and up to 30 s for the next route or heartbeat.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from math import inf
+
+from .clause import ELECTED, MODES, Witnesses, clause, once_per_history
+from .history import History
+from .history.event import FeatureEvent, event
+from .history.faults import Faults
+
+SOURCE, EVERYWHERE = "ref:client#4", (*MODES, *ELECTED)
+PLANNED = ("close", "transfer")
+PROMPT_S = 1.0
+"""It covers a few round trips and syncs."""
+FINDS_S = 35.0
+"""An official client polls its routes and sends a heartbeat every 30 s, and pauses for 3 s after an error."""
+
+
+@event
+class PlannedChange(FeatureEvent):
+    what: str
+    began: float
+    at: float
+
+
+@event
+class OffsetStored(FeatureEvent):
+    """A producer has heard that the history's one queue has a message at this offset."""
+
+    offset: int
+    at: float
+
+
+@event
+class ConsumerRuns(FeatureEvent):
+    """Its process has started. Each consumer is the only member of its group, and keeps its name across a restart."""
+
+    consumer: str
+    at: float
+
+
+@event
+class PlaceChosen(FeatureEvent):
+    consumer: str
+    offset: int
+    at: float
+    by_operator: bool = False
+
+
+@event
+class OffsetGiven(FeatureEvent):
+    """The application has got the message at this offset, and has finished it."""
+
+    consumer: str
+    offset: int
+    at: float
+
+
+@event
+class PullReturned(FeatureEvent):
+    """A pull has its answer. `moved_to` is set if that names another offset, or is PULL_OFFSET_MOVED.
+
+    `is_anonymous`: it had no subscription, and the consumer had sent no heartbeat on its connection.
+    """
+
+    consumer: str
+    asked: int
+    has_messages: bool
+    moved_to: int | None
+    began: float
+    at: float
+    is_anonymous: bool = False
+    remark: str = ""
+
+
+@event
+class CommitSent(FeatureEvent):
+    consumer: str
+    offset: int
+    at: float
+    is_at_slave: bool = False
+
+
+@event
+class CommitRead(FeatureEvent):
+    """The answer to the consumer's query for its group's offset. None: the group has none."""
+
+    consumer: str
+    offset: int | None
+    began: float
+    at: float
+    is_at_slave: bool = False
+
+
+@event
+class DayEnded(FeatureEvent):
+    at: float
+
+
+class Places:
+    """Model: the offset that each consumer gets next. Messages that are on their way may still come after a reset."""
+
+    def __init__(self) -> None:
+        self.next: dict[str, int] = {}
+        self.pending: defaultdict[str, set[int]] = defaultdict(set)
+        """The places to which it may still go back."""
+        self.resets: defaultdict[str, list[PlaceChosen]] = defaultdict(list)
+        self.commits: defaultdict[str, list[CommitSent]] = defaultdict(list)
+        self.since: dict[str, float] = {}
+        """When it last started, chose a place or got a message."""
+
+    def allowed(self, consumer: str) -> set[int]:
+        return {self.next[consumer], *self.pending[consumer]}
+
+    def step(self, one: object) -> None:
+        match one:
+            case ConsumerRuns():
+                self.since[one.consumer] = one.at
+            case PlaceChosen(by_operator=True):
+                self.pending[one.consumer].add(one.offset)
+                self.resets[one.consumer].append(one)
+            case PlaceChosen():
+                self.next[one.consumer], self.since[one.consumer] = one.offset, one.at
+            case PullReturned(moved_to=int(offset)) if any(reset.offset == offset for reset in self.resets[one.consumer]):
+                self.pending[one.consumer].add(offset)  # a master repeats a reset until it sees a pull there
+            case CommitSent():
+                self.commits[one.consumer].append(one)
+            case OffsetGiven():
+                if one.offset != self.next[one.consumer]:
+                    self.pending[one.consumer].discard(one.offset)
+                self.next[one.consumer], self.since[one.consumer] = one.offset + 1, one.at
+
+
+def healthy(history: History) -> Iterator[tuple[FeatureEvent, Places]]:
+    """The events before the first fault, each with the model before it."""
+    ends_at = min((span.began for span in Faults.of(history).spans if span.why not in PLANNED), default=inf)
+    places = Places()
+    for one in history.events:
+        if isinstance(one, FeatureEvent) and getattr(one, "at", inf) < ends_at:
+            yield one, places
+            places.step(one)
+
+
+@once_per_history
+def changes(history: History) -> list[PlannedChange]:
+    return list(history.all(PlannedChange))
+
+
+def meets_a_change(history: History, since: float, until: float) -> bool:
+    return any(change.began <= until and since <= change.at for change in changes(history))
+
+
+def due_at(history: History, usually_at: float, after_a_change_s: float) -> float:
+    """A deadline, as the planned changes move it."""
+    for change in changes(history):
+        if change.began <= usually_at:
+            usually_at = max(usually_at, change.at + after_a_change_s)
+    return usually_at
+
+
+def fresh_resets(history: History, places: Places, consumer: str, at: float) -> set[int]:
+    """The offsets of the resets that may still be taking effect."""
+    return {reset.offset for reset in places.resets[consumer] if at <= due_at(history, reset.at + FINDS_S, FINDS_S)}
+
+
+def may_be_lost(history: History, commit: CommitSent) -> bool:
+    return commit.is_at_slave or meets_a_change(history, commit.at, commit.at + PROMPT_S)
+
+
+def possible_commits(history: History, commits: list[CommitSent], at: float) -> set[int | None]:
+    """The newest commit that has surely arrived, and all later ones. Before any, a broker may have none, or answer 0."""
+    found: set[int | None] = set()
+    for commit in reversed(commits):
+        found.add(commit.offset)
+        if commit.at + PROMPT_S <= at and not may_be_lost(history, commit):
+            return found
+    return found | {None, 0}
+
+
+@clause(
+    "P-DAY-1",
+    "Without a fault, a consumer is never moved: no answer to a pull sends it elsewhere, no message is skipped, and the master returns the "
+    "group's last commit. A commit may take 1 s, and may be lost if it meets a planned change or goes to a slave. Exception: an operator "
+    "has reset the group to that offset within 35 s, which begin again after each planned change in them.",
+    source=SOURCE,
+    modes=EVERYWHERE,
+    mutants=("a_new_store_counts_as_a_loss", "a_clean_restart_counts_as_a_loss"),
+)
+def never_moved(history: History) -> Witnesses:
+    for one, places in healthy(history):
+        match one:
+            case PullReturned():
+                yield one, one.moved_to is None or one.moved_to in fresh_resets(history, places, one.consumer, one.at)
+            case OffsetGiven():
+                allowed = places.allowed(one.consumer)
+                yield one, one.offset in allowed or one.offset < max(allowed)
+            case CommitRead(is_at_slave=False):
+                possible = possible_commits(history, places.commits[one.consumer], one.began)
+                yield one, one.offset in possible | fresh_resets(history, places, one.consumer, one.at)
+
+
+@clause(
+    "P-DAY-2",
+    "Without a fault, a consumer is never held. A pull at a message that has been stored for 1 s gets messages within 1 s, unless it meets "
+    "a planned change, or the consumer has told its subscription neither in the pull nor on that connection. The application gets each "
+    "message within 1 s, or within 35 s after a planned change. Exception: a reset is taking effect (P-DAY-1).",
+    source=SOURCE,
+    kind="eventually",
+    modes=EVERYWHERE,
+    mutants=("a_pull_waits_for_a_heartbeat",),
+)
+def never_held(history: History) -> Witnesses:
+    stored_at = {one.offset: one.at for one in history.all(OffsetStored)}
+
+    def is_in_time(places: Places, consumer: str, offset: int, at: float) -> bool:
+        usually_at = max(stored_at[offset], places.since[consumer]) + PROMPT_S
+        return at <= due_at(history, usually_at, FINDS_S) or bool(fresh_resets(history, places, consumer, at))
+
+    for one, places in healthy(history):
+        match one:
+            case PullReturned() if fresh_resets(history, places, one.consumer, one.at):
+                pass
+            case PullReturned(is_anonymous=False, moved_to=None) if one.asked in stored_at:
+                visible_at = stored_at[one.asked] + PROMPT_S
+                is_prompt = one.at <= due_at(history, max(one.began + PROMPT_S, visible_at), PROMPT_S)
+                may_be_empty = one.at <= due_at(history, visible_at, 0) or meets_a_change(history, one.began - PROMPT_S, one.at)
+                yield one, is_prompt and (one.has_messages or may_be_empty)
+            case OffsetGiven() if one.offset in stored_at:
+                yield one, is_in_time(places, one.consumer, one.offset, one.at)
+            case DayEnded():
+                waiting = [(consumer, offset) for consumer, offset in places.next.items() if offset in stored_at]
+                yield from (((consumer, offset), is_in_time(places, consumer, offset, one.at)) for consumer, offset in waiting)
+
+
+@clause(
+    "P-DAY-3",
+    "Without a fault, a consumer gets no message again, also across its own clean restart. Exceptions: it has chosen that offset, an "
+    "operator has reset its group to it, or it starts after a last commit that may be lost (P-DAY-1).",
+    source=SOURCE,
+    modes=EVERYWHERE,
+    mutants=("a_new_store_counts_as_a_loss", "a_clean_restart_counts_as_a_loss"),
+)
+def never_again(history: History) -> Witnesses:
+    starts_at: dict[str, int | None] = {}
+    for one, places in healthy(history):
+        match one:
+            case CommitRead() if any(may_be_lost(history, commit) for commit in places.commits[one.consumer][-1:]):
+                starts_at[one.consumer] = one.offset
+            case OffsetGiven():
+                allowed = places.allowed(one.consumer)
+                yield one, one.offset == starts_at.pop(one.consumer, None) or one.offset in allowed or one.offset > max(allowed)
