@@ -9,6 +9,7 @@ from trmq.broker.clock import keeper
 from trmq.broker.timers import worker
 
 TESTS = "simulated/failover/test_group_clock.py::"
+HOURS_MS = 8 * 3_600_000
 OVERDUE = f"{TESTS}test_overdue_messages_come_soon_after_a_single_brokers_sleep_or_pause"
 
 
@@ -22,7 +23,7 @@ def a_single_broker_never_looks_at_its_clocks(patch: Patch) -> None:
     patch.setattr(keeper, "LOOK_ALONE_S", inf)
 
 
-@bug(tests=(f"{TESTS}test_after_the_pause_of_a_whole_group_only_the_dates_are_overdue[pause-1-manual]",))
+@bug(tests=(f"{TESTS}test_a_date_follows_each_correction_whatever_its_born_time_and_its_copies[manual-{HOURS_MS}]",))
 def a_date_keeps_its_delay(patch: Patch) -> None:
     patch.setattr(worker, "names_a_date", lambda properties: False)
 
