@@ -171,6 +171,7 @@ class BrokerConfig(ServerConfig):
         0, "seconds without a consumer after which an automatically created group is removed with its offsets; 0 for never"
     )
     default_topic_queue_nums: int = f.whole(8, "queues of an automatically created topic", 1, 65535)
+    enable_mixed_message_type: bool = f.flag(False, "a topic may get `message.type=MIXED`, which takes the same messages as no type")
     store_reply_message_enable: bool = f.flag(True, "keep a copy of each reply to a request in the cluster's reply topic")
     cluster_topic_enable: bool = f.flag(True, "the topic named after the cluster may be used as a template")
     broker_topic_enable: bool = f.flag(True, "the topic named after the broker may be used as a template")

@@ -17,7 +17,7 @@ from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 
 QUEUE_TYPE, BATCH_QUEUES = "queue.type", "BatchCQ"
-MESSAGE_TYPES = frozenset({"UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "LITE"})
+MESSAGE_TYPES = frozenset({"UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "LITE", "MIXED"})
 BOOLEAN = frozenset({"true", "false"})
 Values: TypeAlias = frozenset[str] | range | None
 TOPIC_VALUES: dict[str, Values] = {
@@ -90,6 +90,10 @@ def check_fixed(before: Mapping[str, str], after: Mapping[str, str]) -> None:
         if before.get(name, default) != after.get(name, default):
             remark = f"attempt to update an unchangeable attribute. key: {name}; create another topic"
             raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
+
+
+def is_mixed(config: TopicConfig | None) -> bool:
+    return config is not None and config.attributes.get("message.type") == "MIXED"
 
 
 def is_compacted(config: TopicConfig | None) -> bool:

@@ -146,9 +146,13 @@ def check_config(broker: BrokerState, config: TopicConfig) -> None:
         complaint = f"topicSysFlag of topic {topic} does not fit 32 bits"
     if complaint is None and config.topic_filter_type not in FILTER_TYPES:
         complaint = f"topicFilterType of topic {topic} is {config.topic_filter_type}, it must be one of {', '.join(FILTER_TYPES)}"
+    known = broker.topics.get(topic)
+    becomes_mixed = attributes.is_mixed(config) and not attributes.is_mixed(known)
+    if complaint is None and becomes_mixed and not broker.config.enable_mixed_message_type:
+        complaint = f"topic {topic} cannot have message.type=MIXED: set enableMixedMessageType=true, or leave the type out"
     if complaint is not None:
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
-    if (known := broker.topics.get(topic)) is not None:
+    if known is not None:
         attributes.check_fixed(known.attributes, config.attributes)
     attributes.check_policy(config, static=topic in broker.topics.mappings)
 
