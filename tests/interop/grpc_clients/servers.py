@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import socket
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
+from interop import jvm
 from process.rig.cluster import Cluster
-from process.rig.ports import LOOPBACK, free_port
+from process.rig.ports import LOOPBACK, free_port, free_ports
 from process.rig.processes import ServerProcess
 
 SHORT_TIMES = "--set", "minInvisibleTimeMillsForRecv=1000"
@@ -38,3 +40,30 @@ def serving(group: Cluster, *, proxy: bool) -> Iterator[str]:
             group.start()
         server.wait_until(lambda: listens(port), "the gRPC service")
         yield f"{LOOPBACK}:{port}"
+
+
+@contextmanager
+def apache_proxy(cluster: Cluster, **more: object) -> Iterator[tuple[ServerProcess, str]]:
+    """Yields it and its gRPC address. It has no setting for the address that it binds, so it listens on all."""
+    home, (port, remoting_port) = cluster.folder / "proxy", free_ports(2)
+    conf = home.with_suffix(".json")
+    settings = {
+        "namesrvAddr": cluster.name_server,
+        "rocketMQClusterName": "DefaultCluster",
+        "localServeAddr": LOOPBACK,
+        "remotingAccessAddr": LOOPBACK,
+        "grpcServerPort": port,
+        "remotingListenPort": remoting_port,
+        "minInvisibleTimeMillsForRecv": 1000,
+        "grpcClientConsumerMinLongPollingTimeoutMillis": 1000,
+    }
+    conf.write_text(json.dumps(settings | more))
+    java = "java", "-Xmx512m", *jvm.QUICK, f"-Duser.home={home}", f"-Drmq.logback.configurationFile={jvm.HERE / 'java' / 'logback.xml'}"
+    main = "-cp", jvm.proxy_class_path(), "org.apache.rocketmq.proxy.ProxyStartup", "-pm", "cluster", "-pc", str(conf)
+    proxy = ServerProcess([*java, *main], home, {"RMQ_PROXY_HOME": str(home)})
+    proxy.start()
+    try:
+        proxy.wait_until(lambda: listens(port) and listens(remoting_port), "Apache's proxy", 180, pause=0.1)
+        yield proxy, f"{LOOPBACK}:{port}"
+    finally:
+        proxy.kill()

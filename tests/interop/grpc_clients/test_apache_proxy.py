@@ -5,10 +5,9 @@ The stories mostly wait, so they run side by side, and each test waits for its o
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -16,12 +15,10 @@ import trmq.sync
 from interop import jvm
 from interop.jvm import DriverError
 from process.rig.cluster import Cluster
-from process.rig.ports import LOOPBACK, free_ports
-from process.rig.processes import ServerProcess
 from support.waiting import wait_until
 
 from .drivers import Driver, program
-from .servers import listens
+from .servers import apache_proxy
 from .stories import STORIES, Stage, Story, asynchronous_sends_reach_a_waiting_push_consumer
 
 SETTINGS = {"enablePropertyFilter": "true", "transactionTimeOut": 4000, "transactionCheckInterval": 1000, "transactionCheckMax": 100}
@@ -41,33 +38,6 @@ def a_topic_without_a_type_takes_only_normal_messages(stage: Stage) -> None:
     assert [m["id"] for m in stage.open("simple").take(1)] == [sent["id"]]
 
 
-@contextmanager
-def apache_proxy(cluster: Cluster) -> Iterator[str]:
-    """Yields its gRPC address. It has no setting for the address that it binds, so it listens on all."""
-    home, (port, remoting_port) = cluster.folder / "proxy", free_ports(2)
-    conf = home.with_suffix(".json")
-    settings = {
-        "namesrvAddr": cluster.name_server,
-        "rocketMQClusterName": "DefaultCluster",
-        "localServeAddr": LOOPBACK,
-        "remotingAccessAddr": LOOPBACK,
-        "grpcServerPort": port,
-        "remotingListenPort": remoting_port,
-        "minInvisibleTimeMillsForRecv": 1000,
-        "grpcClientConsumerMinLongPollingTimeoutMillis": 1000,
-    }
-    conf.write_text(json.dumps(settings))
-    java = "java", "-Xmx512m", *jvm.QUICK, f"-Duser.home={home}", f"-Drmq.logback.configurationFile={jvm.HERE / 'java' / 'logback.xml'}"
-    main = "-cp", jvm.proxy_class_path(), "org.apache.rocketmq.proxy.ProxyStartup", "-pm", "cluster", "-pc", str(conf)
-    proxy = ServerProcess([*java, *main], home, {"RMQ_PROXY_HOME": str(home)})
-    proxy.start()
-    try:
-        proxy.wait_until(lambda: listens(port) and listens(remoting_port), "Apache's proxy", 180, pause=0.1)
-        yield f"{LOOPBACK}:{port}"
-    finally:
-        proxy.kill()
-
-
 @pytest.fixture(scope="module")
 def played(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Played]:
     """Starts the stories that were selected."""
@@ -78,7 +48,7 @@ def played(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         stack.callback(cluster.start().stop)
         mq = stack.enter_context(trmq.sync.connect(cluster.name_server))
         mq.admin.create_topic("warm", queues=1, attributes={"message.type": "NORMAL"})
-        endpoint = stack.enter_context(apache_proxy(cluster))
+        _, endpoint = stack.enter_context(apache_proxy(cluster))
         driver = stack.enter_context(closing(Driver("java", cluster.folder / "java")))
         wait_until(
             lambda: driver.open("producer", endpoint, "warm").send("first"),
