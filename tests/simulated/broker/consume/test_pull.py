@@ -188,6 +188,7 @@ async def test_a_reset_is_told_until_somebody_goes_there(autojump_clock: MockClo
     async with running() as lab:
         client = await filled(lab, 5)
         lab.broker.offsets.reset("g", "T", 0, 1)
+        await client.heartbeat("g", {"T": "*"})
         for offset in (1, 4, 4):
             answer = await client.pull(offset=offset)
             assert answer.code == ResponseCode.PULL_OFFSET_MOVED
@@ -196,9 +197,18 @@ async def test_a_reset_is_told_until_somebody_goes_there(autojump_clock: MockClo
         assert (await client.pull(offset=4)).code == 0
 
 
-async def test_a_client_that_keeps_its_own_offsets_is_served_in_the_end(autojump_clock: MockClock) -> None:
+async def test_an_application_that_chooses_its_offsets_is_told_of_a_reset_once(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client = await filled(lab, 5)
+        lab.broker.offsets.reset("g", "T", 0, 1)
+        assert [(await client.pull(offset=4)).code for _ in range(3)] == [ResponseCode.PULL_OFFSET_MOVED, 0, 0]
+        assert not lab.broker.offsets.reset_pending("g", "T", 0)
+
+
+async def test_a_push_consumer_that_ignores_a_reset_is_served_in_the_end(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await filled(lab, 5)
+        await client.heartbeat("g", {"T": "*"})
         lab.broker.offsets.reset("g", "T", 0, 1)
         codes = [(await client.pull(offset=4)).code for _ in range(12)]
         assert codes == [ResponseCode.PULL_OFFSET_MOVED] * 10 + [0, 0]

@@ -371,6 +371,6 @@ async def test_a_queue_that_was_added_is_there_after_a_crash(autojump_clock: Moc
 async def test_a_topic_gets_the_type_mixed_only_with_its_key(autojump_clock, is_enabled, code):
     async with running(enable_mixed_message_type=is_enabled) as lab:
         client = await lab.client()
-        answer = await client.call(Code.UPDATE_AND_CREATE_TOPIC, topic_header("T", attributes="+message.type=MIXED"))
+        answer = await client.ask(Code.UPDATE_AND_CREATE_TOPIC, topic_header("T", attributes="+message.type=MIXED"))
         assert answer.code == code
         assert ("T" in lab.broker.topics) == is_enabled

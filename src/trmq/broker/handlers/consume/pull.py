@@ -49,7 +49,7 @@ from trmq.remoting import Answer, Connection, HandlerSteps, Job, failure
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, pull_answer
-from trmq.wire.headers.pull import OFFSET_RESET, OTHER_HISTORY, PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
+from trmq.wire.headers.pull import OFFSET_RESET, OTHER_HISTORY, PULL_COMMIT_OFFSET, PULL_LITE, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
 
 from .offset import finished_by
 from .static_pull import PartPull, check_end, pull_older
@@ -488,7 +488,9 @@ def _told_of_reset(broker: BrokerState, command: Command, header: PullMessage, o
         return _moved_answer(broker, command, header, offset, OFFSET_RESET, RETRY)
     # Open the queue before the reset is counted as announced. That may raise `NotInMemory`, and then this handler runs again.
     broker.store.queue(topic, queue_id)
-    reset = broker.offsets.tell_reset(group, topic, queue_id, None if held else offset)
+    is_plain_pull = header.sys_flag & (PULL_SUBSCRIPTION | PULL_COMMIT_OFFSET | PULL_LITE) == PULL_SUBSCRIPTION
+    application_chooses = is_plain_pull and (known is None or known.consume_type != "CONSUME_PASSIVELY")
+    reset = broker.offsets.tell_reset(group, topic, queue_id, None if held else offset, only_once=application_chooses)
     return None if reset is None else _moved_answer(broker, command, header, reset, OFFSET_RESET)
 
 
