@@ -56,6 +56,8 @@ SLOW_PARTS = {
         "interop/servers/test_healing.py",
         "interop/servers/test_remoting_proxy.py",
         "interop/servers/test_readme.py",
+        # Apache as the oracle
+        "interop/oracle/test_few_programs.py",
     ),
     "simulation": (
         "simulated/client",
@@ -67,7 +69,7 @@ SLOW_PARTS = {
     ),
     "chaos": ("chaos", "models"),
     "processes": ("host", "process"),
-    "clients": ("interop/clients", "interop/comparison", "interop/features", "interop/frameworks"),
+    "clients": ("interop/clients", "interop/comparison", "interop/features", "interop/frameworks", "interop/oracle"),
     "grpc": ("interop/grpc_clients",),
     "servers": ("interop/servers",),
     "drills": ("interop/servers/test_machines.py", "interop/servers/test_moving.py", "interop/servers/test_sites.py"),

@@ -28,6 +28,7 @@ WAITING = (
 """Folders and files whose tests mostly wait."""
 LONG = (
     "interop/servers/test_moving.py",
+    "interop/oracle/",
     "interop/grpc_clients/test_default_topic.py",
     "property/test_two_properties.py",
     "property/",

@@ -6,6 +6,7 @@ import argparse
 import random
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -14,20 +15,27 @@ from .programs import CLIENTS, Program, with_restarts
 from .search import Report, judge, warm_up
 from .sides import DEPLOYMENTS, TRMQS, staged
 
-ROUND = 1000
+ROUND = 900
 """So many programs share servers. A broker writes all its topics and groups at each change, so more would slow it down."""
 
 
 def search(options: argparse.Namespace, folder: Path) -> bool:
+    """The programs with a restart mostly wait for Apache's, so they have servers of their own, and run beside the others."""
     print(f"seed {options.seed}", flush=True)
-    report, began = Report(), time.monotonic()
-    programs = with_restarts(options.seed, options.programs, tuple(options.clients), options.restarts)
-    for first in range(0, len(programs), ROUND):
-        with staged(folder / str(first), options.clients, options.against) as stage:
-            warm_up(stage, options.clients)
-            judge(stage, programs[first : first + ROUND], report, max(0, options.shrink - len(report.different)))
-        played, seconds = min(first + ROUND, len(programs)), time.monotonic() - began
-        print(f"{played} programs in {seconds:.0f} s: {len(report.different)} different, {len(report.unsteady)} unsteady", flush=True)
+    began, programs = time.monotonic(), with_restarts(options.seed, options.programs, tuple(options.clients), options.restarts)
+
+    def play_rounds(name: str, chosen: list[Program]) -> Report:
+        report = Report()
+        for first in range(0, len(chosen), ROUND):
+            with staged(folder / f"{name}-{first}", options.clients, options.against) as stage:
+                warm_up(stage, options.clients)
+                judge(stage, chosen[first : first + ROUND], report, max(0, options.shrink - len(report.different)))
+            print(f"{min(first + ROUND, len(chosen))} {name} programs after {time.monotonic() - began:.0f} s", flush=True)
+        return report
+
+    with ThreadPoolExecutor() as threads:
+        restarting = threads.submit(play_rounds, "restarting", [program for program in programs if program.restart])
+        report = play_rounds("plain", [program for program in programs if not program.restart]) + restarting.result()
     print(report)
     return report.passes
 

@@ -16,7 +16,7 @@ from .sides import Stage
 
 Answers = list[Any]
 """One for each side. The first is Apache's."""
-CALL_S = 90
+CALL_S, RECONNECT_S = 90, 40
 READ_S = 3
 """For a table of the broker to show a one-way request, or the index a message."""
 PAUSE_S = 0.05
@@ -47,7 +47,20 @@ class Clients:
         self.names = [f"{side.name}-{number}" if client else side.name for side in stage.sides]
 
     def __call__(self, verb: str, **fields: Any) -> Answers:
-        return [answer(call) for call in self.begin(verb, **fields)]
+        calls = self.begin(verb, **fields)
+        return [self._connected(call, verb, name, fields) for call, name in zip(calls, self.names, strict=True)]
+
+    def at(self, side: int, verb: str, **fields: Any) -> Any:
+        name = self.names[side]
+        return self._connected(self.driver.begin(verb, name, **self.fields | fields), verb, name, fields)
+
+    def _connected(self, call: Future[Any], verb: str, name: str, fields: dict[str, Any]) -> Any:
+        """After a restart, gRPC fails all calls until its next try to connect. That pause grows with the time that the server was away."""
+        deadline = time.monotonic() + RECONNECT_S
+        while "UNAVAILABLE: io exception" in getattr(found := answer(call), "text", "") and time.monotonic() < deadline:
+            time.sleep(0.5)
+            call = self.driver.begin(verb, name, **self.fields | fields)
+        return found
 
     def begin(self, verb: str, **fields: Any) -> list[Future[Any]]:
         return [self.driver.begin(verb, name, **self.fields | fields) for name in self.names]

@@ -10,6 +10,9 @@ from support.manual_pages import section
 
 from .programs import Program, State
 
+MOVED = "OFFSET_ILLEGAL", 3
+"""That status of a pull in Java and in Go."""
+
 
 class Difference(NamedTuple):
     """The answers to the last step of the program."""
@@ -20,6 +23,10 @@ class Difference(NamedTuple):
 
     def __str__(self) -> str:
         return f'"{self.program}"\n    Apache: {_shown(self.apache)}\n    trmq:   {_shown(self.trmq)}'
+
+    @property
+    def text(self) -> str:
+        return "; ".join(self.program.steps)
 
     @property
     def verb(self) -> str:
@@ -54,12 +61,11 @@ def _gist(text: str) -> str:
 
 
 class Excuse(NamedTuple):
-    """`row` is the first cell of its row. With `changes_nothing`, both sides are still in the same state, and the program goes on."""
+    """`row` is the first cell of its row."""
 
     row: str
     applies: Callable[[Difference], bool]
     shown_by: str
-    changes_nothing: bool = False
 
 
 def commits_to_a_missing_queue(d: Difference) -> bool:
@@ -74,6 +80,48 @@ def asks_for_the_offset_in_an_empty_queue(d: Difference) -> bool:
     return d.verb == "committed" and d.queue_size == 0 and (d.apache, d.trmq) == (-1, 0)
 
 
+def pushes_from_beyond_the_end(d: Difference) -> bool:
+    """trmq's consumer has got all that Apache's has, and besides only messages of a queue whose offset was set beyond its end."""
+    if d.state.kind not in ("push", "orderly") or not _gets_more_messages(d):
+        return False
+    queues = {message.split()[1].partition("@")[0] for message in set(d.trmq) - set(d.apache)}
+    return queues - {"attempt"} <= d.state.set_beyond_the_end != set()
+
+
+def chooses_an_offset_after_a_reset_and_a_restart(d: Difference) -> bool:
+    """No consumer has read between the reset and the restart."""
+    before, _, after = d.text.partition("; restart ")
+    reads = r"; (open (?!plain|bare)|pull|longPull)"
+    is_pending = any(not re.search(reads, before[reset.end() :]) for reset in re.finditer(r"; reset", before))
+    return is_pending and re.search(r"; (setOffset|resetQueue|commit|pull|longPull|seek) ", after) is not None
+
+
+def reads_a_new_topic_from_an_old_offset(d: Difference) -> bool:
+    """The offset is one that the application has named, or one that a consumer has kept from the former topic."""
+    before, deletion, after = d.text.rpartition("; newTopic")
+    if not deletion:
+        return False
+    if d.verb in ("pull", "longPull"):
+        return isinstance(d.trmq, dict) and d.trmq["status"] in MOVED and d.trmq["next"] < int(d.words[1])
+    has_outlived_it = before.rfind("; open") > before.rfind("; close") or ("open broadcast" in before and d.state.kind == "broadcast")
+    return _gets_more_messages(d) and (has_outlived_it or "; seek " in after)
+
+
+def commits_to_a_new_topic(d: Difference) -> bool:
+    if not re.search(r"; newTopic.*; commit ", d.text):
+        return False
+    if d.verb in ("progress", "clone") and isinstance(d.apache, dict) and isinstance(d.trmq, dict):
+        return d.trmq.keys() == d.apache.keys() and all(d.trmq[queue] <= offset for queue, offset in d.apache.items())
+    if d.verb == "committed" and isinstance(d.apache, int) and isinstance(d.trmq, int):
+        return d.trmq < d.apache
+    return _gets_more_messages(d)
+
+
+def _gets_more_messages(d: Difference) -> bool:
+    are_deliveries = all(isinstance(answer, list) and all(str(one).startswith("m") for one in answer) for answer in (d.apache, d.trmq))
+    return are_deliveries and set(d.apache) < set(d.trmq)
+
+
 EXCUSES = (
     Excuse("A commit to a queue that the topic does not have", commits_to_a_missing_queue, "java-5: topic 1; setOffset 1 0"),
     Excuse("A reset to one beyond the end of a queue", resets_to_one_beyond_the_end, "java-5: topic 1; send sync 0 2 A; resetQueue 0 3"),
@@ -81,6 +129,26 @@ EXCUSES = (
         "The offset of a new consumer group in an empty queue",
         asks_for_the_offset_in_an_empty_queue,
         "java-5: topic 1; open plain * last; committed 0",
+    ),
+    Excuse(
+        "A push consumer whose offset is beyond the end of its queue",
+        pushes_from_beyond_the_end,
+        "java-5: topic 1; send sync 0 2 A; setOffset 0 6; open push * last; send sync 0 1 A",
+    ),
+    Excuse(
+        "A reset that no consumer has heard of when the broker restarts",
+        chooses_an_offset_after_a_reset_and_a_restart,
+        "java-5: topic 1; send sync 0 5 A; reset 0; restart broker; setOffset 0 3; progress",
+    ),
+    Excuse(
+        "A consumer's first pull in a topic that was deleted and created again",
+        reads_a_new_topic_from_an_old_offset,
+        "java-5: topic 1; send sync 0 3 A; open plain * last; pull 0 0 32; newTopic; send sync 0 5 A; pull 0 3 1",
+    ),
+    Excuse(
+        "A consumer's commit in such a topic, before its first pull",
+        commits_to_a_new_topic,
+        "java-5: topic 1; send sync 0 3 A; newTopic; send sync 0 5 A; open plain * last; commit 0 3; close; progress",
     ),
 )
 

@@ -12,10 +12,17 @@ SAME = {
     "a reset refuses one pull of a consumer with its own offsets": (
         "java-5: topic 1; send sync 0 5 A; open plain * last; reset 0; pull 0 3 1; pull 0 3 1; pull 0 3 1"
     ),
-    "a topic of the type MIXED takes a message group": "grpc: topic 1; send fifo 0 2 A; open simple * last; poll; ack",
 }
 """What a program shows -> the program."""
-SAME_AFTER_A_RESTART = {
-    "a lite pull consumer of Java 4 goes on": "java-4: topic 1; send sync 0 2 A; open assign * last; poll; restart proxy; send sync 0 1 A; poll",
-    "a new consumer of Go begins at once": "go: topic 1; send sync 0 2 A; open push * last; close; restart broker; send sync 0 1 A; open push * last",
+SLOW = {
+    "a topic of the type MIXED takes a message group": "grpc: topic 1; send fifo 0 2 A; open simple * last; poll; ack",
+    "a lite pull consumer of Java 4 goes on after a restart of the proxy": (
+        "java-4: topic 1; send sync 0 2 A; open assign * last; poll; restart proxy; send sync 0 1 A; poll"
+    ),
+    "a new consumer of Go begins at once after a hand-over": (
+        "go: topic 1; send sync 0 2 A; open push * last; close; restart broker; send sync 0 1 A; open push * last"
+    ),
 }
+"""The same for programs that need a restart, or Apache's proxy."""
+OUTLIVES_ITS_TOPIC = "java-5: topic 1; send sync 0 3 A; open push * last; newTopic; send sync 0 1 A"
+"""Only at trmq does the consumer get the new topic's first message. That is a listed difference."""

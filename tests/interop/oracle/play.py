@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from support.waiting import now_ms
 
-from .calls import PAUSE_S, READ_S, Answers, Clients, Refusal, agree, answer, until
+from .calls import PAUSE_S, READ_S, Answers, Clients, Refusal, agree, until
 from .programs import LISTENERS, LITE_PULL, PLAIN, TRANSACTIONS, Program
 from .sides import Stage
 
@@ -99,7 +99,9 @@ class Play:
         return answers
 
     def _write_topic(self, topic: str, queues: int, perm: int) -> Answers:
-        self.admin("topic", topic=topic, queues=queues, perm=perm, **({"type": "MIXED"} if self.is_grpc else {}))
+        only_transactions = self.program.has("send checked")  # Apache's proxy passes on the checks of no other type
+        kind = {"type": "TRANSACTION" if only_transactions else "MIXED"} if self.is_grpc and topic == self.topic else {}
+        self.admin("topic", topic=topic, queues=queues, perm=perm, **kind)
         return until(lambda: self.admin("route", topic=topic), lambda routes: all(one == [queues, perm] for one in routes), FACT_S)
 
     def do_queues(self, queues: int) -> Answers:
@@ -154,7 +156,7 @@ class Play:
     def do_restart(self, what: str) -> Answers:
         """Push consumers of Java 4 and Go are unknown to a broker until their next heartbeat, which may come later than at Apache."""
         self.wait_for_restart()
-        needs_heartbeat = self.program.client in ("java-4", "go") and self.kind not in LITE_PULL
+        needs_heartbeat = self.program.client in ("java-4", "go") and self.kind not in ("", *LITE_PULL)
         self.excused_until = time.monotonic() + HEARTBEAT_S * needs_heartbeat
         return until(lambda: self.admin("stored"), seconds=FACT_S)
 
@@ -288,9 +290,9 @@ class Play:
 
     def do_ack(self, verb: str = "ack") -> Answers:
         """Of each message that the simple consumer holds."""
-        driver, answers = self.consumer.driver, []
-        for name, held in zip(self.consumer.names, self.held, strict=True):
-            answers.append([answer(driver.begin(verb, name, handle=message["handle"], seconds=1)) for message in held])
+        answers = []
+        for side, held in enumerate(self.held):
+            answers.append([self.consumer.at(side, verb, handle=message["handle"], seconds=1) for message in held])
             held.clear()
         return answers
 
@@ -320,8 +322,8 @@ class Play:
             before, seen, now = seen, self._receive(), time.monotonic()
             changed = now if seen != before else changed
             oracle_changed = now if seen[0] != before[0] else oracle_changed
-            oracle_lags = bool(self.owed - self._counts()) or len(seen[0]) < max(map(len, seen))
-            if oracle_lags and now < began + ORACLE_S:
+            oracle_lags = len(seen[0]) < max(map(len, seen)) and self.program.has("reset ", "restart")
+            if (oracle_lags or self.owed - self._counts()) and now < began + ORACLE_S:
                 continue
             is_late = now > max(oracle_changed, self.excused_until) + LATE_S
             if is_late or (agree(seen) and now > changed + QUIET_S):

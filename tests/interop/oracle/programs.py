@@ -30,7 +30,7 @@ WAYS = {
     "java-5": (*_REMOTING_WAYS, "selector", "timer"),
     "java-4": (*_REMOTING_WAYS, "selector"),
     "go": _REMOTING_WAYS,
-    "grpc": ("sync", "async", "fifo", "timer", "failing", "poison", *TRANSACTIONS),
+    "grpc": ("sync", "async", "fifo", "timer", "failing", "poison", "commit", "rollback"),
 }
 """Client -> its ways to send. A listener fails a "failing" message once, and a "poison" message each time."""
 ONE_AT_A_TIME = ("delayed", "timer", "failing", "poison", *TRANSACTIONS)
@@ -100,6 +100,8 @@ class State:
     filter: str = ""
     tags: dict[str, str] = attrs.Factory(dict)
     """Queue -> the tags of its messages."""
+    set_beyond_the_end: set[str] = attrs.Factory(set)
+    """The queues in which the group has got an offset that was beyond their end."""
 
     @property
     def skipping(self) -> list[str]:
@@ -125,6 +127,8 @@ class State:
             self.has_popped |= self.kind == "pop" or (self.client == "grpc" and bool(self.kind))
         elif verb == "send" and words[0] != "rollback":
             self.tags[words[1]] = self.tags.get(words[1], "") + words[3] * int(words[2])
+        elif verb in ("commit", "setOffset", "resetQueue") and int(words[1]) > len(self.tags.get(words[0], "")):
+            self.set_beyond_the_end.add(words[0])
         elif verb == "newTopic":
             self.tags.clear()
         self.has_offsets |= verb in ("commit", "committed")
@@ -169,12 +173,15 @@ def programs(draw: st.DrawFn, client: str, restart: str) -> Program:
     dice = draw(st.randoms(use_true_random=True))
     values = VALUES | {"KIND": KINDS[client], "WAY": WAYS[client]}
     state, steps = State(client), []
+    has_only_transactions = client == "grpc" and dice.random() < 0.15
 
     def add(*templates: str) -> None:
         values["QUEUE"] = ["0"] * 16 + ["1"] * (8 if state.queues > 1 else 1)
         words = [dice.choice(values.get(word, [word])) for word in dice.choice(templates).split()]
         for queue in state.skipping * (words == ["close"]):
             add(f"send sync {queue} 1 A")
+        if words[0] == "send" and has_only_transactions:
+            words[1] = dice.choice(TRANSACTIONS)
         if words[0] == "send" and words[1] in ONE_AT_A_TIME:
             words[3] = "1"
         if state.take(step := " ".join(words)):
@@ -202,7 +209,7 @@ def draw(seed: int, count: int, clients: tuple[str, ...] = CLIENTS, restart: str
 
 
 def with_restarts(seed: int, count: int, clients: tuple[str, ...], share: float) -> list[Program]:
-    """Those with a restart come last, so that few restarts serve them all."""
+    """`count` programs, of which this share has a restart."""
     each = round(count * share / len(RESTARTS))
     restarting = [program for restart in RESTARTS for program in draw(seed, each, clients, restart)]
     return draw(seed, count - len(restarting), clients) + restarting

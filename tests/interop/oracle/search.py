@@ -27,15 +27,15 @@ UNSTEADY_FEW, UNSTEADY_SHARE = 4, 0.03
 
 @attrs.define
 class Outcome:
-    """`differences` has the first unlisted one of each deployment, and `excused` the rows of the table that applied to it."""
+    """By deployment: its unlisted difference, or the row of the table that excuses it."""
 
     program: Program
     differences: dict[str, Difference] = attrs.Factory(dict)
-    excused: dict[str, set[str]] = attrs.Factory(dict)
+    excused: dict[str, str] = attrs.Factory(dict)
 
 
 def compare(stage: Stage, program: Program, restart: Callable[[], None] = lambda: None) -> Outcome:
-    """A deployment is compared until its first difference, unless that one is listed and leaves both sides in the same state."""
+    """A deployment is compared until its first difference. After that, the two sides are in different states."""
     outcome, compared = Outcome(program), {at: side.name for at, side in enumerate(stage.sides) if at}
     with closing(Play(stage, program, restart).steps()) as steps:
         for step, answers in steps:
@@ -44,11 +44,10 @@ def compare(stage: Stage, program: Program, restart: Callable[[], None] = lambda
                     continue
                 difference = Difference(program._replace(steps=program.steps[: step + 1]), answers[0], answers[at])
                 if excuse := excuse_for(difference):
-                    outcome.excused.setdefault(name, set()).add(excuse.row)
+                    outcome.excused[name] = excuse.row
                 else:
                     outcome.differences[name] = difference
-                if not (excuse and excuse.changes_nothing):
-                    del compared[at]
+                del compared[at]
             if not compared:
                 break
     return outcome
@@ -115,6 +114,9 @@ class Report:
     different: list[tuple[str, Difference]] = attrs.Factory(list)
     unsteady: list[tuple[str, Difference]] = attrs.Factory(list)
 
+    def __add__(self, other: Report) -> Report:
+        return Report(self.counts + other.counts, self.rows + other.rows, self.different + other.different, self.unsteady + other.unsteady)
+
     @property
     def passes(self) -> bool:
         return not self.different and len(self.unsteady) <= UNSTEADY_FEW + UNSTEADY_SHARE * self.counts.total()
@@ -136,21 +138,23 @@ def _listed(verdict: str, found: list[tuple[str, Difference]]) -> list[str]:
 
 
 def judge(stage: Stage, programs: Sequence[Program], report: Report, shrinks: int = 0) -> list[Outcome]:
-    """Adds the programs to the report, and shrinks so many of their differences."""
+    """Adds the programs to the report, and shrinks so many of their differences. The outcomes keep only the steady ones."""
     outcomes = play_all(stage, programs)
     suspects = list({difference.program: None for outcome in outcomes for difference in outcome.differences.values()})
     replays = play_all(stage, suspects * REPLAYS)
     found = []
     for outcome in outcomes:
         for side in stage.sides[1:]:
-            rows, verdict = outcome.excused.get(side.name, ()), "same"
+            verdict = "same"
             if difference := outcome.differences.get(side.name):
                 repeats = all(replay.differences.get(side.name) == difference for replay in replays if replay.program == difference.program)
                 (found if repeats else report.unsteady).append((side.name, difference))
                 verdict = "different" if repeats else "unsteady"
-            elif rows:
+                if not repeats:
+                    del outcome.differences[side.name]
+            elif row := outcome.excused.get(side.name):
                 verdict = "listed"
-            report.rows.update(rows)
+                report.rows[row] += 1
             report.counts[outcome.program.client, side.name, verdict] += 1
     report.different += shrink(stage, found[:shrinks]) + found[shrinks:]
     return outcomes

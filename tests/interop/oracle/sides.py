@@ -30,6 +30,7 @@ SETTINGS = {
     "transactionOpMsgMaxSize": 1,  # until Apache has written an outcome, it checks again and stores a second copy
     "transactionOpBatchInterval": 3_600_000,  # so long after its last outcome, a thread of Apache's begins to spin
     "maxMessageSize": 65536,  # each thread of Apache's that stores a message takes a direct buffer of this size
+    "registerNameServerPeriod": 10_000,  # Apache's name server may miss a change of a topic until the next registration
     "enableMixedMessageType": "true",
     "transactionCheckMax": 100,
     "mappedFileSizeConsumeQueue": 6000,
