@@ -459,14 +459,16 @@ class OffsetTable(Table):
 
     def tell_reset(self, group: str, topic: str, queue_id: int, at: int | None, *, only_once: bool = False) -> int | None:
         """The reset offset for a consumer that pulls from `at`, or None if the reset is now complete. `at` is None for a pull that is older
-        than the reset. `only_once` is for an application that chooses its offsets: as at Apache, its next pull gets what it asks for."""
+        than the reset. `only_once` is for an application that chooses its offsets: as at Apache, one answer completes the reset."""
         key = f"{topic}@{group}"
         offset = self.resets[key][queue_id]
+        if only_once and at is not None:
+            return self.take_reset(group, topic, queue_id)
         told = self._resets_told.setdefault(key, {})
         count = told.get(queue_id, 0)
         # The reset is complete when a consumer pulls from its offset after it was announced. A pull that is there by chance does not
         # count, because that consumer may still commit its old position. A consumer that never follows must not block commits for ever.
-        if at is not None and count and (at == offset or only_once or count >= TOLD_MAX):
+        if at is not None and count and (at == offset or count >= TOLD_MAX):
             self.take_reset(group, topic, queue_id)
             return None
         told[queue_id] = count + 1

@@ -201,8 +201,9 @@ async def test_an_application_that_chooses_its_offsets_is_told_of_a_reset_once(a
     async with running() as lab:
         client = await filled(lab, 5)
         lab.broker.offsets.reset("g", "T", 0, 1)
-        assert [(await client.pull(offset=4)).code for _ in range(3)] == [ResponseCode.PULL_OFFSET_MOVED, 0, 0]
-        assert not lab.broker.offsets.reset_pending("g", "T", 0)
+        assert (await client.pull(offset=4)).code == ResponseCode.PULL_OFFSET_MOVED
+        assert not lab.broker.offsets.reset_pending("g", "T", 0), "so its commits count"
+        assert (await client.pull(offset=4)).code == 0
 
 
 async def test_a_push_consumer_that_ignores_a_reset_is_served_in_the_end(autojump_clock: MockClock) -> None:
