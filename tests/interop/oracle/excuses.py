@@ -108,8 +108,18 @@ def reads_a_new_topic_from_an_old_offset(d: Difference) -> bool:
 
 
 def commits_to_a_new_topic(d: Difference) -> bool:
-    if not re.search(r"; newTopic.*; commit ", d.text):
+    return re.search(r"; newTopic.*; commit ", d.text) is not None and _has_lower_offsets(d)
+
+
+def restarts_with_an_offset_beyond_the_end(d: Difference) -> bool:
+    steps, restart = d.program.steps, d.program.restart
+    if not restart:
         return False
+    before = d._replace(program=d.program._replace(steps=steps[: steps.index(restart)]))
+    return bool(before.state.set_beyond_the_end) and _has_lower_offsets(d)
+
+
+def _has_lower_offsets(d: Difference) -> bool:
     if d.verb in ("progress", "clone") and isinstance(d.apache, dict) and isinstance(d.trmq, dict):
         return d.trmq.keys() == d.apache.keys() and all(d.trmq[queue] <= offset for queue, offset in d.apache.items())
     if d.verb == "committed" and isinstance(d.apache, int) and isinstance(d.trmq, int):
@@ -139,6 +149,11 @@ EXCUSES = (
         "A reset that no consumer has heard of when the broker restarts",
         chooses_an_offset_after_a_reset_and_a_restart,
         "java-5: topic 1; send sync 0 5 A; reset 0; restart broker; setOffset 0 3; progress",
+    ),
+    Excuse(
+        "A group's offset is beyond the end of its queue when the broker restarts",
+        restarts_with_an_offset_beyond_the_end,
+        "java-5: topic 1; send sync 0 2 A; setOffset 0 6; restart broker; progress",
     ),
     Excuse(
         "A consumer's first pull in a topic that was deleted and created again",

@@ -157,7 +157,7 @@ class Play:
         """Push consumers of Java 4 and Go are unknown to a broker until their next heartbeat, which may come later than at Apache."""
         self.wait_for_restart()
         needs_heartbeat = self.program.client in ("java-4", "go") and self.kind not in ("", *LITE_PULL)
-        self.excused_until = time.monotonic() + HEARTBEAT_S * needs_heartbeat
+        self.excused_until = max(self.excused_until, time.monotonic() + HEARTBEAT_S * needs_heartbeat)
         return until(lambda: self.admin("stored"), seconds=FACT_S)
 
     # --- the producer
@@ -228,6 +228,9 @@ class Play:
         offsets = self.admin("progress")[0]
         fields = {"filter": SQL if filter == "sql" else filter, "sql": filter == "sql", "first": start == "first", "seconds": 1}
         answers = self.consumer.open("push" if kind == "fifo" else kind, queues=self.queues, **fields, **self.retries)
+        if filter == "sql" and kind in LISTENERS and self.program.client.startswith("java"):
+            # Java may skip the heartbeat that announces a new version of its subscription. Either broker then waits for the next.
+            self.excused_until = time.monotonic() + HEARTBEAT_S
         if isinstance(answers[0], Refusal):
             self.kind = ""
         elif kind == "plain" and filter == "sql":
