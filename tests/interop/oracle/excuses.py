@@ -81,11 +81,16 @@ def asks_for_the_offset_in_an_empty_queue(d: Difference) -> bool:
 
 
 def pushes_from_beyond_the_end(d: Difference) -> bool:
-    """trmq's consumer has got all that Apache's has, and besides only messages of a queue whose offset was set beyond its end."""
-    if d.state.kind not in ("push", "orderly") or not _gets_more_messages(d):
+    """The two sides differ only in the queues whose offset was set beyond their end."""
+    if not re.search(r"; (commit|setOffset|resetQueue) .*; open (push|orderly)", d.text) or not _has_lower_offsets(d):
         return False
-    queues = {message.split()[1].partition("@")[0] for message in set(d.trmq) - set(d.apache)}
-    return queues - {"attempt"} <= d.state.set_beyond_the_end != set()
+    if d.verb == "committed":
+        queues = {d.words[0]}
+    elif isinstance(d.apache, dict):
+        queues = {queue for queue, offset in d.apache.items() if d.trmq[queue] != offset}
+    else:
+        queues = {message.split()[1].partition("@")[0] for message in set(d.trmq) - set(d.apache)} - {"attempt"}
+    return bool(queues) and queues <= d.state.set_beyond_the_end
 
 
 def chooses_an_offset_after_a_reset_and_a_restart(d: Difference) -> bool:
@@ -143,7 +148,7 @@ EXCUSES = (
     Excuse(
         "A push consumer whose offset is beyond the end of its queue",
         pushes_from_beyond_the_end,
-        "java-5: topic 1; send sync 0 2 A; setOffset 0 6; open push * last; send sync 0 1 A",
+        "java-5: topic 1; send sync 0 2 A; setOffset 0 6; open push * last; close; progress",
     ),
     Excuse(
         "A reset that no consumer has heard of when the broker restarts",
