@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -61,11 +62,12 @@ def _gist(text: str) -> str:
 
 
 class Excuse(NamedTuple):
-    """`row` is the first cell of its row."""
+    """`row` is the first cell of its row. `is_slow`: the program needs a restart, or waits in vain for Apache."""
 
     row: str
     applies: Callable[[Difference], bool]
     shown_by: str
+    is_slow: bool = False
 
 
 def commits_to_a_missing_queue(d: Difference) -> bool:
@@ -82,7 +84,7 @@ def asks_for_the_offset_in_an_empty_queue(d: Difference) -> bool:
 
 def pushes_from_beyond_the_end(d: Difference) -> bool:
     """The two sides differ only in the queues whose offset was set beyond their end."""
-    if not re.search(r"; (commit|setOffset|resetQueue) .*; open (push|orderly)", d.text) or not _has_lower_offsets(d):
+    if not re.search(r"; (commit|setOffset|resetQueue) .*; open (push|orderly|pop|fifo|simple)", d.text) or not _has_lower_offsets(d):
         return False
     if d.verb == "committed":
         queues = {d.words[0]}
@@ -90,6 +92,8 @@ def pushes_from_beyond_the_end(d: Difference) -> bool:
         queues = {queue for queue, offset in d.apache.items() if d.trmq[queue] != offset}
     else:
         queues = {message.split()[1].partition("@")[0] for message in set(d.trmq) - set(d.apache)} - {"attempt"}
+        if d.program.client == "grpc":  # it names no queue, and its topic has only one
+            queues = {"0"}
     return bool(queues) and queues <= d.state.set_beyond_the_end
 
 
@@ -124,6 +128,17 @@ def restarts_with_an_offset_beyond_the_end(d: Difference) -> bool:
     return bool(before.state.set_beyond_the_end) and _has_lower_offsets(d)
 
 
+def resets_a_running_consumer(d: Difference) -> bool:
+    return d.verb == "reset" and d.state.kind in ("push", "orderly") and _gets_more_messages(d)
+
+
+def sends_to_a_new_read_only_topic(d: Difference) -> bool:
+    before, deletion, after = d.text.rpartition("; newTopic")
+    began_read_only = bool(deletion) and re.findall(r"; perm (\d)", before)[-1:] == ["4"] and "; perm 6" not in after
+    is_refused = d.verb == "send" and (d.trmq[0] == "error 16" or d.words[0] == "oneway" or d.program.client == "go")
+    return began_read_only and is_refused and d.trmq[-1] != d.apache[-1]
+
+
 def _has_lower_offsets(d: Difference) -> bool:
     if d.verb in ("progress", "clone") and isinstance(d.apache, dict) and isinstance(d.trmq, dict):
         return d.trmq.keys() == d.apache.keys() and all(d.trmq[queue] <= offset for queue, offset in d.apache.items())
@@ -134,7 +149,7 @@ def _has_lower_offsets(d: Difference) -> bool:
 
 def _gets_more_messages(d: Difference) -> bool:
     are_deliveries = all(isinstance(answer, list) and all(str(one).startswith("m") for one in answer) for answer in (d.apache, d.trmq))
-    return are_deliveries and set(d.apache) < set(d.trmq)
+    return are_deliveries and Counter(d.apache) < Counter(d.trmq)
 
 
 EXCUSES = (
@@ -146,7 +161,7 @@ EXCUSES = (
         "java-5: topic 1; open plain * last; committed 0",
     ),
     Excuse(
-        "A push consumer whose offset is beyond the end of its queue",
+        "A push or pop consumer whose offset is beyond the end of its queue",
         pushes_from_beyond_the_end,
         "java-5: topic 1; send sync 0 2 A; setOffset 0 6; open push * last; close; progress",
     ),
@@ -154,11 +169,13 @@ EXCUSES = (
         "A reset that no consumer has heard of when the broker restarts",
         chooses_an_offset_after_a_reset_and_a_restart,
         "java-5: topic 1; send sync 0 5 A; reset 0; restart broker; setOffset 0 3; progress",
+        is_slow=True,
     ),
     Excuse(
         "A group's offset is beyond the end of its queue when the broker restarts",
         restarts_with_an_offset_beyond_the_end,
         "java-5: topic 1; send sync 0 2 A; setOffset 0 6; restart broker; progress",
+        is_slow=True,
     ),
     Excuse(
         "A consumer's first pull in a topic that was deleted and created again",
@@ -169,6 +186,17 @@ EXCUSES = (
         "A consumer's commit in such a topic, before its first pull",
         commits_to_a_new_topic,
         "java-5: topic 1; send sync 0 3 A; newTopic; send sync 0 5 A; open plain * last; commit 0 3; close; progress",
+    ),
+    Excuse(
+        "A send with an old route to a topic that was created again as read-only",
+        sends_to_a_new_read_only_topic,
+        "java-5: topic 1; send sync 0 1 A; perm 4; newTopic; send sync 0 1 A",
+    ),
+    Excuse(
+        "A reset while a push consumer runs",
+        resets_a_running_consumer,
+        "go: topic 1; send sync 0 3 A; open push * first; close; open push * last; reset 0",
+        is_slow=True,
     ),
 )
 

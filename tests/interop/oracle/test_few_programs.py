@@ -13,7 +13,7 @@ from .sides import TRMQS, staged
 CLIENTS = "java-5", "java-4", "go"
 DRAWN = 18
 SEED = 1
-QUICK_EXCUSES = [excuse for excuse in EXCUSES if "restart" not in excuse.shown_by]
+QUICK_EXCUSES = [excuse for excuse in EXCUSES if not excuse.is_slow]
 
 
 def is_quick(program: Program) -> bool:

@@ -33,7 +33,7 @@ def test_a_difference_without_a_row_is_found_and_shrunk(stage, monkeypatch):
 def test_no_program_shows_an_unlisted_difference(stage, seed):
     """The pinned programs are in the same test, so that they share the restarts."""
     expected = {program: {} for program in SLOW.values()}
-    expected |= {excuse.shown_by: dict.fromkeys(TRMQS, excuse.row) for excuse in excuses.EXCUSES if "restart" in excuse.shown_by}
+    expected |= {excuse.shown_by: dict.fromkeys(TRMQS, excuse.row) for excuse in excuses.EXCUSES if excuse.is_slow}
     (old_offset,) = (excuse.row for excuse in excuses.EXCUSES if excuse.applies is excuses.reads_a_new_topic_from_an_old_offset)
     expected[OUTLIVES_ITS_TOPIC] = dict.fromkeys(TRMQS, old_offset)
     report, pinned = Report(), list(map(Program.parse, expected))
