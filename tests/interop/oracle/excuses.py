@@ -84,7 +84,7 @@ def asks_for_the_offset_in_an_empty_queue(d: Difference) -> bool:
 
 def pushes_from_beyond_the_end(d: Difference) -> bool:
     """The two sides differ only in the queues whose offset was set beyond their end."""
-    if not re.search(r"; (commit|setOffset|resetQueue) .*; open (push|orderly|pop|fifo|simple)", d.text) or not _has_lower_offsets(d):
+    if not re.search(r"; (commit|setOffset|resetQueue) .*; open (push|orderly|pop)", d.text) or not _has_lower_offsets(d):
         return False
     if d.verb == "committed":
         queues = {d.words[0]}
@@ -92,8 +92,6 @@ def pushes_from_beyond_the_end(d: Difference) -> bool:
         queues = {queue for queue, offset in d.apache.items() if d.trmq[queue] != offset}
     else:
         queues = {message.split()[1].partition("@")[0] for message in set(d.trmq) - set(d.apache)} - {"attempt"}
-        if d.program.client == "grpc":  # it names no queue, and its topic has only one
-            queues = {"0"}
     return bool(queues) and queues <= d.state.set_beyond_the_end
 
 
@@ -135,8 +133,10 @@ def resets_a_running_consumer(d: Difference) -> bool:
 def sends_to_a_new_read_only_topic(d: Difference) -> bool:
     before, deletion, after = d.text.rpartition("; newTopic")
     began_read_only = bool(deletion) and re.findall(r"; perm (\d)", before)[-1:] == ["4"] and "; perm 6" not in after
-    is_refused = d.verb == "send" and (d.trmq[0] == "error 16" or d.words[0] == "oneway" or d.program.client == "go")
-    return began_read_only and is_refused and d.trmq[-1] != d.apache[-1]
+    if not began_read_only or d.verb != "send" or not all(one and isinstance(one[-1], dict) for one in (d.apache, d.trmq)):
+        return False
+    hides_the_code = d.words[0] == "oneway" or d.program.client == "go"
+    return (hides_the_code or d.trmq[0] == "error 16") and d.trmq[-1] != d.apache[-1]
 
 
 def _has_lower_offsets(d: Difference) -> bool:
