@@ -84,7 +84,7 @@ def asks_for_the_offset_in_an_empty_queue(d: Difference) -> bool:
 
 def pushes_from_beyond_the_end(d: Difference) -> bool:
     """The two sides differ only in the queues whose offset was set beyond their end."""
-    if not re.search(r"; (commit|setOffset|resetQueue) .*; open (push|orderly|pop)", d.text) or not _has_lower_offsets(d):
+    if not re.search(r"; (commit|setOffset|resetQueue) .*; open (push|orderly)", d.text) or not _has_lower_offsets(d):
         return False
     if d.verb == "committed":
         queues = {d.words[0]}
@@ -161,7 +161,7 @@ EXCUSES = (
         "java-5: topic 1; open plain * last; committed 0",
     ),
     Excuse(
-        "A push or pop consumer whose offset is beyond the end of its queue",
+        "A push consumer whose offset is beyond the end of its queue",
         pushes_from_beyond_the_end,
         "java-5: topic 1; send sync 0 2 A; setOffset 0 6; open push * last; close; progress",
     ),

@@ -93,10 +93,7 @@ class Play:
         return self.do_queues(queues)
 
     def _write_group(self) -> Answers:
-        answers = self.admin("group", enabled=self.enabled, orderly=self.program.has("open fifo"), **self.retries)
-        if self.program.has("open pop"):
-            self.admin("popMode")
-        return answers
+        return self.admin("group", enabled=self.enabled, orderly=self.program.has("open fifo"), **self.retries)
 
     def _write_topic(self, topic: str, queues: int, perm: int) -> Answers:
         only_transactions = self.program.has("send checked")  # Apache's proxy passes on the checks of no other type
@@ -225,6 +222,11 @@ class Play:
     def do_open(self, kind: str, filter: str, start: str) -> Answers:
         """A consumer that assigns its queues has no filter. "sql" selects the messages of the tag A by a property."""
         self.consumer, self.kind, self.filter = self._clients(), kind, "*" if kind == "assign" else filter
+        if kind == "pop":
+            modes = self.admin("popMode")
+            assert modes[0] is True, "the consumer would pull instead"
+            if not agree(modes):
+                return modes
         offsets = self.admin("progress")[0]
         fields = {"filter": SQL if filter == "sql" else filter, "sql": filter == "sql", "first": start == "first", "seconds": 1}
         answers = self.consumer.open("push" if kind == "fifo" else kind, queues=self.queues, **fields, **self.retries)
