@@ -59,6 +59,7 @@ class Play:
         self.consumed: set[str] = set()
         self.held: list[list[dict[str, Any]]] = [[] for _ in stage.sides]
         self.excused_until = 0.0
+        self.has_unheard_reset = False
 
     def steps(self) -> Iterator[tuple[int, Answers]]:
         """The answers of each step, by its index. While a listener runs, a step has a second answer: all that it has heard."""
@@ -140,10 +141,11 @@ class Play:
         return self.admin("setOffset", queue=queue, offset=offset)
 
     def do_resetQueue(self, queue: int, offset: int) -> Answers:
+        self.has_unheard_reset = True
         return self.admin("resetQueue", queue=queue, offset=offset)
 
     def do_reset(self, send: int) -> Answers:
-        heard = self._counts()
+        heard, self.has_unheard_reset = self._counts(), True
         answers = self.admin("reset", time=self._time(send))
         if self.kind in LISTENERS and isinstance(answers[0], dict):
             for queue, offset in answers[0].items():
@@ -230,9 +232,12 @@ class Play:
         offsets = self.admin("progress")[0]
         fields = {"filter": SQL if filter == "sql" else filter, "sql": filter == "sql", "first": start == "first", "seconds": 1}
         answers = self.consumer.open("push" if kind == "fifo" else kind, queues=self.queues, **fields, **self.retries)
-        if filter == "sql" and kind in LISTENERS and self.program.client.startswith("java"):
-            # Java may skip the heartbeat that announces a new version of its subscription. Either broker then waits for the next.
+        # Java may skip the heartbeat that announces a new version of its subscription. Either broker then waits for the next.
+        may_skip_heartbeat = filter == "sql" and self.program.client.startswith("java")
+        # A reset pauses a consumer for 10 s, and then until a rebalance. At Apache, a former member's pull may use the reset up.
+        if kind in LISTENERS and (may_skip_heartbeat or self.has_unheard_reset):
             self.excused_until = time.monotonic() + HEARTBEAT_S
+        self.has_unheard_reset &= kind in PLAIN
         if isinstance(answers[0], Refusal):
             self.kind = ""
         elif kind == "plain" and filter == "sql":
