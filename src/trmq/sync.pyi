@@ -809,8 +809,8 @@ class Reader:
         """The offset of the next message `getmany` returns of this queue."""
 
     def seek(self, queue: MessageQueue, offset: int) -> None:
-        """Go to `offset`. Below the queue's start, reading begins at the first message. Beyond the end, Apache's broker moves it to the
-        end. trmq's broker assumes a lost log and moves it back, as far as the first message, so that nothing is skipped."""
+        """Go to `offset`. Below the queue's start, reading begins at the first message. Beyond the end, the broker moves it to the end.
+        After a loss or the topic's deletion, trmq's broker moves it back to that event instead, so that nothing is skipped."""
 
     def seek_to_beginning(self, *queues: MessageQueue) -> None:
         """Go to the oldest message of these queues, or of all."""

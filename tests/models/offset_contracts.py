@@ -35,10 +35,10 @@ def no_change_no_doubt(facts: rule.Facts) -> rule.Verdict:
 
 
 def new_store_needs_evidence(facts: rule.Facts, change: rule.Change, at: int) -> rule.Verdict:
-    """A new store doubts only an older subscription, or a push consumer that has read beyond the queue's end.
+    """A new store doubts only an older subscription, or a broadcasting consumer that has read beyond the queue's end.
 
     pre: possible(facts) and facts.differs is None and change.is_new_store
-    pre: (facts.subscribed_ms == 0 or facts.subscribed_ms >= change.ms) and (not facts.is_push or facts.offset <= facts.end)
+    pre: (facts.subscribed_ms == 0 or facts.subscribed_ms >= change.ms) and (not facts.broadcasting or facts.offset <= facts.end)
     post: __return__ is rule.ACCEPT
     """
     return _judged(facts, change, at)
@@ -80,6 +80,7 @@ def old_consumer_skips_nothing(facts: rule.Facts, change: rule.Change, at: int) 
     pre: not (facts.chosen | facts.repeated | facts.served | facts.given_out)
     pre: not (change.has_expired | change.trail_is_newer | change.client_has_read)
     pre: not (change.group_has_read | change.group_is_newer) or facts.is_push or facts.broadcasting or 0 < facts.subscribed_ms < change.ms
+    pre: not change.is_deletion or facts.broadcasting or not facts.is_member or facts.subscribed_ms < change.ms
     pre: not change.is_new_store or 0 < facts.subscribed_ms < change.ms
     post: __return__ <= max(at, facts.committed)
     """
@@ -101,7 +102,7 @@ def filtered_reader_skips_nothing(facts: rule.Facts, change: rule.Change, at: in
     """A reader whose whole trail is older than a loss goes back to it, although the trail matches and its connection was served.
 
     pre: facts.differs is None and facts.same > 0 and facts.own_place and facts.committed == 0
-    pre: not (facts.chosen | facts.repeated | facts.given_out)
+    pre: not (facts.chosen | facts.repeated | facts.given_out | facts.is_member)
     pre: not (change.has_expired | change.trail_is_newer | change.client_has_read | change.is_new_store)
     post: __return__ <= max(facts.same, at)
     """

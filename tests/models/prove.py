@@ -72,7 +72,7 @@ PROOFS = (
     Proof("committed_by_majority", HERE, "trmq.replica.commit", "end > self.start and", "end >= self.start and"),
     Proof("resume_at", RULE, RULE, "else min(changed_at, finished)", "else max(changed_at, finished)"),
     Proof("no_change_no_doubt", OFFSETS, RULE, "facts.offset\n    return min(", "facts.committed\n    return min("),
-    Proof("new_store_needs_evidence", OFFSETS, RULE, "store = 0 < facts.subscribed_ms", "store = 0 <= facts.subscribed_ms"),
+    Proof("new_store_needs_evidence", OFFSETS, RULE, "return 0 < facts.subscribed_ms", "return 0 <= facts.subscribed_ms"),
     Proof("checked_once", OFFSETS, RULE, "client_has_read or is_checked_job", "client_has_read and is_checked_job"),
     Proof("insisting_wins", OFFSETS, RULE, " or (facts.repeated and not facts.is_push)", ""),
     Proof("mismatch_skips_nothing", OFFSETS, RULE, "<= changed_at <= facts.differs", "<= changed_at"),

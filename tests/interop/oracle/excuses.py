@@ -82,19 +82,6 @@ def asks_for_the_offset_in_an_empty_queue(d: Difference) -> bool:
     return d.verb == "committed" and d.queue_size == 0 and (d.apache, d.trmq) == (-1, 0)
 
 
-def pushes_from_beyond_the_end(d: Difference) -> bool:
-    """The two sides differ only in the queues whose offset was set beyond their end."""
-    if not re.search(r"; (commit|setOffset|resetQueue) .*; open (push|orderly)", d.text) or not _has_lower_offsets(d):
-        return False
-    if d.verb == "committed":
-        queues = {d.words[0]}
-    elif isinstance(d.apache, dict):
-        queues = {queue for queue, offset in d.apache.items() if d.trmq[queue] != offset}
-    else:
-        queues = {message.split()[1].partition("@")[0] for message in set(d.trmq) - set(d.apache)} - {"attempt"}
-    return bool(queues) and queues <= d.state.set_beyond_the_end
-
-
 def chooses_an_offset_after_a_reset_and_a_restart(d: Difference) -> bool:
     """No consumer has read between the reset and the restart."""
     before, _, after = d.text.partition("; restart ")
@@ -159,11 +146,6 @@ EXCUSES = (
         "The offset of a new consumer group in an empty queue",
         asks_for_the_offset_in_an_empty_queue,
         "java-5: topic 1; open plain * last; committed 0",
-    ),
-    Excuse(
-        "A push consumer whose offset is beyond the end of its queue",
-        pushes_from_beyond_the_end,
-        "java-5: topic 1; send sync 0 2 A; setOffset 0 6; open push * last; close; progress",
     ),
     Excuse(
         "A reset that no consumer has heard of when the broker restarts",

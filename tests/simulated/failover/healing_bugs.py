@@ -12,6 +12,7 @@ from trmq.broker.fitness import lateness, rule
 from trmq.broker.fitness.check import FitnessCheck
 from trmq.broker.handlers.admin import replica
 from trmq.broker.handlers.consume import pull
+from trmq.broker.tables.divergences import Divergences
 from trmq.broker.tables.log_start import LogStart
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.timers.service import TimerService
@@ -30,17 +31,22 @@ async def refuses(*_: object, **__: object) -> None:
     raise CannotFollow("run `trmq store resync`")
 
 
+def _slaves_hear_of_no_divergence(patch: Patch) -> None:
+    patch.setattr(replica, "with_divergences", lambda broker, answer: answer)
+    patch.setattr(Divergences, "replace", lambda table, text: iter(()))
+
+
 @bug("P-HEAL-1", "P-HEAL-2", stories=("random_failovers",))
 def a_new_master_moves_consumers_to_its_epoch(patch: Patch) -> None:
     """Each new master doubts all offsets beyond its log, and only the commit flag limits a move."""
     pin(patch, ReplicaState, "intact", False)
-    patch.setattr(replica, "told_to_slaves", lambda broker: None)
+    _slaves_hear_of_no_divergence(patch)
     patch.setattr(pull, "finished_by", lambda broker, header: header.commit_offset if header.sys_flag & PULL_COMMIT_OFFSET else None)
 
 
 @bug("P-HEAL-2", stories=("a_consumer_returns_two_masters_after_a_loss",))
 def only_the_first_master_knows_of_a_loss(patch: Patch) -> None:
-    patch.setattr(replica, "told_to_slaves", lambda broker: None)
+    _slaves_hear_of_no_divergence(patch)
 
 
 @bug("P-HEAL-3", stories=("a_slave_restarts_while_it_owes_a_commit",))

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from trmq_lab.healthy_day.search import HealthyDay
 from trmq_specs.history import History
 
-SEEDS = range(6)
+SEEDS = (*range(6), 22)
 """Each mode, and half of the runs behind the proxy."""
 
 

@@ -21,9 +21,11 @@ from trmq.broker.clients.history import ConnectionHistory, Served, remember
 from trmq.broker.clients.registry import version_ms
 from trmq.broker.state import BrokerState
 from trmq.broker.tables.divergences import ANY_MEMBER, NEVER_READ, Reading
+from trmq.errors import RemoteProtocolError
 from trmq.log import Queue
 from trmq.log.base.index_files import UNUSABLE
 from trmq.remoting import Connection
+from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.pull import CHOSEN_AGO_MS, OFFSET_CHOSEN, PULL_LITE, PULL_SUBSCRIPTION, UNPROVEN, PullMessage, UpdateConsumerOffset
 from trmq.wire.names import TOOLS_GROUP
@@ -189,10 +191,11 @@ def _changes(
         change = Change(
             ms=one.ms,
             age_ms=age_ms(broker, one.end, one.ms),
+            is_deletion=False,
             is_new_store=one.is_new_store,
             has_expired=has_expired(broker, one),
             trail_is_newer=trail.phy >= one.end,
-            group_is_newer=False,  # the entry of an older group may be lost with the log's end
+            group_is_newer=False,
             client_has_read=of_client.ms >= one.ms,
             group_has_read=of_group.ms >= one.ms,
         )
@@ -203,6 +206,7 @@ def _changes(
         change = Change(
             ms=broker.deleted.seen.get(header.topic, 0),
             age_ms=age,
+            is_deletion=True,
             is_new_store=False,
             has_expired=age > kept_ms(broker),
             trail_is_newer=trail.same > 0,
@@ -278,9 +282,18 @@ def _choice_precedes_topic(broker: BrokerState, command: Command, header: PullMe
 
 
 def commits_a_choice(broker: BrokerState, conn: Connection, command: Command, header: UpdateConsumerOffset) -> bool:
-    """Whether a seek or a tool such as `mqadmin cloneGroupOffset` sets this offset. A tool is no member, and waits for the answer."""
-    is_member = broker.clients.member(header.consumer_group, conn) is not None
-    return _is_chosen(broker, command) or (header.last_read is None and not is_member and command.awaits_answer)
+    """Whether a seek or a tool such as `mqadmin cloneGroupOffset` sets this offset. A tool is no member, and waits for the answer.
+
+    So may a Java application before its heartbeat. After a loss, a doubtful offset therefore raises `RemoteProtocolError` once."""
+    if _is_chosen(broker, command):
+        return True
+    if header.last_read is not None or broker.clients.member(header.consumer_group, conn) is not None or not command.awaits_answer:
+        return False
+    offset, key, refused = header.commit_offset, _correction(broker, header, "choice"), broker.divergences.refused
+    if broker.divergences.losses and refused.get(key) != offset and _check(broker, conn, header, offset, is_commit=True) is not ACCEPT:
+        remember(refused, key, offset)
+        raise RemoteProtocolError(f"offset {offset} may be of a lost part of the log: repeat this to insist", ResponseCode.SYSTEM_BUSY)
+    return True
 
 
 # --- consumers that have been checked

@@ -45,7 +45,7 @@ class Facts(NamedTuple):
     is_member: bool
     """A heartbeat on this connection has named its client id."""
     subscribed_ms: int
-    """When it subscribed, by its own word; or 0. A rebalance may renew that time, so it can only show that a consumer is old."""
+    """When it subscribed, by its own word; or 0. A rebalance may renew that time."""
     heartbeat_may_help: bool
     """It has not named itself on this connection, but soon will, and that may change the verdict."""
     served: bool
@@ -70,6 +70,7 @@ class Change(NamedTuple):
 
     ms: int
     age_ms: int
+    is_deletion: bool
     is_new_store: bool
     """The log began then, and may have replaced another one."""
     has_expired: bool
@@ -119,17 +120,27 @@ def may_precede(facts: Facts, change: Change) -> bool:
     """Whether the consumer may have its offset from before this change."""
     if change.trail_is_newer:
         return False
+    if change.is_new_store and not _shows_an_earlier_store(facts, change):
+        return False
     if facts.differs is not None:
         return True
-    if change.has_expired or (change.group_is_newer and shares_offsets(facts, change.ms) and not _is_beyond_the_end(facts)):
+    if change.has_expired:
         return False
     # Before its heartbeat, an older member looks like a job that has been checked.
     is_checked_job = change.group_has_read and shares_offsets(facts, change.ms) and (facts.is_member or change.age_ms > RETURN_MS)
-    if (change.client_has_read or is_checked_job) and not _is_beyond_the_end(facts):
-        return False
-    has_read_a_longer_queue = facts.is_push and not facts.is_commit and _is_beyond_the_end(facts)
-    shows_an_earlier_store = 0 < facts.subscribed_ms < change.ms or has_read_a_longer_queue
-    return shows_an_earlier_store or not change.is_new_store
+    return _is_beyond_the_end(facts) or not (change.client_has_read or is_checked_job or _is_newer(facts, change))
+
+
+def _shows_an_earlier_store(facts: Facts, change: Change) -> bool:
+    has_saved_a_longer_queue = facts.is_push and facts.broadcasting and _is_beyond_the_end(facts)
+    return 0 < facts.subscribed_ms < change.ms or has_saved_a_longer_queue
+
+
+def _is_newer(facts: Facts, change: Change) -> bool:
+    """Whether the consumer or its group came after a deletion, as in the next test of a suite. After a loss that shows nothing: the
+    failover renews subscriptions, and the entry of an older group may be lost too."""
+    has_subscribed_since = facts.is_member and not facts.broadcasting and 0 < change.ms <= facts.subscribed_ms
+    return change.is_deletion and (has_subscribed_since or (change.group_is_newer and shares_offsets(facts, change.ms)))
 
 
 def _is_beyond_the_end(facts: Facts) -> bool:

@@ -10,7 +10,7 @@ an entry gets lost, its consumer may get some messages twice, but skips none.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import Any
 
 from msgspec import field
@@ -73,6 +73,8 @@ class Divergences(Table):
         """`topic@group@queue id` -> a client id or `ANY_MEMBER` -> its last check."""
         self.groups_made_at: dict[str, int] = {}
         """The log's end at the creation of consumer groups that are newer than a deletion."""
+        self.refused: dict[Hashable, int] = {}
+        """The doubtful commits that tools may repeat, also from another process. In memory only."""
         self.added = 0
         """Grows with each divergence of which this process learns."""
         self._reader_count = 0

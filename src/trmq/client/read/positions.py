@@ -22,6 +22,7 @@ class Positions:
         self.chosen: dict[MessageQueue, int] = {}
         """Offsets that the program gave to `seek`. An entry goes when a broker has shown to which log the offset belongs."""
         self.chosen_ms: dict[MessageQueue, int] = {}
+        self.seeks = 0
         self.trails: defaultdict[MessageQueue, Trail] = defaultdict(Trail)
         """The messages that were returned before each position. With them, a broker checks that the position belongs to its log."""
         self._instance = instance

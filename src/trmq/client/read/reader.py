@@ -108,8 +108,8 @@ class Reader:
         return self._positions.offsets[self._check(queue)]
 
     def seek(self, queue: MessageQueue, offset: int) -> None:
-        """Go to `offset`. Below the queue's start, reading begins at the first message. Beyond the end, Apache's broker moves it to the
-        end. trmq's broker assumes a lost log and moves it back, as far as the first message, so that nothing is skipped.
+        """Go to `offset`. Below the queue's start, reading begins at the first message. Beyond the end, the broker moves it to the end.
+        After a loss or the topic's deletion, trmq's broker moves it back to that event instead, so that nothing is skipped.
 
         >>> async def main():
         ...     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
@@ -137,12 +137,14 @@ class Reader:
         self._positions.offsets[self._check(queue)] = offset
         self._positions.trails.pop(queue, None)
         self._positions.chosen[queue] = offset
+        self._positions.seeks += 1
         self._positions.chosen_ms[queue] = self._instance.host.wall_ms()
 
     async def _go(self, queue: MessageQueue, offset: int) -> None:
         """Seek to an offset that a broker returned."""
         self._positions.trails[queue] = await self._puller.trail_to(queue, offset)
         self._positions.offsets[queue] = offset
+        self._positions.seeks += 1
         self._positions.chosen.pop(queue, None)
 
     async def seek_to_beginning(self, *queues: MessageQueue) -> None:
@@ -242,8 +244,10 @@ class Reader:
         while True:
             if not chosen:
                 await self._add_queues(self._positions.added())
-            batch = Batch(self._positions.offsets, max_records)
+            batch, seeks = Batch(self._positions.offsets, max_records), self._positions.seeks
             await BatchFetch(self._puller, self._rotated(chosen or self.queues()), batch, deadline, all=not chosen).run(self._turns)
+            if self._positions.seeks != seeks:  # another task has chosen a position meanwhile, which this batch would undo
+                continue
             self._positions.advance(batch)
             if batch.messages or trio.current_time() >= deadline or not (self._positions.offsets and self._positions.added()):
                 return batch.messages

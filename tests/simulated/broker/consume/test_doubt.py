@@ -193,7 +193,7 @@ async def test_only_a_pull_consumer_insists_by_asking_again(autojump_clock, kind
         assert [(await client.pull(offset=8, **WAITS)).code for _ in range(2)] == [MOVED, second]
 
 
-async def test_a_tool_gets_its_commit_and_a_consumer_does_not_by_repeating_it(autojump_clock, caplog):
+async def test_only_a_tool_gets_its_commit_by_repeating_it(autojump_clock, caplog):
     async with promoted(5, 3, 6) as (two, client):
         master = two.lab.brokers["a1"]
         master.groups.find("g")
@@ -201,7 +201,9 @@ async def test_a_tool_gets_its_commit_and_a_consumer_does_not_by_repeating_it(au
             await client.commit("g", "T", 0, 8)
         assert (master.offsets.query("g", "T", 0), master.stats.offset_corrections) == (5, 3)
         assert caplog.text.count("the commit of offset 8") == 1
-        await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 8))
+        for code in ResponseCode.SYSTEM_BUSY, OK:
+            tool = await two.client("a1")
+            assert (await tool.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 8))).code == code
         assert master.offsets.query("g", "T", 0) == 8
 
 
@@ -287,3 +289,19 @@ def test_readers_and_histories_have_a_limit(monkeypatch):
         table.note_reader(f"T@g@{number}", "client", Reading(1))
         history.note_given(number, 1)
     assert (list(table.readers), list(history.given)) == (["T@g@2", "T@g@3", "T@g@4"], [2, 3, 4])
+
+
+async def test_a_seek_from_another_task_is_not_undone_by_a_waiting_read(autojump_clock):
+    async with cluster.running() as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("T", queues=1)
+        queue = (await producer.send_batch("T", [b"old"] * 3)).queue
+        async with mq.reader("T") as reader, trio.open_nursery() as nursery:
+
+            async def seek_back():
+                await trio.sleep(1)
+                reader.seek(queue, 1)
+                await producer.send("T", b"new")
+
+            reader.seek(queue, 3)
+            nursery.start_soon(seek_back)
+            assert [message.offset for message in await reader.getmany(timeout=5)] == [1, 2, 3]

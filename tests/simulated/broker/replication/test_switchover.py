@@ -89,7 +89,7 @@ async def test_an_old_master_over_its_quota_goes_on_serving_and_cuts_its_log_lat
 async def test_two_changes_of_masters_hide_nothing_from_who_missed_the_first(autojump_clock: MockClock) -> None:
     """A consumer reads beyond the second master's log at the first master. It returns after the second master is gone too."""
     async with pair() as two:
-        client = await two.client(name="consumer")
+        client, subscribed_ms = await two.client(name="consumer"), two.lab.brokers["a"].now_ms() + 1
         for number in range(5):
             assert (await put(client, b"both%d" % number)).code == OK
         two.lab.crash("a1")
@@ -108,7 +108,7 @@ async def test_two_changes_of_masters_hide_nothing_from_who_missed_the_first(aut
         two.lab.crash("a")
         await two.master()
         client = await two.client(name="consumer")
-        await client.heartbeat(version=1, kind="CONSUME_ACTIVELY")
+        await client.heartbeat(version=subscribed_ms, kind="CONSUME_ACTIVELY")
         assert numbers(await client.pull("T", 8))[1] == 5
 
 

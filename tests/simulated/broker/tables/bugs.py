@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from support.seeded import Patch, bug
 from trmq.broker.handlers.admin import topic
 from trmq.broker.handlers.consume import pull
-from trmq.broker.operations import topic_removal
+from trmq.broker.operations import offset_check, topic_removal
 from trmq.broker.roles import loading, slave_role
 from trmq.broker.roles.topic_copy import TopicCopy
 from trmq.broker.service import Broker
@@ -76,6 +76,7 @@ class Forgetful(dict[str, int]):
 )
 def offsets_of_a_former_life_are_believed(patch: Patch) -> None:
     original = topic_removal.delete_topics
+    patch.setattr(offset_check, "may_precede", lambda facts, change: False)
 
     async def delete_topics(broker: Broker, names: Iterable[str], *, unused: bool = False) -> None:
         broker.deleted.seen = Forgetful()

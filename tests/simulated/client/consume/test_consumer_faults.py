@@ -132,7 +132,7 @@ def name_the_end(patch: pytest.MonkeyPatch) -> None:
         return (replace(found, next_offset=found.max_offset) if found.status is PullStatus.OFFSET_OVERFLOW_BADLY else found), code
 
     patch.setattr(pull, "look", changed)
-    patch.setattr(pull, "changed_for_pull", lambda *args: None)
+    patch.setattr(pull, "check_pull", lambda *args: None)
 
 
 @pytest.mark.slow

@@ -8,13 +8,12 @@ from support.patching import after, pin, wrap
 from support.seeded import Patch, bug
 from trmq.broker.cluster.registration import Marks
 from trmq.broker.failover.roles import ElectedRoles
-from trmq.broker.operations import standby
+from trmq.broker.operations import divergence, standby
 from trmq.broker.roles import truncation
 from trmq.raft import reconfiguration
 from trmq.raft.election import Election
 from trmq.raft.roster import View
 from trmq.replica.commit import Majority
-from trmq.replica.epochs import EpochList
 from trmq.route.registry import Registry
 
 STANDBYS_FAIL, VOTERS_FAIL = ("the_standbys_fail",), ("the_voters_fail",)
@@ -71,7 +70,7 @@ def a_lost_tail_is_not_counted(patch: Patch) -> None:
 @bug("P-SITE-3", stories=SITE_LOST)
 def a_forced_master_trusts_all_offsets(patch: Patch) -> None:
     pin(patch, Election, "won_intact", True)
-    patch.setattr(EpochList, "forced_switches", lambda epochs: [])
+    patch.setattr(divergence, "generation_of", lambda epoch: 0)
 
 
 @bug("P-SITE-4", stories=TWO_OPERATORS)

@@ -49,6 +49,7 @@ from trmq.remoting import Answer, Connection, HandlerSteps, Job, failure
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, pull_answer
+from trmq.wire.hand_over import OWN_LANGUAGE
 from trmq.wire.headers.pull import OFFSET_RESET, OTHER_HISTORY, PULL_COMMIT_OFFSET, PULL_LITE, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
 
 from .offset import finished_by
@@ -148,7 +149,9 @@ def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullM
     note_puller(broker, conn, header)
     offset = header.queue_offset
     if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, offset)) is not None:
-        return reset
+        # An Apache client whose route lacks the master repeats the pull at this slave at once.
+        repeats_at_once = broker.is_slave and header.sys_flag & PULL_SUSPEND and command.language != OWN_LANGUAGE
+        return Job(partial(_after_a_pause, reset)) if repeats_at_once else reset
     trail = header.last_read
     trail_groups = conn.states[ConnectionHistory].trail_groups
     if trail is None:
@@ -384,7 +387,10 @@ def look(broker: BrokerState, header: PullMessage, subscription: Subscription, o
         # bring the same pull at once. It waits for the next message instead.
         return pull, EMPTY
     if pull.status is PullStatus.OFFSET_OVERFLOW_BADLY:
-        # A slave may have served it records that are not flushed here yet. The move then stops at what the consumer has handled.
+        if (queue := broker.store.find_queue(header.topic, header.queue_id)) is not None and offset <= queue.next_offset:
+            # A slave has served records that this master has appended, and does not show yet.
+            return replace(pull, next_offset=offset), EMPTY
+        # The move must not pass what the consumer has handled.
         changed = pull.max_offset if header.commit_offset > 0 else None
         pull = replace(pull, next_offset=_resume_at(broker, header, offset, changed))
     return pull, code_of(pull, offset)
