@@ -192,6 +192,19 @@ async def test_a_single_broker_believes_a_synchronised_clock_at_once(autojump_cl
         assert len(await after(made["0"], 3)) == 2
 
 
+async def test_a_single_broker_takes_an_outage_back_that_a_time_server_has_denied(autojump_clock):
+    async with brokers("single") as made:
+        await send_timers(made, "0", trio.current_time() + 1800)
+        await power_cut(made, 20)
+        set_clocks(made, HOURS_MS, "0")
+        await made.start("0")
+        await trio.sleep(15)
+        made.crash("0", "kill")
+        set_clocks(made, 0, "0")
+        made.world.host("broker-0").clock.is_synchronised = True
+        assert await after(await made.start("0"), 60) == []
+
+
 async def test_in_a_group_a_wrong_clock_that_calls_itself_synchronised_changes_nothing(autojump_clock):
     async with brokers("manual") as made:
         await send_timers(made, "0", trio.current_time() + 500)
@@ -250,16 +263,15 @@ async def test_a_date_follows_each_correction_whatever_its_born_time_and_its_cop
         assert await after(made["0"], 100) == [b"x"]
 
 
-async def test_a_master_in_doubt_takes_a_far_date_which_then_follows_the_confirmed_clock(autojump_clock):
+@pytest.mark.parametrize(("marks", "code"), [({}, ResponseCode.SERVICE_NOT_AVAILABLE), ({"TRMQ_MOVED_FROM": "old:1:x"}, 0)])
+async def test_a_master_in_doubt_takes_a_far_date_with_an_old_born_time_only_from_a_drain(autojump_clock, marks, code):
     async with brokers("manual") as made:
         await send_timers(made, "0", trio.current_time() + 500)
         await power_cut(made, 20)
         set_clocks(made, HOURS_MS, "0")
         await made.start("0")
-        properties = {"WAIT": "false", "TIMER_DELIVER_MS": str(true_ms(made) + HOURS_MS + 30_000)}
-        assert (await (await made.client("0")).send("T", b"x", properties, born_timestamp=true_ms(made))).code == OK
-        await made.start("1")
-        assert await after(made["0"], 60) == []
+        properties = {"UNIQ_KEY": "A1", "WAIT": "false", "TIMER_DELIVER_MS": str(true_ms(made) + 2 * HOURS_MS), **marks}
+        assert (await (await made.client("0")).send("T", b"x", properties, born_timestamp=true_ms(made))).code == code
 
 
 @pytest.mark.slow
@@ -270,8 +282,9 @@ async def test_a_master_doubts_its_clock_across_a_restart_until_its_slave_return
         set_clocks(made, HOURS_MS, "0")
         await made.start("0")
         await later(client := await made.client("0"), due - trio.current_time())
-        dated = await client.send("T", b"x", {"TIMER_DELIVER_MS": str(true_ms(made) + 60_000)}, born_timestamp=true_ms(made))
-        assert dated.code == ResponseCode.SERVICE_NOT_AVAILABLE
+        for ahead_ms in 60_000, HOURS_MS + 60_000:
+            dated = await client.send("T", b"x", {"TIMER_DELIVER_MS": str(true_ms(made) + ahead_ms)}, born_timestamp=true_ms(made))
+            assert dated.code == ResponseCode.SERVICE_NOT_AVAILABLE
         await restart(made, "0", HOURS_MS)
         await trio.sleep(400)
         await made.start("1")

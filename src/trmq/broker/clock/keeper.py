@@ -163,7 +163,8 @@ class ClockKeeper(Feature):
         is_long = outage_ms >= (LONG_OUTAGE_MS if self._is_single else COMPARE_S * 1000)
         if not self._is_single:
             self._doubt_until, until = inf if is_long else trio.current_time() + COMPARE_S, "when another broker of the group answers"
-        elif self._file.was_found and (is_long or self._clock.skew_ms()) and not self._is_vouched_for:
+        elif self._file.was_found and (self._clock.skew_ms() or (is_long and not self._is_vouched_for)):
+            # With a skew, a time server has shown that the clock at the boot was wrong. `_settle` takes that outage back.
             self._doubt_until, until = trio.current_time() + DOUBT_ALONE_S, f"in {DOUBT_ALONE_S:.0f} s, unless the clock is set by then"
         else:
             self._clock.doubt, self._is_unsaved = None, True

@@ -27,6 +27,7 @@ from trmq.log.base.timer_code import SLOT_MS_MAX
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.message import (
     HOST_V6_SIZE,
+    MOVED_FROM,
     PROPERTIES_BYTES_MAX,
     TIMER_DEL_UNIQKEY,
     TIMER_DELIVER_MS,
@@ -64,6 +65,9 @@ GIVE_UP_S = 60.0
 RECORDS_OF_A_KEY = 16
 ROLL_BYTES = 32
 """Room in the properties for TIMER_ROLL_TIMES."""
+
+BORN_AGO_MS_MAX = 60_000
+"""A producer whose clock agrees sends a message within this time of its birth."""
 
 
 def _rest_s(delivered: int) -> float:
@@ -129,12 +133,15 @@ class TimerService(Feature):
         return moved
 
     def check_date(self, properties: Mapping[str, str], born_ms: int) -> None:
-        """Raises `RemoteProtocolError` for a date that lay ahead at the send, and has passed only if the outage in doubt is true."""
+        """Raises `RemoteProtocolError` for a date that a clock in doubt would bring earlier than its producer's clock."""
         if (doubt := self._clock.doubt) is None or TIMER_OUT_MS in properties or TIMER_DELIVER_MS not in properties:
             return
         now_ms = self.broker.now_ms()
         date_ms = checked_ms(properties, self.broker.config, now_ms)
-        if max(born_ms, now_ms - doubt.ms) + SLOT_MS_MAX < date_ms < now_ms:
+        may_lie_ahead = date_ms > max(born_ms, now_ms - doubt.ms) + SLOT_MS_MAX
+        # A drain's copy keeps its born time, and the drain has compared the clocks.
+        producer_denies_outage = MOVED_FROM not in properties and BORN_AGO_MS_MAX < now_ms - born_ms <= doubt.ms + BORN_AGO_MS_MAX
+        if may_lie_ahead and (date_ms < now_ms or producer_denies_outage):
             complaint = "this broker's clock is ahead of the producer's, and unconfirmed since a reboot: check it, and send the timer again"
             raise RemoteProtocolError(complaint, ResponseCode.SERVICE_NOT_AVAILABLE)
 

@@ -19,6 +19,7 @@ from trmq.broker.transactions.half import OF_A_COPY
 from trmq.broker.write.put_hooks import Encoded
 from trmq.log import Put
 from trmq.message import (
+    MOVED_FROM,
     PRODUCER_GROUP,
     REAL_QID,
     REAL_TOPIC,
@@ -44,6 +45,8 @@ def fast_path_for(properties: Mapping[str, str], rare: Set[str]) -> FastPath | N
         return None
     if rare == {TRAN_MSG} and properties[TRAN_MSG] == "true" and PRODUCER_GROUP in properties:
         return partial(_half, properties[PRODUCER_GROUP])
+    if MOVED_FROM in properties:  # `check_date` must see it
+        return None
     return partial(_timer, {name: properties[name] for name in rare}) if rare and rare <= set(TIMERS) else None
 
 
