@@ -56,16 +56,17 @@ class Recorder:
         self._handled: set[tuple[str, str]] = set()
         self._due_ms: dict[str, int] = {}
         self._running: dict[tuple[str, str], list[HandlerBegan]] = {}
-        self._events: dict[str, list[Event]] = {topic: [] for topic in GROUPS}
+        self._events: dict[str, list[tuple[float, Event]]] = {topic: [] for topic in GROUPS}
+        """Each with the time of its line. On a busy machine, the lines of one client may be read seconds after those of the other."""
 
     def note(self, ms: int, word: str, key: str, detail: str) -> None:
         self._count(ms, word, key, detail)
         for event in self._translate(ms / 1000, word, key, detail):
-            self._events[topic_of(key)].append(event)
+            self._events[topic_of(key)].append((ms / 1000, event))
 
     def locks_lost(self, at: float) -> None:
         """Two members may share a queue for one lease from now. P-APP-5 would also excuse the rest of a handler that began in it."""
-        self._events["orders"].append(LocksForgotten(BROKER_GROUP, at - HANDLER_MAX_S))
+        self._events["orders"].append((at - HANDLER_MAX_S, LocksForgotten(BROKER_GROUP, at - HANDLER_MAX_S)))
 
     def missing(self, due_by_ms: float) -> list[tuple[str, str]]:
         return sorted(one for one in self.owed.copy() if self._due_ms.get(one[1], 0) <= due_by_ms)
@@ -73,7 +74,8 @@ class Recorder:
     def histories(self, ended_at: float) -> Iterator[tuple[History, tuple[str, ...]]]:
         for topic, groups in GROUPS.items():
             ends = [WorkEnded(group, DEFAULT_RETRIES, frozenset(), ended_at) for group in groups]
-            yield History((*self._events[topic], *ends), origin=f"topic {topic}"), CLAUSES[topic]
+            events = [event for _, event in sorted(self._events[topic], key=lambda one: one[0])]
+            yield History((*events, *ends), origin=f"topic {topic}"), CLAUSES[topic]
 
     def _count(self, ms: int, word: str, key: str, detail: str) -> None:
         has_other_status = word == "sent" and detail != "SEND_OK"
