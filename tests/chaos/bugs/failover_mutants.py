@@ -6,11 +6,10 @@ from typing import Any
 
 from support.patching import wrap
 from support.seeded import Patch, bug
-from trmq.broker.operations import offset_check
+from trmq.broker.operations import offset_check, offset_rule
 from trmq.broker.roles import slave_role
 from trmq.broker.roles.master_role import MasterRole
 from trmq.broker.tables.divergences import Divergences
-from trmq.broker.tables.identity import Identity
 from trmq.broker.tables.topics import TopicTable
 from trmq.broker.write.pending_acks import PendingAcks, PendingBatch
 from trmq.replica import master_session
@@ -50,8 +49,8 @@ def slaves_vouch_for_everybody(patch: Patch) -> None:
 
 @bug("P-ALO-3", stories=("read_on_then_emptied",))
 def empty_masters_are_taken_for_new(patch: Patch) -> None:
-    """After a restart, a master forgets that it began with an empty store."""
-    patch.setattr(Identity, "may_lack_records", lambda self, host, how: self.succeeds_another_master)
+    """A master with an empty store believes consumers that are older than that store."""
+    patch.setattr(offset_rule, "_shows_an_earlier_store", lambda facts, change: False)
 
 
 @bug("P-ACK-11", stories=("reads_beside_a_slow_slave",))

@@ -114,13 +114,18 @@ def restarts_with_an_offset_beyond_the_end(d: Difference) -> bool:
 
 
 def resets_a_running_consumer(d: Difference) -> bool:
-    return d.verb == "reset" and d.state.kind in ("push", "orderly") and _gets_more_messages(d)
+    """Apache tells a broadcasting consumer of Go once, and that takes ten seconds to follow."""
+    is_told_at_its_start = d.program.client == "go" and re.search(r"; reset(?!.*; open .*; open ).*; open broadcast", d.text) is not None
+    return (is_told_at_its_start or (d.verb == "reset" and d.state.kind in ("push", "orderly"))) and _gets_more_messages(d)
 
 
-def sends_to_a_new_read_only_topic(d: Difference) -> bool:
-    before, deletion, after = d.text.rpartition("; newTopic")
-    began_read_only = bool(deletion) and re.findall(r"; perm (\d)", before)[-1:] == ["4"] and "; perm 6" not in after
-    if not began_read_only or d.verb != "send" or not all(one and isinstance(one[-1], dict) for one in (d.apache, d.trmq)):
+def sends_to_a_topic_that_stays_read_only(d: Difference) -> bool:
+    """The programs around a restart wait for each other, which can take more than the minute."""
+    if (
+        not re.search(r"; perm 4(?!.*; perm [26]).*; (newTopic|restart)", d.text)
+        or d.verb != "send"
+        or not all(one and isinstance(one[-1], dict) for one in (d.apache, d.trmq))
+    ):
         return False
     hides_the_code = d.words[0] == "oneway" or d.program.client == "go"
     return (hides_the_code or d.trmq[0] == "error 16") and d.trmq[-1] != d.apache[-1]
@@ -170,8 +175,8 @@ EXCUSES = (
         "java-5: topic 1; send sync 0 3 A; newTopic; send sync 0 5 A; open plain * last; commit 0 3; close; progress",
     ),
     Excuse(
-        "A send with an old route to a topic that was created again as read-only",
-        sends_to_a_new_read_only_topic,
+        "A send to a read-only topic after a minute, a restart or its re-creation",
+        sends_to_a_topic_that_stays_read_only,
         "java-5: topic 1; send sync 0 1 A; perm 4; newTopic; send sync 0 1 A",
     ),
     Excuse(

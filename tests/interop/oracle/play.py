@@ -18,7 +18,7 @@ QUIET_S = 0.5
 """Consumers have got all when they agree, and nothing has come for so long."""
 LATE_S = 10
 """A consumer of trmq may get a message so much later than Apache's."""
-HEARTBEAT_S = 30
+HEARTBEAT_S = PULL_TIMEOUT_S = 30
 ORACLE_S = 70
 """For a message that Apache owes. After a reset, Java 4 waits for its held pull, then 10 s, and then for a rebalance."""
 FACT_S = 20
@@ -58,7 +58,7 @@ class Play:
         self.owed: Counter[str] = Counter()
         self.consumed: set[str] = set()
         self.held: list[list[dict[str, Any]]] = [[] for _ in stage.sides]
-        self.excused_until = 0.0
+        self.excused_until = self.direct_pull_ends_at = 0.0
         self.has_unheard_reset = False
 
     def steps(self) -> Iterator[tuple[int, Answers]]:
@@ -157,6 +157,8 @@ class Play:
         self.wait_for_restart()
         needs_heartbeat = self.program.client in ("java-4", "go") and self.kind not in ("", *LITE_PULL)
         self.excused_until = max(self.excused_until, time.monotonic() + HEARTBEAT_S * needs_heartbeat)
+        # Java 4 does not notice that a broker has closed its connection: its held pull times out. Apache's slow start hides that.
+        self.direct_pull_ends_at = time.monotonic() + PULL_TIMEOUT_S * (self.program.client == "java-4")
         return until(lambda: self.admin("stored"), seconds=FACT_S)
 
     # --- the producer
@@ -335,7 +337,8 @@ class Play:
             oracle_lags = len(seen[0]) < max(map(len, seen)) and self.program.has("reset ", "restart")
             if (oracle_lags or self.owed - self._counts()) and now < began + ORACLE_S:
                 continue
-            is_late = now > max(oracle_changed, self.excused_until) + LATE_S
+            only_single_lags = agree([got for side, got in zip(self.stage.sides, seen, strict=True) if side.name != "single"])
+            is_late = now > max(oracle_changed, self.excused_until, self.direct_pull_ends_at * only_single_lags) + LATE_S
             if is_late or (agree(seen) and now > changed + QUIET_S):
                 self.owed &= self._counts()
                 return seen

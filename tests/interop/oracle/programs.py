@@ -112,7 +112,7 @@ class State:
     def take(self, step: str) -> bool:
         """Whether the step is steady here. If so, the state is then the one after it."""
         verb, *words = step.split()
-        if is_steady := self._allows(verb, words):
+        if is_steady := self.allows(verb, words):
             self.note(step)
         return is_steady
 
@@ -133,7 +133,7 @@ class State:
             self.tags.clear()
         self.has_offsets |= verb in ("commit", "committed")
 
-    def _allows(self, verb: str, words: list[str]) -> bool:
+    def allows(self, verb: str, words: list[str]) -> bool:
         is_java, is_grpc = self.client.startswith("java"), self.client == "grpc"
         commits_by_itself = self.kind in (*LISTENERS, "poller")
         match verb:
@@ -152,6 +152,8 @@ class State:
                 return int(words[1]) != len(self.tags.get(words[0], ""))
             case "pull" | "longPull" | "commit" | "committed" | "poll" | "seek" | "seekToEnd" | "commitPolled" | "ack" | "release":
                 return any(call.split()[0] == verb for call in CALLS.get(self.kind, ()))
+            case "restart":  # Go's poller keeps such an offset, unless a rebalance comes before its next heartbeat
+                return not (self.kind == "poller" and self.set_beyond_the_end)
             case "ends" | "search" | "query":
                 return is_java
             case "progress" | "clone":
@@ -193,7 +195,7 @@ def programs(draw: st.DrawFn, client: str, restart: str) -> Program:
     restart_at = dice.randrange(len(steps) + 1, length)
     while len(steps) < length or (restart and restart not in steps):
         if restart and restart not in steps and len(steps) >= restart_at:
-            add(restart)
+            add(restart if state.allows("restart", []) else "close")
             continue
         consumer_steps = [*CALLS[state.kind] * 2, SEND, "close"] if state.kind else [OPEN]
         add(*dice.choices([consumer_steps, [SEND], QUERIES, MOVES, CHANGES], [8, 3, 2, 2, 2])[0])

@@ -64,7 +64,8 @@ class Side:
 
     def restart(self, what: str) -> None:
         """Cleanly. Of the voters, the master restarts. Without a proxy of trmq's, the broker has the connections, and restarts for it."""
-        restarts_proxy = what == "proxy" and self.proxy is not None
+        # Apache's proxy restarts with its broker, as trmq's endpoint does. It would refuse sends to topics that it asked for meanwhile.
+        restarts_proxy = self.proxy is not None and (what == "proxy" or self.name != "voters")
         if not (restarts_proxy and self.name == "voters"):
             broker = self.cluster.wait_for_master() if self.cluster.elects else self.cluster.broker
             broker.end(seconds=STOP_S)

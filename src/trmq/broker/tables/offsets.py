@@ -474,6 +474,11 @@ class OffsetTable(Table):
         told[queue_id] = count + 1
         return offset
 
+    def end_told_reset(self, group: str, topic: str, queue_id: int) -> None:
+        """Let a newer choice of an offset replace a reset that was announced. Its consumer may have stopped before it followed."""
+        if self._resets_told.get(f"{topic}@{group}", {}).get(queue_id):
+            self.take_reset(group, topic, queue_id)
+
     def take_reset(self, group: str, topic: str, queue_id: int) -> int | None:
         """Remove and return the pending reset of a queue. None if there is none."""
         if not self.resets:

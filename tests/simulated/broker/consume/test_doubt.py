@@ -305,3 +305,15 @@ async def test_a_seek_from_another_task_is_not_undone_by_a_waiting_read(autojump
             reader.seek(queue, 3)
             nursery.start_soon(seek_back)
             assert [message.offset for message in await reader.getmany(timeout=5)] == [1, 2, 3]
+
+
+async def test_a_tools_commit_replaces_a_reset_once_that_was_announced(autojump_clock):
+    async with running() as lab:
+        consumer, tool = await lab.client(), await lab.client("tool")
+        await consumer.send("T"), await consumer.send("T")
+        await consumer.heartbeat()
+        lab.broker.offsets.reset("g", "T", 0, 0)
+        for stored in 0, 1:
+            await tool.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 1))
+            assert lab.broker.offsets.query("g", "T", 0) == stored
+            await consumer.pull(offset=2)

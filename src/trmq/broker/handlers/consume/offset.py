@@ -210,6 +210,7 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
     place, unconfirmed = (f"{header.topic}@{header.consumer_group}", header.queue_id), broker.offsets.unconfirmed
     if chosen and not command.is_oneway:
         broker.pops.check_offsets()
+        broker.offsets.end_told_reset(header.consumer_group, header.topic, header.queue_id)
     if (chosen or command.ext.get(PROVISIONAL) == "false") and broker.offsets.settle(place[0], (header.queue_id,)):
         broker.metadata.mark(offsets.PATH)
     if not broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, offset):
