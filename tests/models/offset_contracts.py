@@ -35,10 +35,10 @@ def no_change_no_doubt(facts: rule.Facts) -> rule.Verdict:
 
 
 def new_store_needs_evidence(facts: rule.Facts, change: rule.Change, at: int) -> rule.Verdict:
-    """A new store doubts only an older subscription, or a broadcasting consumer that has read beyond the queue's end.
+    """A new store doubts only an older subscription, or a push consumer that has read beyond the queue's end.
 
     pre: possible(facts) and facts.differs is None and change.is_new_store
-    pre: (facts.subscribed_ms == 0 or facts.subscribed_ms >= change.ms) and (not facts.broadcasting or facts.offset <= facts.end)
+    pre: (facts.subscribed_ms == 0 or facts.subscribed_ms >= change.ms) and (not facts.is_push or facts.offset <= facts.end)
     post: __return__ is rule.ACCEPT
     """
     return _judged(facts, change, at)

@@ -68,6 +68,7 @@ class ClientMembership(Generic[C]):
     holder: int = 0
     """What the leases of a gRPC push consumer name it by."""
     broadcasts: bool = False
+    first_heard: float = attrs.Factory(lambda self: self.heard, takes_self=True)
 
 
 @attrs.define
@@ -108,6 +109,7 @@ class ConsumerGroup(Generic[C]):
             self._listed = None
         if before is not None:  # later heartbeats may omit the subscriptions
             member.since_ms, member.wishes, member.holder = before.since_ms, before.wishes, before.holder
+            member.first_heard = before.first_heard
             self._broadcasters -= before.broadcasts
         self._broadcasters += member.broadcasts
         self.members[member.conn] = member

@@ -49,6 +49,8 @@ class Compared(NamedTuple):
     same: int = 0
     phy: int = -1
     differs: int | None = None
+    differs_ms: int = 0
+    """When the consumer's other message was stored."""
 
 
 class Choice(NamedTuple):
@@ -155,7 +157,7 @@ def _facts(
         is_push=is_push,
         broadcasting=known is not None and known.broadcasting,
         is_member=is_member,
-        subscribed_ms=_subscribed_ms(broker, conn, header, is_push=is_push),
+        subscribed_ms=trail.differs_ms or _subscribed_ms(broker, conn, header, is_push=is_push),
         heartbeat_may_help=not is_member and will_send_heartbeat and needs_heartbeat and not has_waited,
         served=was_served(broker, conn, header, queue),
         given_out=queue is not None and offset in history.given.get(queue.number, ()),
@@ -172,7 +174,8 @@ def _subscribed_ms(broker: BrokerState, conn: Connection, header: Request, *, is
         # It came with a doubtful pull. Its commits name no time, and a rebalance may have renewed the one in its heartbeat.
         return 1
     if (member := broker.clients.member(group, conn)) is not None:
-        return member.since_ms
+        # Its clock may be ahead, but it has subscribed no later than its first heartbeat here.
+        return min(member.since_ms, broker.now_ms() - int((trio.current_time() - member.first_heard) * 1000))
     if isinstance(header, PullMessage):
         return version_ms(header.sub_version)
     # A commit before the heartbeat. Until somebody has been checked in this queue, another member speaks for it.
@@ -259,8 +262,8 @@ def compared(broker: BrokerState, queue: Queue, trail: str) -> Compared:
         end = NO_END
     marks = [mark for mark in marks if index.min_offset <= mark.offset < end]
     matches = bisect_left(marks, True, key=is_missing)  # a match implies all earlier matches
-    differs = marks[matches].offset if matches < len(marks) else None
-    return Compared(marks[matches - 1].offset + 1, marks[matches - 1].phy, differs) if matches else Compared(differs=differs)
+    found = Compared(marks[matches - 1].offset + 1, marks[matches - 1].phy) if matches else Compared()
+    return found if matches == len(marks) else found._replace(differs=marks[matches].offset, differs_ms=marks[matches].store_ms)
 
 
 def committed_here(broker: BrokerState, header: Request, end: int) -> int:

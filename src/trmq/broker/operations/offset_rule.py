@@ -45,7 +45,7 @@ class Facts(NamedTuple):
     is_member: bool
     """A heartbeat on this connection has named its client id."""
     subscribed_ms: int
-    """When it subscribed, by its own word; or 0. A rebalance may renew that time."""
+    """When it subscribed, by its own word or its trail; or 0. A rebalance may renew that time."""
     heartbeat_may_help: bool
     """It has not named itself on this connection, but soon will, and that may change the verdict."""
     served: bool
@@ -132,8 +132,9 @@ def may_precede(facts: Facts, change: Change) -> bool:
 
 
 def _shows_an_earlier_store(facts: Facts, change: Change) -> bool:
-    has_saved_a_longer_queue = facts.is_push and facts.broadcasting and _is_beyond_the_end(facts)
-    return 0 < facts.subscribed_ms < change.ms or has_saved_a_longer_queue
+    # A clustering member may have such an offset from an operator. One that pulls before its heartbeat has brought it along.
+    has_own_offset = facts.broadcasting or not (facts.is_member or facts.is_commit)
+    return 0 < facts.subscribed_ms < change.ms or (facts.is_push and has_own_offset and _is_beyond_the_end(facts))
 
 
 def _is_newer(facts: Facts, change: Change) -> bool:

@@ -247,6 +247,8 @@ class Reader:
             batch, seeks = Batch(self._positions.offsets, max_records), self._positions.seeks
             await BatchFetch(self._puller, self._rotated(chosen or self.queues()), batch, deadline, all=not chosen).run(self._turns)
             if self._positions.seeks != seeks:  # another task has chosen a position meanwhile, which this batch would undo
+                if trio.current_time() >= deadline:
+                    return []
                 continue
             self._positions.advance(batch)
             if batch.messages or trio.current_time() >= deadline or not (self._positions.offsets and self._positions.added()):

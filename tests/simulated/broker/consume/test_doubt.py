@@ -317,3 +317,20 @@ async def test_a_tools_commit_replaces_a_reset_once_that_was_announced(autojump_
             await tool.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 1))
             assert lab.broker.offsets.query("g", "T", 0) == stored
             await consumer.pull(offset=2)
+
+
+async def test_a_subscription_from_a_clock_that_is_ahead_is_not_newer_than_a_deletion(autojump_clock):
+    async with running() as lab:
+        client = await lab.client()
+        await client.send("T")
+        await client.heartbeat(version=lab.broker.now_ms() + 60_000)
+        await trio.sleep(1)
+        await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+        await client.send("T"), await client.send("T")
+        assert (await client.pull(offset=1, **WAITS)).code == MOVED
+
+
+async def test_a_trail_of_a_former_store_goes_back_beyond_a_later_loss(autojump_clock):
+    async with promoted(5, 3, 6) as (_, client):
+        answer = await client.pull(offset=8, own_place=True, last_read="7:1:5")
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 0)
