@@ -16,6 +16,7 @@ import trmq
 from simulated.client.lab import pair, running
 from trmq.client.send.sender import Sender
 from trmq.errors import ConfigError, RouteNotFound, SendFailed
+from trmq.message import KEYS_MAX
 
 WINDOW: dict[str, Any] = {"duplicate_window_keys": 1000}
 
@@ -99,7 +100,7 @@ async def test_one_bad_message_fails_alone(autojump_clock: MockClock) -> None:
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:
         await mq.admin.create_topic("T", queues=1)
         await producer.queues("T")
-        too_many = [str(key) for key in range(1001)]
+        too_many = [str(key) for key in range(KEYS_MAX + 1)]
         with pytest.raises(ExceptionGroup) as caught:
             async with mq.producer(linger=1) as lingering:
                 sends = [await lingering.enqueue("T", b"%d" % n, sharding_key="k", keys=too_many if n == 1 else ()) for n in range(4)]
