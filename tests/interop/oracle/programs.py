@@ -150,6 +150,8 @@ class State:
                 return False
             case "pull" if self.kind == "poller":  # at the end of a queue it waits for 20 s
                 return int(words[1]) != len(self.tags.get(words[0], ""))
+            case "commit" if self.kind == "poller":  # it overwrites a greater offset when its held pull ends, which Apache delays
+                return int(words[1]) <= len(self.tags.get(words[0], ""))
             case "pull" | "longPull" | "commit" | "committed" | "poll" | "seek" | "seekToEnd" | "commitPolled" | "ack" | "release":
                 return any(call.split()[0] == verb for call in CALLS.get(self.kind, ()))
             case "restart":  # Go's poller keeps such an offset, unless a rebalance comes before its next heartbeat
