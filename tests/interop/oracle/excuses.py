@@ -131,6 +131,16 @@ def sends_to_a_topic_that_stays_read_only(d: Difference) -> bool:
     return (hides_the_code or d.trmq[0] == "error 16") and d.trmq[-1] != d.apache[-1]
 
 
+def asks_for_the_progress_behind_filtered_messages(d: Difference) -> bool:
+    """Only messages of the other tag lie between the two offsets."""
+    if d.verb not in ("progress", "clone") or not re.search(r"; open (subscribe|assign) (A|sql) ", d.text):
+        return False
+    if not (isinstance(d.apache, dict) and isinstance(d.trmq, dict) and d.apache.keys() == d.trmq.keys()):
+        return False
+    tags = d.state.tags
+    return all(offset == d.trmq[queue] or set(tags.get(queue, "")[offset : d.trmq[queue]]) == {"B"} for queue, offset in d.apache.items())
+
+
 def _has_lower_offsets(d: Difference) -> bool:
     if d.verb in ("progress", "clone") and isinstance(d.apache, dict) and isinstance(d.trmq, dict):
         return d.trmq.keys() == d.apache.keys() and all(d.trmq[queue] <= offset for queue, offset in d.apache.items())
@@ -151,6 +161,11 @@ EXCUSES = (
         "The offset of a new consumer group in an empty queue",
         asks_for_the_offset_in_an_empty_queue,
         "java-5: topic 1; open plain * last; committed 0",
+    ),
+    Excuse(
+        "The reported progress of a lite pull consumer whose filter rejects the last messages",
+        asks_for_the_progress_behind_filtered_messages,
+        "java-5: topic 1; send sync 0 3 B; open subscribe A first; progress",
     ),
     Excuse(
         "A reset that no consumer has heard of when the broker restarts",

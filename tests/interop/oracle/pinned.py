@@ -16,9 +16,6 @@ SAME = {
 """What a program shows -> the program."""
 SLOW = {
     "a topic of the type MIXED takes a message group": "grpc: topic 1; send fifo 0 2 A; open simple * last; poll; ack",
-    "an operator's offset replaces a reset that a former consumer has heard of": (
-        "go: topic 1; reset 1; open push sql last; close; setOffset 0 50; progress"
-    ),
     "a lite pull consumer of Java 4 goes on after a restart of the proxy": (
         "java-4: topic 1; send sync 0 2 A; open assign * last; poll; restart proxy; send sync 0 1 A; poll"
     ),
