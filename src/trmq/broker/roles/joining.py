@@ -180,7 +180,9 @@ class Joining:
         broker = self._broker
         address = broker.registration.broker_addr or broker.public_address
         join = join_request(broker.config, broker.store.log, address, broker.identity.store_id, since)
-        if self.rules.was_master and not self._may_lack_records and not broker.config.elects:
+        # With two slaves, the other one may have been the master in between, and have died before the present one heard of it.
+        had_one_successor = broker.group_file.known.slaves <= 1
+        if self.rules.was_master and had_one_successor and not self._may_lack_records and not broker.config.elects:
             join = replace(join, is_whole=True)
         may_have_a_tail = self.rules.was_master or broker.config.elects
         return join if may_have_a_tail else replace(join, log_id=self.log_id or None)

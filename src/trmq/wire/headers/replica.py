@@ -25,7 +25,7 @@ class Join(Header):
     log_id: str | None = None
     wants_copy: bool | None = None
     is_whole: bool | None = None
-    """This was the master of a manual group, and its log has lost nothing since."""
+    """This was the master of a manual pair, and its log has lost nothing since."""
 
 
 class JoinResponse(Header):

@@ -246,6 +246,29 @@ async def test_the_doubt_ends_when_the_former_master_shows_that_nothing_was_lost
 
 
 @pytest.mark.slow
+async def test_the_first_of_three_masters_cannot_speak_for_the_second(autojump_clock):
+    async with pair(slaves=2) as three:
+        await put(await three.client())
+        await trio.sleep(5)
+        three.lab.crash("a")
+        three.lab.crash("a2")
+        await three.lab.brokers["a1"].change_role("ASYNC_MASTER")
+        client = await three.client("a1")
+        for _ in range(7):
+            await put(client, b"lost")
+        three.lab.crash("a1")
+        await trio.sleep(200)
+        await three.slave(2, broker_role="ASYNC_MASTER", broker_id=0)
+        client = await three.client("a2")
+        for _ in range(10):
+            await put(client, b"new")
+        await three.master(broker_role="SLAVE", broker_id=3)
+        await trio.sleep(15)
+        answer = await client.pull(offset=8, **WAITS)
+        assert (answer.code, numbers(answer)[1]) == (MOVED, 1)
+
+
+@pytest.mark.slow
 async def test_a_master_that_returns_doubts_its_consumers_when_it_hears_of_one_in_between(autojump_clock):
     async with promoted(5, 0, 3) as (two, _):
         await trio.sleep(30)

@@ -10,7 +10,7 @@ from functools import partial
 
 from trmq.broker.clients.history import ConnectionHistory
 from trmq.broker.operations.cold import waits_for_the_disk, waits_in_order
-from trmq.broker.operations.offset_check import checked_commit, commits_a_choice, committed_here, compared
+from trmq.broker.operations.offset_check import checked_commit, commits_a_choice, committed_here, compared, note_correction
 from trmq.broker.operations.standby import refuse_at_standby
 from trmq.broker.retention.holding import reads_since_ms
 from trmq.broker.state import BrokerState
@@ -238,7 +238,10 @@ def _offset_to_store(broker: BrokerState, conn: Connection, header: UpdateConsum
     if offset > end and topic in broker.deleted.table:
         # The offset may be from before the deletion. Lowered only to `end`, it would skip all messages of the new topic.
         end = 0
-    return offset if offset <= end else max(end, committed_here(broker, header, offset))
+    stored = offset if offset <= end else max(end, committed_here(broker, header, offset))
+    if stored < offset and not broker.is_slave:  # a slave may only lag
+        note_correction(broker, conn, header, "commit", offset, stored)
+    return stored
 
 
 def _note_owner(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset) -> None:
