@@ -14,7 +14,8 @@ from pathlib import Path
 
 import trio
 
-SAMPLE_S, BUSY_SAMPLES = 1.0, 5
+SAMPLE_S, SAMPLES = 1.0, 5
+BUSY_SAMPLES = 3
 """A start, an election or one large request is over sooner."""
 BUSY_SHARE = 0.1
 """Of one core. A slave needs more at full load, and a master far less for 100 messages a second."""
@@ -35,7 +36,7 @@ async def use_batch_scheduling() -> None:
     """
     if sys.platform == "linux":
         with suppress(OSError):  # a sandbox may forbid it, and musl lacks it
-            policy, shares = os.SCHED_OTHER, deque[float](maxlen=BUSY_SAMPLES)
+            policy, shares = os.SCHED_OTHER, deque[float](maxlen=SAMPLES)
             while os.sched_getscheduler(0) == policy:
                 began, used = trio.current_time(), time.process_time()
                 await trio.sleep(SAMPLE_S)
@@ -49,8 +50,9 @@ async def use_batch_scheduling() -> None:
 
 
 def is_busy(shares: Sequence[float], *, was_busy: bool) -> bool:
-    """`shares` are the latest samples of the share of a core. The policy itself lowers that share, so it ends only well below its start."""
-    return shares[-1] >= BUSY_SHARE / 2 if was_busy else len(shares) >= BUSY_SAMPLES and min(shares) >= BUSY_SHARE
+    """`shares` are the latest samples of the share of a core. The policy itself lowers that share, so it ends only well below its start.
+    It outlasts the gap between two bursts."""
+    return max(shares) >= BUSY_SHARE / 2 if was_busy else sum(share >= BUSY_SHARE for share in shares) >= BUSY_SAMPLES
 
 
 def _quotas(root: Path) -> Iterator[int]:
