@@ -6,7 +6,7 @@ import logging
 
 import pytest
 
-from property.machine import search
+from property.machine import STEPS_MAX, search
 from property.parked_run import ParkedRun
 
 EXAMPLES, LONG_EXAMPLES = 25, 7000
@@ -36,8 +36,8 @@ def examples(profile):
 
 @pytest.fixture
 def check_machine(seed, examples, profile, report):
-    def check(machine):
-        witnesses = search(machine, seed, examples)
+    def check(machine, examples=examples, steps=STEPS_MAX):
+        witnesses = search(machine, seed, examples, steps=steps)
         report(f"{machine.__name__}, {examples} examples; with each clause, the cases in which it applied:")
         for when, properties in (("always", machine.ALWAYS), ("in the end", machine.IN_THE_END)):
             for name, clauses in properties.items():

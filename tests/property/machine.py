@@ -1,11 +1,11 @@
-"""What the state machines share: a simulated world, an invariant made of clauses, and a teardown that heals the world."""
+"""What the state machines share: tables of promises that clauses judge, and a teardown that heals all faults."""
 
 from __future__ import annotations
 
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, closing
 from functools import partial
 from typing import Any, ClassVar
 
@@ -22,6 +22,8 @@ SEEDS = st.integers(0, 2**32 - 1)
 """A seed decides the order of Trio's tasks, the delays of the network, and which writes survive a crash. It must be a drawn value:
 Hypothesis gives Trio's own generator the same state in every example."""
 STEPS_MAX = 25
+SHRINKS = True
+"""`python -m mutation` only asks whether a search fails."""
 Properties = Mapping[str, tuple[str, ...]]
 """The name of a property -> the clauses of `specs/` that state it."""
 
@@ -46,29 +48,50 @@ def held(verdict: Verdict) -> Verdict:
     return verdict
 
 
-class SimulatedMachine(RuleBasedStateMachine):
-    """Rules are plain functions, and the world stands still while one runs. Time passes only inside `run`."""
+class Machine(RuleBasedStateMachine):
+    """The rules record a history. The teardown heals all faults, and lets the clauses judge it."""
 
     ALWAYS: ClassVar[Properties]
     """These hold after each step."""
     IN_THE_END: ClassVar[Properties]
-    """These hold when `recover` has healed all faults."""
+    """These hold when all faults are healed."""
     CLAUSES: ClassVar[tuple[str, ...]]
     """All clauses about this kind of deployment. They judge the whole run in the end."""
 
     def __init__(self, witnesses: Counter[str] | None = None, *, heal: bool = True) -> None:
         super().__init__()
-        self._heal = heal
+        self._heals = heal
         self._witnesses = Counter[str]() if witnesses is None else witnesses
-        self._trio: ParkedRun | None = None
 
     def history(self) -> History:
-        """The events so far, with a look at the brokers' disks."""
+        """The events so far, with a look at the disks."""
         raise NotImplementedError
 
-    async def recover(self) -> None:
-        """Heal all faults, do an operator's work, wait, and read everything."""
+    def heal(self) -> None:
+        """End all faults, do an operator's work, wait, and read everything."""
         raise NotImplementedError
+
+    def final_verdict(self) -> Verdict:
+        return Verdict().judge(self.history(), self.CLAUSES)
+
+    def teardown(self) -> None:
+        example_was_cut_short = sys.exception() is not None  # Hypothesis also calls this after a failure, or when it drops an example
+        if self._heals and not example_was_cut_short:
+            self.heal()
+            self._witnesses.update(held(self.final_verdict()).witnesses)
+
+
+class SimulatedMachine(Machine):
+    """Whole servers in a Trio run. Rules are plain functions, and the world stands still while one runs. Time passes only inside `run`."""
+
+    _trio: ParkedRun | None = None
+
+    async def recover(self) -> None:
+        """What `heal` does."""
+        raise NotImplementedError
+
+    def heal(self) -> None:
+        self.run(self.recover)
 
     def boot(self, seed: int, world: AbstractAsyncContextManager[Any]) -> Any:
         """Begin the Trio run, and enter `world` for the rest of it."""
@@ -87,23 +110,14 @@ class SimulatedMachine(RuleBasedStateMachine):
     def check_clauses(self) -> None:
         held(Verdict().judge(self.history(), [id for clauses in self.ALWAYS.values() for id in clauses]))
 
-    def final_verdict(self) -> Verdict:
-        return Verdict().judge(self.history(), self.CLAUSES)
-
     def teardown(self) -> None:
-        if self._trio is None:
-            return
-        try:
-            example_was_cut_short = sys.exception() is not None  # Hypothesis also calls this after a failure, or when it drops an example
-            if self._heal and not example_was_cut_short:
-                self.run(self.recover)
-                self._witnesses.update(held(self.final_verdict()).witnesses)
-        finally:
-            self._trio.close()
+        if self._trio is not None:
+            with closing(self._trio):
+                super().teardown()
 
 
 def search(
-    machine: type[SimulatedMachine], seed: int, examples: int, *, steps: int = STEPS_MAX, shrink: bool = True, heal: bool = True
+    machine: type[Machine], seed: int, examples: int, *, steps: int = STEPS_MAX, shrink: bool = True, heal: bool = True
 ) -> Counter[str]:
     """Let Hypothesis play this many examples, of at most `steps` each. Returns the witnesses of each clause.
 
@@ -114,7 +128,7 @@ def search(
     chosen = settings(
         max_examples=examples,
         stateful_step_count=steps,
-        phases=(Phase.generate, Phase.shrink) if shrink else (Phase.generate,),
+        phases=(Phase.generate, Phase.shrink) if shrink and SHRINKS else (Phase.generate,),
         report_multiple_bugs=False,
         derandomize=False,
         database=None,

@@ -1,0 +1,49 @@
+"""Runs inside the pytest of a trial. It writes a line of JSON for each test: its time, the probes that it reached, and its failure."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+RESULTS, TESTS = "MUTATION_RESULTS", "MUTATION_TESTS"
+"""Variables: the file for these lines, and a list in JSON of the tests to run, in their order."""
+REACHED: set[str] = set()
+AT_IMPORT: set[str] = set()
+"""A constant can change each test."""
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """A test that plants a bug of its own is left out. It would also fail if the mutant only hid that bug."""
+    from property import machine
+
+    machine.SHRINKS = False
+    AT_IMPORT.update(REACHED)
+    honest = {item.nodeid: item for item in items if "monkeypatch" not in getattr(item, "fixturenames", ())}
+    items[:] = [honest[name] for name in json.loads(os.environ.get(TESTS, "null")) or honest]
+
+
+def _causes(error: BaseException | None) -> Iterator[BaseException]:
+    if error is not None:
+        yield error
+        for inner in (*getattr(error, "exceptions", ()), error.__cause__):
+            yield from _causes(inner)
+
+
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> None:
+    causes = list(_causes(call.excinfo and call.excinfo.value))
+    if call.when == "call" or causes:
+        result = {
+            "test": item.nodeid,
+            "seconds": call.duration,
+            "reached": sorted(REACHED | AT_IMPORT),
+            "clauses": sorted({clause for cause in causes for clause in getattr(cause, "clauses", ())}),
+            "error": repr(causes[-1])[:200] if causes else "",
+        }
+        REACHED.clear()
+        with Path(os.environ[RESULTS]).open("a") as results:
+            print(json.dumps(result), file=results)
