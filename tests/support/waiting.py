@@ -72,7 +72,7 @@ class _Wait:
         waited = time.monotonic() - self.began
         if waited >= self.seconds:
             raise self.failure()
-        return self.pause or min(max(waited / 20, PAUSE_MIN_S), PAUSE_MAX_S)
+        return min(max(waited / 20, PAUSE_MIN_S), PAUSE_MAX_S) if self.pause is None else self.pause
 
     def failure(self) -> NotInTime:
         last = f"; the last error: {self.error!r}" if self.error else ""
