@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, consumes, initialize, multiple, precondition, rule
 
 from property.machine import SEEDS, SimulatedMachine, among
+from trmq_lab.coverage_goals import SHELL_MOMENTS
 from trmq_lab.elections import story
 from trmq_lab.features.play import Run, started
 from trmq_lab.group_clients.locks import Members
@@ -106,6 +107,14 @@ class ElectingGroup(SimulatedMachine):
     def crash(self, node, down_s):
         self.await_a_send()
         self.servers.crash(node, "kill", down_s)
+
+    @precondition(lambda self: self.servers.masters())
+    @rule(event=st.sampled_from(SHELL_MOMENTS), down_s=DURATIONS)
+    def crash_in_a_failover(self, event, down_s):
+        """The master is cut off and returns with a tail. Whoever has just taken this step of the failover is killed."""
+        self.isolate(self.servers.masters()[0], 2.5)
+        if (node := self.run(self.faults.wait_for, [event], 5.0)) in self.running_nodes():
+            self.servers.crash(node, "kill", down_s)
 
     @precondition(lambda self: self.running_nodes() and self.sole_faults < SOLE_FAULTS_MAX)
     @rule(node=among(lambda self: self.running_nodes()))

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
 from property.machine import SimulatedMachine
-from trmq_lab.mixed.example import Choices, Setup, Step, draw_setup, draw_step
+from trmq_lab.mixed.example import THEN_S, Choices, Setup, Step, draw_setup, draw_step
 from trmq_lab.mixed.play import mixing
 
 DICE = st.randoms(use_true_random=False)
@@ -25,7 +25,7 @@ class MixedCluster(SimulatedMachine):
     def start(self, setup):
         self.mix = self.boot(setup.seed, mixing(setup))
 
-    @rule(step=st.runner().flatmap(lambda self: DICE.map(lambda rng: draw_step(rng, self.mix.setup))))
+    @rule(step=st.runner().flatmap(lambda self: DICE.map(lambda rng: draw_step(rng, self.mix.setup, self.CHOICES))))
     def strike(self, step):
         self.run(self.mix.strike, step)
 
@@ -46,6 +46,6 @@ def paste(program):
     exec("\n".join(program), {"MixedCluster": MixedCluster, "Setup": Setup, "Step": Step})
 
 
-def narrowed(workloads, faults, modes, groups):
-    """The machine with only some workloads, faults, modes or numbers of groups."""
-    return type("MixedCluster", (MixedCluster,), {"CHOICES": Choices(workloads, faults, modes, groups)})
+def narrowed(workloads, faults, modes, groups, waits=THEN_S):
+    """The machine with only some workloads, faults, modes, numbers of groups, or waits between the faults."""
+    return type("MixedCluster", (MixedCluster,), {"CHOICES": Choices(workloads, faults, modes, groups, waits)})

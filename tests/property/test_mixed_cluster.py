@@ -12,7 +12,7 @@ from property.mixed_cluster import MixedCluster, narrowed, paste
 from trmq.log.base import timer_code
 from trmq_lab.campaign import VIOLATED
 from trmq_lab.mixed import search as command
-from trmq_lab.mixed.example import STEPS_MAX, Choices, Example, Setup, Step, draw
+from trmq_lab.mixed.example import QUARTER_HOUR_S, STEPS_MAX, Choices, Example, Setup, Step, draw
 from trmq_lab.mixed.play import Mixed
 from trmq_lab.reports.mixed_cells import empty_cells
 
@@ -32,6 +32,24 @@ def test_the_workloads_keep_their_promises_together(seed, profile):
     workloads, faults = ([name for name in names if name not in LENGTHY] for names in (every.workloads, every.faults))
     machine, examples = (MixedCluster, LONG_EXAMPLES) if profile == "long" else (narrowed(workloads, faults, every.modes, [1, 2]), EXAMPLES)
     assert search(machine, seed, examples, steps=STEPS_MAX, shrink=profile == "long")  # shrinking takes minutes
+
+
+@pytest.mark.parametrize("mode", ["vote", "controller"])
+def test_timers_and_the_proxy_keep_their_promises_through_failovers(seed, mode):
+    machine = narrowed(["proxy", "timer"], ["kill", "isolate", "transfer", "power"], [mode], [1])
+    assert {"P-TMR-1", "P-TMR-3", "P-PXY-2", "P-PXY-6"} <= set(search(machine, seed, 3, steps=STEPS_MAX, shrink=False))
+
+
+def test_a_quarter_of_an_hour_passes_between_two_faults(seed):
+    machine = narrowed(["timer"], ["kill", "stop", "wrong-clock"], ["sync-pair"], [1], waits=[1.0, QUARTER_HOUR_S])
+    assert search(machine, seed, 2, steps=STEPS_MAX, shrink=False)
+
+
+def test_a_step_can_strike_the_node_that_has_just_voted():
+    steps = Step("kill", until="a vote"), Step("kill", at="same")
+    tally = Mixed(only=Example(Setup(0, "vote", 1, ("timer",), ("kill",)), steps)).search([0])
+    assert tally.violations == []
+    assert (tally.sometimes["a fault during a vote"], tally.hits["kill"]) == (1, 2)
 
 
 def test_each_possible_cell_of_the_table_is_drawn():

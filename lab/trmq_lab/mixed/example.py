@@ -10,6 +10,7 @@ from random import Random
 
 import attrs
 
+from trmq_lab.coverage_goals import SHELL_MOMENTS
 from trmq_lab.features.search import features
 from trmq_lab.testbed.plan import MODES, Plan, has_busy_slaves, plan_of
 from trmq_lab.testbed.table import FAULTS
@@ -18,6 +19,9 @@ PLACES = ("master", "master", "same", "same", "slave", "shared")
 SECONDS = (2.5, 2.5, 0.3, 6.0, 6.0, 25.0)
 """The last is longer than a name server waits for a silent master."""
 THEN_S = (1.0, 0.0, 0.05, 3.0, 8.0)
+QUARTER_HOUR_S = 900.0
+"""Longer than the timeouts and sweeps of minutes. It costs as much as several examples, so it is rare."""
+EVENTS = ("",) * 12 + SHELL_MOMENTS
 STEPS_MAX = 8
 CHANGES_OF_MASTER = ("kill", "kill", "stop", "transfer", "group-down")
 """Most examples have one of these, because many faults do harm only beside a restart or a failover."""
@@ -51,10 +55,10 @@ class Setup:
 
 @attrs.frozen
 class Step:
-    """A fault of `seconds`. The next step comes after `then_s`.
+    """A fault of `seconds`. The next step comes after `then_s`, or just after the event `until`, such as "a vote".
 
-    It strikes `at` the master or a slave of the broker group with the number `group`, at the same node as the last fault, or at a shared
-    server such as the name server. If no such node can have the fault, another one gets it.
+    It strikes `at` the master or a slave of the broker group with the number `group`, at the same node as the last fault or event, or at a
+    shared server such as the name server. If no such node can have the fault, another one gets it.
     """
 
     fault: str
@@ -62,6 +66,7 @@ class Step:
     group: int = 0
     seconds: float = 2.5
     then_s: float = 1.0
+    until: str = ""
 
 
 @attrs.frozen
@@ -83,6 +88,7 @@ class Choices:
     faults: Sequence[str] = tuple(FAULTS)
     modes: Sequence[str] = ("single", "single", "sync-pair", *MODES, "vote", "controller")
     groups: Sequence[int] = (1, 1, 1, 1, 2, 2, 2, 3)
+    waits: Sequence[float] = (*THEN_S * 20, QUARTER_HOUR_S)
 
 
 def _can_share(one: str, other: str) -> bool:
@@ -106,12 +112,12 @@ def draw_setup(rng: Random, choices: Choices) -> Setup:
     return attrs.evolve(setup, busy_slaves=has_busy_slaves(setup.seed))
 
 
-def draw_step(rng: Random, setup: Setup) -> Step:
+def draw_step(rng: Random, setup: Setup, choices: Choices) -> Step:
     group = rng.randrange(setup.groups + ("moving" in setup.workloads))
-    return Step(rng.choice(setup.faults), rng.choice(PLACES), group, rng.choice(SECONDS), rng.choice(THEN_S))
+    return Step(rng.choice(setup.faults), rng.choice(PLACES), group, rng.choice(SECONDS), rng.choice(choices.waits), rng.choice(EVENTS))
 
 
 def draw(seed: int, choices: Choices) -> Example:
     rng = Random(f"mixed/{seed}")
     setup = draw_setup(rng, choices)
-    return Example(setup, tuple(draw_step(rng, setup) for _ in range(STEPS_MAX if setup.faults else 0)))
+    return Example(setup, tuple(draw_step(rng, setup, choices) for _ in range(STEPS_MAX if setup.faults else 0)))

@@ -15,13 +15,17 @@ from trmq_lab.features.play import staged
 from trmq_lab.features.search import features
 from trmq_lab.features.stage import Stage
 from trmq_lab.group_clients.checkup import check_up
-from trmq_lab.mixed.example import Choices, Example, Setup, Step, draw
+from trmq_lab.mixed.example import QUARTER_HOUR_S, THEN_S, Choices, Example, Setup, Step, draw
 from trmq_lab.testbed.stops import AWAY_S
 from trmq_specs.clause import Verdict
 from trmq_specs.history import History
 
 END_S = 4000.0
 WARM_UP_S = 1.0
+EVENT_S = 2.5
+"""How long after the end of a fault a step waits for its event."""
+LONG_WAIT = "a quarter of an hour passed"
+"""At most once in an example."""
 
 
 class Mix:
@@ -45,12 +49,22 @@ class Mix:
         if node is None or not await stage.faults.strike(step.fault, node, step.seconds):
             if stage.faults.waited_in_vain:
                 assert await stage.faults.wait_until_whole(3 * self.bed.plan.patience_s), f"the cluster did not heal at {step}"
-            await trio.sleep(max(step.then_s, step.seconds if node is None else 0))  # a node that is down can return
+            await trio.sleep(max(min(step.then_s, max(THEN_S)), step.seconds if node is None else 0))  # a node that is down can return
             return
         self.met |= {(workload, step.fault) for workload in working}
         self._last_node = node
         self._faults_end_at = max(self._faults_end_at, trio.current_time() + step.seconds)
-        await trio.sleep(step.then_s + (AWAY_S if step.fault == "away" else 0))
+        await self._wait(step)
+
+    async def _wait(self, step: Step) -> None:
+        if step.then_s >= QUARTER_HOUR_S:
+            if not self.bed.sometimes[LONG_WAIT]:
+                self.bed.sometimes[LONG_WAIT] += 1
+                await trio.sleep(step.then_s)
+        elif step.until and step.fault != "away":
+            self._last_node = await self.stage.faults.wait_for([step.until], step.seconds + EVENT_S) or self._last_node
+        else:
+            await trio.sleep(step.then_s + (AWAY_S if step.fault == "away" else 0))
 
     def _target(self, step: Step) -> str | None:
         groups = list(self.bed.groups.values())

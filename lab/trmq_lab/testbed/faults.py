@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 import trio
 
 from trmq_lab.coverage_goals import SHELL_MOMENTS
@@ -43,8 +45,12 @@ class Faults(ScriptedFaults):
 
     async def _moment(self) -> str | None:
         """Wait for a random time, or for a step of a failover. Returns the node of that step."""
-        bed, rng, found = self.bed, self.rng, list[str]()
-        wanted = rng.sample(SHELL_MOMENTS, rng.choice((0, 2, 3)))
+        wanted = self.rng.sample(SHELL_MOMENTS, self.rng.choice((0, 2, 3)))
+        return await self.wait_for(wanted, 2.5 if wanted else self.rng.choice((0.0, 0.02, 0.3, 1.5)))
+
+    async def wait_for(self, moments: Collection[str], seconds: float) -> str | None:
+        """Return within a few messages or writes after one of these steps of a failover, with its node. None if the time is over first."""
+        bed, rng, wanted, found = self.bed, self.rng, set(moments), list[str]()
 
         def seen(moment: str, node: str) -> None:
             if moment in wanted and not found:
@@ -54,7 +60,7 @@ class Faults(ScriptedFaults):
 
         for servers in bed.groups.values():
             servers.on_moment = seen
-        with trio.move_on_after(2.5 if wanted else rng.choice((0.0, 0.02, 0.3, 1.5))) as waiting:
+        with trio.move_on_after(seconds) as waiting:
             await trio.sleep_forever()
         wanted.clear()
         self.clients.send_soon()
