@@ -8,6 +8,7 @@ exclude_docs: |
   site.py
   fence_examples.py
   __pycache__/
+not_in_nav: /spec/
 hooks: [docs/site.py]
 validation:
   omitted_files: warn

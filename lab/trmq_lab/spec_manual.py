@@ -1,33 +1,42 @@
-"""Writes `docs/spec.md` from the pages of the specification and the tests that check them: `python -m trmq_lab.spec_manual`."""
+"""Writes `docs/spec.md`, `docs/spec/` and the quoted clauses of `specs/README.md`: `python -m trmq_lab.spec_manual`."""
 
 from __future__ import annotations
 
 import ast
+import inspect
 import re
 from functools import cache
+from importlib import import_module
 from pathlib import Path
 from types import ModuleType
 
 from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, HEALTHY_DAY, PAGES, PROXY, RAFT, SITES, STORE
 from trmq_specs.citations import ANCHOR, CITATION, TITLES, label
 from trmq_specs.clause import REGISTRY, Clause
-from trmq_specs.pages import clauses, facts, prose
+from trmq_specs.pages import clauses, facts, name_of, promise_and_exemptions, prose, sentences, title
 
 ROOT = Path(__file__).parents[2]
+README = ROOT / "specs" / "README.md"
+QUOTED = re.compile(r"(?s)<!-- (P-\S+) -->\n.*?<!-- end -->")
+"""Where the README shows a clause and its check."""
 HEAD = """# What trmq promises
 
-`python -m trmq_lab.spec_manual` generates this file from [`specs/`](../specs), and a test fails when it is out of date. On the command
-line, use `trmq spec list` and `trmq spec show P-ACK-8`. The sources are in the [reference](reference/README.md).
+New here? Begin with [ten promises](../specs/README.md), each with its check and a history that breaks it.
 
-Each page explains its subject, lists what is *not* promised, and gives its clauses. A clause is a statement with a function that checks it
-against a history (the events of a run). There are three kinds:
+Each subject below has a page. It explains the subject, lists what is *not* promised, and gives its clauses. A clause is a statement with a
+function that checks it against a history (the events of a run). There are three kinds:
 
 - *must*: the statement holds in every history.
 - *eventually*: it holds within the time that it names.
 - *may*: it can happen and is allowed. A kept history shows it.
 
-Each clause names the tests that check it and the seeded bugs (deliberate defects) that it catches. A clause that is *seen by clients* needs
-only requests and answers, so it can check any cluster. The other clauses also need to observe disks and links.
+Below a clause stand its exemptions, the tests that check it, and the seeded bugs (deliberate defects) that it catches. A clause that is
+*seen by clients* needs only requests and answers, so it can check any cluster. The other clauses also need to observe disks and links.
+
+On the command line, use `trmq spec list` and `trmq spec show P-ACK-8`. The sources are in the [reference](reference/README.md).
+`python -m trmq_lab.spec_manual` generates these pages from [`specs/`](../specs), and a test fails when they are out of date.
+
+## All clauses
 """
 GROUPS = {
     "REGISTRY": tuple(REGISTRY),
@@ -74,41 +83,83 @@ def _ids(arg: ast.expr) -> tuple[str, ...]:
     return (str(arg.value),) if isinstance(arg, ast.Constant) else ()
 
 
+def link_to(id: str) -> str:
+    """The address of a clause, from `docs/`."""
+    return f"spec/{REGISTRY[id].page}.md#{id.lower()}"
+
+
+def statement(clause: Clause) -> list[str]:
+    """The promise, with its first sentence in bold, and the exemptions below it."""
+    promise, exemptions = promise_and_exemptions(clause)
+    first, *rest = sentences(promise)
+    listed = ["Exemptions:", "", *(f"- {one}" for one in exemptions), ""] if exemptions else []
+    return [" ".join([f"**{first}**", *rest]), "", *listed]
+
+
 def entry(clause: Clause, tests: list[str]) -> str:
     rows = facts(clause)
     if clause.kind == "may":
-        rows["Shown by"] = f"[a kept history](../tests/chaos/kept/{clause.id}.txt)"
-    rows["Checked by"] = ", ".join(f"`{name}`" for name in sorted(set(tests))) or "no test"
-    return "\n".join([f"### {clause.id}", "", f"**{clause.says}**", "", *(f"- {name}: {text}" for name, text in rows.items()), ""])
+        rows["Shown by"] = f"[a kept history](../../tests/chaos/kept/{clause.id}.txt)"
+    rows["Check"] = f"[`{clause.check.__name__}`]({_source_of(clause.check.__module__)})"
+    rows["Tests"] = ", ".join(f"`{name}`" for name in sorted(set(tests))) or "no test"
+    table = ["| | |", "| --- | --- |", *(f"| {name} | {text} |" for name, text in rows.items())]
+    return "\n".join([f"## {clause.id}", "", *statement(clause), *table, ""])
+
+
+def _source_of(module: str) -> str:
+    return f"../../{Path(inspect.getfile(import_module(module))).relative_to(ROOT).as_posix()}"
 
 
 def model_entry(model: type) -> str:
     summary = " ".join((model.__doc__ or "").split()).removeprefix("Model: ")
-    return f"Model [`{model.__name__}`](../specs/{model.__module__.replace('.', '/')}.py): {summary}\n"
+    return f"Model [`{model.__name__}`]({_source_of(model.__module__)}): {summary}\n"
 
 
 def links(citation: re.Match[str]) -> str:
     page = citation[1]
-    parts = ANCHOR.sub(lambda anchor: f"[{label(page, anchor[1])}](reference/{page}.md#{anchor[1].lower()})", citation[2])
+    parts = ANCHOR.sub(lambda anchor: f"[{label(page, anchor[1])}](../reference/{page}.md#{anchor[1].lower()})", citation[2])
     return parts if page == "articles" else f"{TITLES[page]}, {parts}"
 
 
-def overview() -> str:
-    """Every clause in one table, with a link to its entry."""
-    rows = ["## All clauses", "", "| Clause | Kind | Says |", "| --- | --- | --- |"]
-    rows += [f"| [{c.id}](#{c.id.lower()}) | {c.kind} | {c.says} |" for page in PAGES for c in clauses(page)]
-    return "\n".join([*rows, ""])
-
-
-def manual() -> str:
-    """The text of `docs/spec.md`."""
+def subject(page: ModuleType) -> str:
     tests = judged_by(ROOT / "tests")
-    parts = [HEAD, overview()]
+    parts = [prose(page) + "\n", *map(model_entry, models(page)), *(entry(one, tests.get(one.id, [])) for one in clauses(page))]
+    return CITATION.sub(links, "\n".join([*parts, "[All subjects](../spec.md)\n"]))
+
+
+def index() -> str:
+    """Each subject and each clause has an anchor here too, because earlier releases had them all in this file."""
+    parts = [HEAD]
     for page in PAGES:
-        parts += ["#" + prose(page) + "\n", *map(model_entry, models(page))]
-        parts += [entry(clause, tests.get(clause.id, [])) for clause in clauses(page)]
-    return CITATION.sub(links, "\n".join(parts).rstrip() + "\n")
+        ids = ", ".join(f'<a id="{one.id.lower()}"></a>[{one.id}]({link_to(one.id)})' for one in clauses(page))
+        parts.append(f"### [{title(page)}](spec/{name_of(page)}.md)\n\n{ids}\n")
+    return "\n".join(parts)
+
+
+def _quoted(found: re.Match[str]) -> str:
+    clause = REGISTRY[found[1]]
+    check = inspect.getsource(clause.check)
+    lines = [
+        f"[{clause.id}](../docs/{link_to(clause.id)}): " + "\n".join(statement(clause)),
+        "```python",
+        check[check.index("def ") :] + "```",
+    ]
+    return "\n".join([f"<!-- {clause.id} -->", "", *lines, "", "<!-- end -->"])
+
+
+def files() -> dict[Path, str]:
+    """The text that each file should have."""
+    subjects = {ROOT / "docs" / "spec" / f"{name_of(page)}.md": subject(page) for page in PAGES}
+    return {ROOT / "docs" / "spec.md": index(), README: QUOTED.sub(_quoted, README.read_text(encoding="utf-8")), **subjects}
+
+
+def main() -> None:
+    texts = files()
+    for former in set(ROOT.glob("docs/spec/*.md")) - set(texts):
+        former.unlink()
+    for path, text in texts.items():
+        path.write_text(text, encoding="utf-8")
 
 
 if __name__ == "__main__":
-    (ROOT / "docs" / "spec.md").write_text(manual())
+    main()

@@ -11,6 +11,9 @@ from typing import Any
 from .citations import with_titles
 from .clause import MODES, REGISTRY, Clause
 
+EXEMPTIONS = re.compile(r"(?<=\.) (?=Exceptions?: |This requires |That excludes )")
+"""With these words a clause's exemptions begin. They come last."""
+
 
 def name_of(page: ModuleType) -> str:
     return page.__name__.rpartition(".")[2]
@@ -32,6 +35,21 @@ def title(page: ModuleType) -> str:
 
 def clauses(page: ModuleType) -> list[Clause]:
     return [clause for clause in REGISTRY.values() if clause.check.__module__ == page.__name__]
+
+
+def sentences(text: str) -> list[str]:
+    return re.split(r"(?<=\.) (?=[A-Z])", text)
+
+
+def promise_and_exemptions(clause: Clause) -> tuple[str, list[str]]:
+    """The two parts of `says`. Each sentence of the second is an exemption, and so is each item after "Exceptions:"."""
+    promise, *rest = EXEMPTIONS.split(clause.says)
+    items = list[str]()
+    for sentence in (sentence for part in rest for sentence in sentences(part)):
+        is_list = sentence.startswith("Exceptions: ")
+        items += sentence.removeprefix("Exceptions: ").split("; ") if is_list else [sentence.removeprefix("Exception: ")]
+    bare = (re.sub(r"^[Oo]r |\.$", "", item) for item in items)
+    return promise, [f"{item[0].upper()}{item[1:]}." for item in bare]
 
 
 def fields(clause: Clause) -> dict[str, Any]:

@@ -36,6 +36,7 @@ from support.seeded import Bug, load_bugs
 from trmq.log.durability import marks
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim import play as event_sim
+from trmq_lab.spec_manual import link_to
 from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, HEALTHY_DAY, PAGES, PROXY, RAFT, SITES, STORE, pages
 from trmq_specs.clause import REGISTRY, Verdict
 
@@ -284,7 +285,7 @@ def table_row(one: Mapping[str, Any]) -> str:
 
 
 def link(id: str) -> str:
-    return f"[{id}](../docs/spec.md#{id.split()[0].lower()})"
+    return f"[{id}](../docs/{link_to(id.split()[0])})"
 
 
 def main() -> int:

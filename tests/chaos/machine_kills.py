@@ -65,7 +65,7 @@ def main() -> None:
     parser.add_argument("--examples", type=int, default=EXAMPLES)
     given = parser.parse_args()
     if unknown := [name for name in given.names if name not in BUGS]:
-        parser.error(f"no seeded bug is named {unknown[0]}: docs/spec.md names the bugs of each clause")
+        parser.error(f"no seeded bug is named {unknown[0]}: `trmq spec show` names the bugs of each clause")
     logging.disable(logging.CRITICAL)
     for machine in dict.fromkeys(machine_for(BUGS[name]) for name in given.names):
         search(machine, SEED, given.examples, shrink=False)

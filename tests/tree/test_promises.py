@@ -1,4 +1,4 @@
-"""The manual links its promises to clauses, like [P-ACK-8](docs/spec.md#p-ack-8). Each must exist, and its link must lead to it."""
+"""The manual links its promises to clauses, like [P-ACK-8](docs/spec/ack.md#p-ack-8). Each must exist, and its link must lead to it."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from support.source_tree import ROOT
+from trmq_lab.spec_manual import link_to
 from trmq_specs.clause import REGISTRY
 
 GENERATED = ("spec.md", "fault-counts.md")
@@ -18,7 +19,6 @@ LINK = re.compile(r"\[(P-[A-Z]+-R?\d+)\]\(([^)]*)\)")
 
 @pytest.mark.parametrize("path", sorted(page for page in PAGES if page.name not in GENERATED), ids=lambda path: str(path.relative_to(ROOT)))
 def test_every_clause_that_is_named_exists_and_its_link_leads_to_it(path: Path) -> None:
-    page = os.path.relpath(ROOT / "docs" / "spec.md", path.parent)
     for id, target in LINK.findall(path.read_text(encoding="utf-8")):
         assert id in REGISTRY, f"{path.name} names {id}, which does not exist"
-        assert target == f"{page}#{id.lower()}", f"{path.name}: {id} leads to {target}"
+        assert target == os.path.relpath(ROOT / "docs" / link_to(id), path.parent), f"{path.name}: {id} leads to {target}"

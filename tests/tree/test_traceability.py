@@ -19,7 +19,7 @@ from chaos.kill_matrix import STORIES, registered
 from support.seeded import load_bugs
 from support.source_tree import ROOT
 from trmq_lab.atlas import FAULTS
-from trmq_lab.spec_manual import judged_by, manual, models
+from trmq_lab.spec_manual import files, judged_by, models
 from trmq_specs import FEATURE_PAGES, PAGES
 from trmq_specs.citations import CITATION
 from trmq_specs.clause import REGISTRY
@@ -106,5 +106,8 @@ def test_every_page_begins_with_prose_that_cites_its_source_and_says_what_is_not
 @pytest.mark.slow
 def test_the_manual_is_current() -> None:
     """After a merge conflict, run `python -m trmq_lab.spec_manual` again."""
-    assert (SPECS.parent / "docs" / "spec.md").read_text() == manual(), "run `python -m trmq_lab.spec_manual`"
-    assert "docs/spec.md" in (SPECS / "README.md").read_text()
+    texts = files()
+    assert not [path.name for path, text in texts.items() if path.read_text(encoding="utf-8") != text], (
+        "run `python -m trmq_lab.spec_manual`"
+    )
+    assert set(ROOT.glob("docs/spec/*.md")) <= set(texts)

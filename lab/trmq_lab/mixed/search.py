@@ -13,7 +13,6 @@ from collections.abc import Iterator, Sequence
 from itertools import count, islice, product
 from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
-from pathlib import Path
 
 import attrs
 
@@ -154,8 +153,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error("--show and --shrink need the --seed of an example")
     if given.record and (narrowed or not given.minutes):
         parser.error("--record needs some minutes, and all workloads, faults and modes")
-    if writes and not Path(records.FOLDER).is_dir():
-        parser.error(f"there is no folder {records.FOLDER}: record at the top of the repository")
     if given.show:
         show(campaign, given.seed)
         return 0

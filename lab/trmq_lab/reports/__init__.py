@@ -1,1 +1,1 @@
-"""Tools that measure the simulators and write `lab/recorded` and `docs/fault-counts.md`."""
+"""Tools that measure the simulators and write the tables of faults."""

@@ -1,6 +1,6 @@
 """The fault matrix: plays each kind of fault in each deployment and flush mode, while sends are in flight.
 
-    python -m trmq_lab.reports.cells --level shell --runs 20 --jobs 2 --out lab/recorded/l3-cells.json
+    python -m trmq_lab.reports.cells --level shell --runs 20 --jobs 2 --out reports/searches/l3-cells.json
 
 `guarantees` reads the output file.
 """

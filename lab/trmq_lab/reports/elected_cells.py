@@ -1,6 +1,6 @@
 """Plays each fault of a machine in each mode that elects, at L3, for `docs/fault-counts.md`.
 
-    python -m trmq_lab.reports.elected_cells --runs 4 --out lab/recorded/l3-elected-cells.json
+    python -m trmq_lab.reports.elected_cells --runs 4 --out reports/searches/l3-elected-cells.json
 
 A run has one fault under load. It hits the master, in every fourth run a slave. One slave has a slow link, so the logs differ.
 """

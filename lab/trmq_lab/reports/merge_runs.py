@@ -1,6 +1,6 @@
 """Merges the parts of a long search into one result.
 
-    python -m trmq_lab.reports.merge_runs --out lab/recorded/l2-seeds.json PART.json ...
+    python -m trmq_lab.reports.merge_runs --out reports/searches/l2-seeds.json PART.json ...
 
 The parts are files from the `--out` of a search, of one level and with consecutive seeds. Counts and times are added. A coverage goal
 is missed if all parts missed it. The result lists the commits of all parts.

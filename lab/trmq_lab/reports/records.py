@@ -1,4 +1,4 @@
-"""Writes the recorded searches, and the page that is made of them. The paths are those at the top of the repository."""
+"""Records searches, and writes a page of their figures. Git ignores both: a search says little about the code of a later commit."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trmq_lab.elections.search import Elections
 from trmq_lab.reports import cells, elected_cells, guarantees
 from trmq_lab.search import Scenarios
 
-FOLDER, PAGE = "lab/recorded", "docs/fault-counts.md"
+FOLDER, PAGE = "reports/searches", "reports/fault-counts.md"
 CELL_RUNS = 4
 ELECTED_SEEDS = [cell * elected_cells.SEEDS_A_CELL + run for cell in range(len(elected_cells.CELLS)) for run in range(CELL_RUNS)]
 CAMPAIGNS: Mapping[str, tuple[Campaign[Any, Any], Sequence[int] | None]] = {

@@ -1,6 +1,6 @@
 """Rounds of faults against real processes: nothing acknowledged is lost, nothing hangs, no answer is wrong, the group gets everything.
 
-12 rounds here; 200 by `PYTHONPATH=tests python -m process.rounds --rounds 200 --jobs 2 --out lab/recorded/l4.json`.
+12 rounds here; 200 by `PYTHONPATH=tests python -m process.rounds --rounds 200 --jobs 2 --out reports/searches/l4.json`.
 """
 
 from __future__ import annotations
