@@ -129,7 +129,19 @@ def seed(request: pytest.FixtureRequest, profile: str) -> int:
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if (count := terminalreporter.config.getoption("--durations")) is not None:
         list_slowest_files(terminalreporter, count)
+    list_properties(terminalreporter)
     list_skipped(terminalreporter)
+
+
+def list_properties(terminalreporter: pytest.TerminalReporter) -> None:
+    """This is not in `property/conftest.py`, because with workers only they load that file."""
+    passed = sorted(terminalreporter.stats.get("passed", []), key=lambda test: test.nodeid)
+    reports = [text for test in passed for key, text in test.user_properties if key == parts.PROPERTIES]
+    if reports and parts.wanted(terminalreporter.config) == {"first"}:
+        reports = [*(text.partition("\n")[0] for text in reports), "specs/README.md explains them, and `pytest tests/property` checks all."]
+    if reports:
+        terminalreporter.section("properties that held")
+        terminalreporter.line("\n".join(reports))
 
 
 def list_slowest_files(terminalreporter: pytest.TerminalReporter, count: int) -> None:

@@ -8,10 +8,10 @@ import pytest
 
 from property.machine import STEPS_MAX, search
 from property.parked_run import ParkedRun
+from support.parts import PROPERTIES
 
 EXAMPLES, LONG_EXAMPLES = 25, 7000
 """For each machine."""
-REPORT = "properties"
 
 
 @pytest.fixture(autouse=True)
@@ -25,8 +25,8 @@ def simulation(seed):
 
 @pytest.fixture
 def report(record_property):
-    """Adds lines to the section "properties" of the output."""
-    return lambda *lines: record_property(REPORT, "\n".join(lines))
+    """Adds lines to the end of pytest's output. Plain `pytest` shows only the first, so that must stand alone."""
+    return lambda *lines: record_property(PROPERTIES, "\n".join(lines))
 
 
 @pytest.fixture
@@ -47,10 +47,3 @@ def check_machine(seed, examples, profile, report):
                 report(f"  {when}: {name} ({', '.join(f'{id}: {witnesses[id]}' for id in clauses)})")
 
     return check
-
-
-def pytest_terminal_summary(terminalreporter):
-    passed = sorted(terminalreporter.stats.get("passed", []), key=lambda test: test.nodeid)
-    if lines := [text for test in passed for key, text in test.user_properties if key == REPORT]:
-        terminalreporter.section("properties that held")
-        terminalreporter.line("\n".join(lines))

@@ -11,7 +11,7 @@ from trmq_specs import CLUSTER
 from trmq_specs.clause import checks
 
 
-def test_acknowledged_messages_outlive_the_masters_disk():
+def test_acknowledged_messages_outlive_the_masters_disk(report):
     state = SyncMaster()
     state.start(seed=0, quorum="a pair", flush="ASYNC_FLUSH", window=False, consumer=True)
     state.send(count=2)
@@ -19,6 +19,7 @@ def test_acknowledged_messages_outlive_the_masters_disk():
     state.check_clauses()  # the table ALWAYS: no ack came before the slave's write
     state.promote()
     state.teardown()  # heals the cluster, and checks the table IN_THE_END: the consumer has got each acknowledged message
+    report("No acknowledged message is lost (P-LOSS-1). A master has lost its disk during a send, and the consumer has got them all.")
 
 
 @checks(*CLUSTER)

@@ -68,7 +68,10 @@ def test_no_ack_before_the_slaves_write(seed, report):
         ack_before_report(patch)
         with pytest.raises(Violation, match="P-ACK-8"):
             paste(program)
-    report("No ack before the slave's write. A master that does not wait breaks P-ACK-8:", *indented(program))
+    report(
+        "No ack before the slave's write (P-ACK-8). Hypothesis has found a run that breaks it with a seeded bug, and passes without.",
+        *indented(program),
+    )
 
 
 @checks("P-DUP-R6")
@@ -80,7 +83,9 @@ def test_duplicates_are_possible_after_a_lost_ack(seed, report):
     assert any("lose_an_ack" in step for step in program), program
     with pytest.raises(AssertionError, match="a message is stored twice"):
         paste(program)
-    report("Duplicates are possible after a lost ack. This run stores a message twice:", *indented(program))
+    report(
+        "Duplicates are possible after a lost ack (P-DUP-R6). Hypothesis has found a run that stores a message twice.", *indented(program)
+    )
 
 
 @checks("P-ONCE-1")

@@ -38,6 +38,8 @@ FIRST = (
     "interop/clients/test_java_client.py::test_sync_send_and_consume",
 )
 """Files and tests that are marked `slow` and still run in the first part, so that it has some of each subject."""
+PROPERTIES = "properties"
+"""The key under which a test of `property/` reports what has held."""
 REPEATS_ONE_IN = 10
 SLOW_PARTS = {
     "core": (
