@@ -196,7 +196,7 @@ class BrokerState:
         self.modes = self.tables.add(modes.ModeTable(partial(self.metadata.mark, modes.PATH)))
         self.divergences = self.tables.add(divergences.Divergences(partial(self.metadata.mark, divergences.PATH)))
         self.deleted = DeletedTopics(partial(self.metadata.mark, deletion.PATH))
-        self.groups.on_made = self._group_made
+        self.groups.on_made, self.topics.on_made = self._group_made, self._topic_made
         self.guard = Guard(self.host, config, self.users)
         self.metadata.register(mappings.PATH, self.topics.encode_mappings, optional=True)
         self.metadata.register(deletion.PATH, self.deleted.encode)
@@ -441,7 +441,12 @@ class BrokerState:
         """Its consumers have no offsets of the topics that were deleted before. A replayed record of a group says nothing about its age."""
         is_made_again = deletion.GROUP + group in self.deleted.table
         if self.deleted.table and not is_made_again and not self.is_slave and self.rounds.serving:
-            self.divergences.note_new_group(group, self.store.max_phy)
+            self.divergences.note_made(deletion.GROUP + group, self.store.max_phy)
+
+    def _topic_made(self, topic: str) -> None:
+        """It has no emptied queue that this store could lack."""
+        if any(one.lacks_only_queues for one in self.divergences.known) and not self.is_slave and self.rounds.serving:
+            self.divergences.note_made(topic, self.store.max_phy)
 
     def _commit(self) -> int:
         """Commit the appended records, and serve the pulls that waited for them."""

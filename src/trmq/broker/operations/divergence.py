@@ -1,6 +1,7 @@
 """When a divergence is recorded in `tables.divergences`, and when it is taken back.
 
     a new master may lack messages        it was a slave, has lost power, or has won an election that could not vouch for its log
+    a new master may lack emptied queues  it copied the log after retention had taken their messages, and begins them at 0 again
     a slave joins with another log        or the name servers know of a master in between: this master had no sign of that at its start
     the former master joins, and is whole the promotion has lost nothing, so its record goes
 
@@ -49,8 +50,8 @@ def _drop_expired(broker: BrokerState) -> None:
 
 
 def note_new_master(broker: BrokerState) -> bool:
-    """For a broker that becomes the master: at its start, by a promotion, or by an election. Returns whether it may lack messages. The
-    caller must then save the role, which saves the record too, before the broker serves."""
+    """For a broker that becomes the master: at its start, by a promotion, or by an election. Returns whether it may lack messages or
+    queues. The caller must then save the role, which saves the record too, before the broker serves."""
     identity, failover, end = broker.identity, broker.failover, broker.store.max_phy
     _drop_expired(broker)
     if failover is None:
@@ -63,7 +64,17 @@ def note_new_master(broker: BrokerState) -> bool:
     if may_lack_messages:
         # The winner of a forced switch may have written on while it was cut off. It cannot know where the other site's log left its own.
         _add(broker, Divergence(0 if is_forced else end, end, broker.now_ms(), is_new_store))
-    return may_lack_messages and not is_new_store
+    may_lack_queues = broker.group_file.may_lack_queues and _succeeds_another_master(broker)
+    if may_lack_queues:  # a record of its own, because the former master can end the other one
+        _add(broker, Divergence(end, end, broker.now_ms(), lacks_only_queues=True))
+    return may_lack_queues or (may_lack_messages and not is_new_store)
+
+
+def _succeeds_another_master(broker: BrokerState) -> bool:
+    identity, failover = broker.identity, broker.failover
+    if failover is None:
+        return identity.succeeds_another_master
+    return not (identity.was_master and failover.serving.epoch == failover.position()[0] + 1)
 
 
 def _may_lack_messages(broker: BrokerState) -> bool:
@@ -73,10 +84,9 @@ def _may_lack_messages(broker: BrokerState) -> bool:
         shows_only_flushed = broker.last_stop == "trmq" and broker.store.config.sync_flush and not broker.group_file.known.slaves
         return identity.succeeds_another_master if shows_only_flushed else identity.may_lack_records(broker.host, broker.last_stop)
     last_epoch = failover.position()[0]
-    succeeds_itself = identity.was_master and failover.serving.epoch == last_epoch + 1
     # Under SYNC_FLUSH a log is intact after a power cut. But where slaves show uncommitted records, they may have shown unflushed ones.
     has_all_it_showed = broker.replica.intact and (broker.config.keeps_committed or not broker.store.config.sync_flush)
-    if succeeds_itself and has_all_it_showed:
+    if not _succeeds_another_master(broker) and has_all_it_showed:
         return False
     # Where consumers read only committed records, a winner has them all, if the election could show that its log is intact. Nothing
     # was committed before the first epoch.
@@ -92,7 +102,7 @@ def note_lacking_messages(broker: BrokerState, slave_end: int | None = None) -> 
     if broker.failover is not None or broker.is_slave or is_explained:
         return
     _drop_expired(broker)
-    is_new_store = bool(table.known) and not table.losses and not broker.identity.log_id
+    is_new_store = any(one.is_new_store for one in table.known) and not table.losses and not broker.identity.log_id
     replaces_a_lost_disk = slave_end is not None and is_new_store  # it may have restarted since
     _add(broker, Divergence(0 if replaces_a_lost_disk else start, broker.store.max_phy, broker.now_ms()))
 

@@ -20,7 +20,8 @@ import trio
 from trmq.broker.clients.history import ConnectionHistory, Served, remember
 from trmq.broker.clients.registry import version_ms
 from trmq.broker.state import BrokerState
-from trmq.broker.tables.divergences import ANY_MEMBER, NEVER_READ, Reading
+from trmq.broker.tables.deletion import GROUP
+from trmq.broker.tables.divergences import ANY_MEMBER, NEVER_READ, Divergence, Reading
 from trmq.errors import RemoteProtocolError
 from trmq.log import Queue
 from trmq.log.base.index_files import UNUSABLE
@@ -191,6 +192,8 @@ def _changes(
     of_client = NEVER_READ if member is None else table.reading(_place(header), member.client_id, offset)
     of_group = table.reading(_place(header), ANY_MEMBER, offset)
     for one in table.known:
+        if one.lacks_only_queues and not _may_have_begun_again(broker, header, one):
+            continue
         change = Change(
             ms=one.ms,
             age_ms=age_ms(broker, one.end, one.ms),
@@ -213,11 +216,19 @@ def _changes(
             is_new_store=False,
             has_expired=age > kept_ms(broker),
             trail_is_newer=trail.same > 0,
-            group_is_newer=table.groups_made_at.get(header.consumer_group, 0) > end,
+            group_is_newer=table.made_at.get(GROUP + header.consumer_group, 0) > end,
             client_has_read=of_client.deleted_at == end,
             group_has_read=of_group.deleted_at == end,
         )
         yield 0, change
+
+
+def _may_have_begun_again(broker: BrokerState, header: Request, promotion: Divergence) -> bool:
+    """Whether the topic is older than the promotion, and the queue got its first message after it, or has none."""
+    if broker.divergences.made_at.get(header.topic, -1) >= promotion.end:
+        return False
+    queue = broker.store.find_queue(header.topic, header.queue_id)
+    return queue is None or not queue.index.holds_below(1, promotion.end)
 
 
 def _place(header: Request) -> str:

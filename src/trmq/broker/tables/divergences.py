@@ -25,7 +25,7 @@ PATH = "trmq/divergences.json"
 LOSSES_MAX = 16
 """Beyond that the two oldest become one, as in a loop of crashes."""
 READERS_MAX = 100_000
-"""The most entries, one for each queue and reader; and the most groups. The oldest queue or group is forgotten first."""
+"""The most entries, one for each queue and reader; and the most names in `made_at`. The oldest is forgotten first."""
 ANY_MEMBER = ""
 """The reader's name of pull consumers that carry their offsets from one process to the next."""
 
@@ -38,6 +38,12 @@ class Divergence(Body):
     ms: int
     is_new_store: bool = False
     """The log began then. Most new stores replace no earlier one, so this alone is no reason for a doubt."""
+    lacks_only_queues: bool = False
+    """No record was lost. But queues whose messages had all expired may begin at 0 again. It concerns no other queue."""
+
+    @property
+    def is_loss(self) -> bool:
+        return not (self.is_new_store or self.lacks_only_queues)
 
 
 class Reading(Body):
@@ -56,7 +62,7 @@ class DivergenceFile(Body):
     known: list[Divergence] = field(default_factory=list)
     latest_ms: int = 0
     readers: dict[str, dict[str, Reading]] = field(default_factory=dict)
-    groups_made_at: dict[str, int] = field(default_factory=dict)
+    made_at: dict[str, int] = field(default_factory=dict)
 
 
 class Divergences(Table):
@@ -71,8 +77,8 @@ class Divergences(Table):
         """No divergence had a later time, not even one that has ended."""
         self.readers: dict[str, dict[str, Reading]] = {}
         """`topic@group@queue id` -> a client id or `ANY_MEMBER` -> its last check."""
-        self.groups_made_at: dict[str, int] = {}
-        """The log's end at the creation of consumer groups that are newer than a deletion."""
+        self.made_at: dict[str, int] = {}
+        """The log's end at the creation of groups (with the prefix `deletion.GROUP`) and topics that are newer than a change."""
         self.refused: dict[Hashable, int] = {}
         """The doubtful commits that tools may repeat, also from another process. In memory only."""
         self.added = 0
@@ -82,18 +88,18 @@ class Divergences(Table):
 
     @property
     def losses(self) -> list[Divergence]:
-        """Those that count without further evidence."""
-        return [one for one in self.known if not one.is_new_store]
+        return [one for one in self.known if one.is_loss]
 
     def add(self, new: Divergence) -> None:
         """Its time always grows. After the clock is set back, no earlier `Reading` may seem to follow it."""
         new = replace(new, ms=max(new.ms, self.latest_ms + 1))
         known = [one for one in self.known if not (one.is_new_store and new.is_new_store)]
-        if len(losses := self.losses) >= LOSSES_MAX:
-            first, second = losses[:2]
+        if len(alike := [one for one in known if not one.is_new_store and one.is_loss == new.is_loss]) >= LOSSES_MAX:
+            first, second = alike[:2]
             known[known.index(second)] = replace(second, at=min(first.at, second.at), end=max(first.end, second.end))
             known.remove(first)
-        self.groups_made_at = {}  # the log may have ended below these offsets
+        if not new.lacks_only_queues:
+            self.made_at = {}  # the log may have ended below these offsets
         self.keep([*known, new])
 
     def keep(self, known: list[Divergence]) -> None:
@@ -121,15 +127,15 @@ class Divergences(Table):
                 self._reader_count -= len(self.readers.pop(next(iter(self.readers))))
             self._changed()
 
-    def note_new_group(self, group: str, log_end: int) -> None:
-        self.groups_made_at[group] = log_end
-        if len(self.groups_made_at) > READERS_MAX:
-            del self.groups_made_at[next(iter(self.groups_made_at))]
+    def note_made(self, name: str, log_end: int) -> None:
+        self.made_at[name] = log_end
+        if len(self.made_at) > READERS_MAX:
+            del self.made_at[next(iter(self.made_at))]
         self._changed()
 
     def forget_readers(self) -> None:
         """Call this when no change is left for which they could count."""
-        if self.readers or self.groups_made_at:
+        if self.readers or self.made_at:
             self._take_readers(DivergenceFile())
             self._changed()
 
@@ -143,17 +149,17 @@ class Divergences(Table):
         found = yield from decode_table(text, DivergenceFile)
         if found.latest_ms >= self.latest_ms:  # else the copy is from a former master, and a JOIN has overtaken it
             self.keep(found.known)
-        if (found.readers, found.groups_made_at) != (self.readers, self.groups_made_at):
+        if (found.readers, found.made_at) != (self.readers, self.made_at):
             self._take_readers(found)
             self._changed()
 
     def _take_readers(self, found: DivergenceFile) -> None:
         self.readers, self.latest_ms = found.readers, max(self.latest_ms, found.latest_ms)
-        self.groups_made_at = found.groups_made_at
+        self.made_at = found.made_at
         self._reader_count = sum(map(len, self.readers.values()))
 
     def encode(self) -> Iterator[bytes]:
-        return body_pieces(DivergenceFile(self.known, self.latest_ms, self.readers, self.groups_made_at))
+        return body_pieces(DivergenceFile(self.known, self.latest_ms, self.readers, self.made_at))
 
     def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
         """The log has none."""

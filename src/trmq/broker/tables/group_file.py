@@ -6,6 +6,7 @@
   deleted the records between. So as an elected master, this broker serves no client, and hands over to one that has them.
 * `compared`: the start of this log was compared with the group's. Without `lacksFrom`, only the group's retention has moved it since.
 * `slaves`: the most slaves that this broker had at once, and at least 1 if it was one. A new controller waits a while for their logs.
+* `knowsAllQueues`: this log began at 0, before retention moved its start. So the store knows where each emptied queue ended.
 
 A slave of a manual group also has these:
 
@@ -37,6 +38,7 @@ class Known(msgspec.Struct, frozen=True, rename="camel"):
     copied_below: dict[str, int] = msgspec.field(default_factory=dict)
     master_end: int = 0
     lacks_tables: bool = False
+    knows_all_queues: bool = False
 
 
 class GroupFile:
@@ -72,11 +74,19 @@ class GroupFile:
         start = self.lacks_from
         return "" if start is None else f"this broker lacks the group's older records, from offset {start} to {self._store.min_phy}"
 
+    @property
+    def may_lack_queues(self) -> bool:
+        """Whether this log may have been copied after all messages of some queue had expired."""
+        return self._store.min_phy > 0 and not self.known.knows_all_queues
+
+    def note_first_file_expired(self) -> None:
+        self.known = replace(self.known, knows_all_queues=True)
+
     def compare(self, start: int, *, will_skip: bool = False) -> None:
         """A master says that the group's log begins at `start`. `will_skip`: an empty log is about to begin later."""
         known, store = self.known, self._store
         if not store.max_phy:
-            self.known = replace(known, compared=True, lacks_from=start if will_skip else None)
+            self.known = replace(known, compared=True, lacks_from=start if will_skip else None, knows_all_queues=False)
         elif known.lacks_from is not None or not known.compared:
             start = max(start, known.lacks_from or 0)
             self.known = replace(known, compared=True, lacks_from=start if start < store.min_phy else None)

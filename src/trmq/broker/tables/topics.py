@@ -159,6 +159,7 @@ class TopicTable(Table):
         self.supplement = TopicFile(self)
         self.on_first_send: Callable[[TopicConfig], None] | None = None
         """Called with each topic that a send has created."""
+        self.on_made: Callable[[str], None] = lambda topic: None
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
         self.table: dict[str, TopicConfig] = {}
         self.copied: Copied | None = None
@@ -235,6 +236,8 @@ class TopicTable(Table):
         """Create or replace a topic. Without `mapping`, a static topic keeps its own."""
         if mapping is not None:
             self.mappings[config.topic_name], self.had_mappings = mapping, True
+        if config.topic_name not in self.table:
+            self.on_made(config.topic_name)
         self.old_routes.note_topic(config.topic_name, self.table.get(config.topic_name), config)
         self.table[config.topic_name] = config
         self._note_retention(config.topic_name, config)
