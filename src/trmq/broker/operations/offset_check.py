@@ -192,7 +192,7 @@ def _changes(
     of_client = NEVER_READ if member is None else table.reading(_place(header), member.client_id, offset)
     of_group = table.reading(_place(header), ANY_MEMBER, offset)
     for one in table.known:
-        if one.lacks_only_queues and not _may_have_begun_again(broker, header, one):
+        if one.lacks_only_queues and not _is_concerned(broker, header, one):
             continue
         change = Change(
             ms=one.ms,
@@ -223,12 +223,18 @@ def _changes(
         yield 0, change
 
 
-def _may_have_begun_again(broker: BrokerState, header: Request, promotion: Divergence) -> bool:
+def may_have_begun_again(broker: BrokerState, header: Request) -> bool:
+    """Whether a master may have begun this queue at 0 again, although another broker knew where it ended."""
+    promotions = (one for one in broker.divergences.known if one.lacks_only_queues and not has_expired(broker, one))
+    return any(_is_concerned(broker, header, one) for one in promotions)
+
+
+def _is_concerned(broker: BrokerState, header: Request, promotion: Divergence) -> bool:
     """Whether the topic is older than the promotion, and the queue got its first message after it, or has none."""
     if broker.divergences.made_at.get(header.topic, -1) >= promotion.end:
         return False
     queue = broker.store.find_queue(header.topic, header.queue_id)
-    return queue is None or not queue.index.holds_below(1, promotion.end)
+    return queue is None or not queue.index.holds_below(1, promotion.at)
 
 
 def _place(header: Request) -> str:
@@ -286,7 +292,7 @@ def committed_here(broker: BrokerState, header: Request, end: int) -> int:
 def _is_chosen(broker: BrokerState, command: Command) -> bool:
     claim = command.ext.get(OFFSET_CHOSEN)
     # UNPROVEN comes from another broker, which forwards a request for a static topic. It holds unless this broker knows of a loss.
-    return claim is not None and not (claim == UNPROVEN and broker.divergences.losses)
+    return claim is not None and not (claim == UNPROVEN and broker.divergences.may_reuse_offsets)
 
 
 def _choice_precedes_topic(broker: BrokerState, command: Command, header: PullMessage) -> bool:
@@ -304,7 +310,11 @@ def commits_a_choice(broker: BrokerState, conn: Connection, command: Command, he
     if header.last_read is not None or broker.clients.member(header.consumer_group, conn) is not None or not command.awaits_answer:
         return False
     offset, key, refused = header.commit_offset, _correction(broker, header, "choice"), broker.divergences.refused
-    if broker.divergences.losses and refused.get(key) != offset and _check(broker, conn, header, offset, is_commit=True) is not ACCEPT:
+    if (
+        broker.divergences.may_reuse_offsets
+        and refused.get(key) != offset
+        and _check(broker, conn, header, offset, is_commit=True) is not ACCEPT
+    ):
         remember(refused, key, offset)
         raise RemoteProtocolError(f"offset {offset} may be of a lost part of the log: repeat this to insist", ResponseCode.SYSTEM_BUSY)
     return True

@@ -188,7 +188,7 @@ class SlaveRole:
         if self._joining.rules.was_master:  # before the first ack: after a crash, copied records must not count as its own tail
             self._joining.rules.connected()
             await self._note_role()
-        elif self._broker.divergences.losses:
+        elif self._broker.divergences.may_reuse_offsets:
             await self._note_role()
         return master
 

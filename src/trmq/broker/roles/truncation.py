@@ -108,6 +108,8 @@ def _is_forced(broker: BrokerState, cut: TruncationNeeded) -> bool:
 async def _drop_log(broker: BrokerState, cut: NewCopyNeeded) -> None:
     _lose_tail(broker, 0)
     await broker.lost_tail.save()
+    broker.group_file.note_queues(knows_all=False)
+    await broker.group_file.save()
     logger.warning("%s: this broker drops its log, and copies its master's from the beginning", cut)
     broker.rounds.drop_log()
 

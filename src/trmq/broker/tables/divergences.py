@@ -90,6 +90,11 @@ class Divergences(Table):
     def losses(self) -> list[Divergence]:
         return [one for one in self.known if one.is_loss]
 
+    @property
+    def may_reuse_offsets(self) -> bool:
+        """Whether a record counts without further evidence, at least for some queues."""
+        return any(not one.is_new_store for one in self.known)
+
     def add(self, new: Divergence) -> None:
         """Its time always grows. After the clock is set back, no earlier `Reading` may seem to follow it."""
         new = replace(new, ms=max(new.ms, self.latest_ms + 1))

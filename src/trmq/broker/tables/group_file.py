@@ -79,8 +79,8 @@ class GroupFile:
         """Whether this log may have been copied after all messages of some queue had expired."""
         return self._store.min_phy > 0 and not self.known.knows_all_queues
 
-    def note_first_file_expired(self) -> None:
-        self.known = replace(self.known, knows_all_queues=True)
+    def note_queues(self, *, knows_all: bool) -> None:
+        self.known = replace(self.known, knows_all_queues=knows_all)
 
     def compare(self, start: int, *, will_skip: bool = False) -> None:
         """A master says that the group's log begins at `start`. `will_skip`: an empty log is about to begin later."""

@@ -129,7 +129,7 @@ class LogStart:
     async def removed(self, start: int, unexpired: int) -> None:
         """The log began at `start` before this round. The queues must still have the units of the removed records."""
         if not start:
-            self._group_file.note_first_file_expired()
+            self._group_file.note_queues(knows_all=True)
         await self._group_file.save()
         end, waited, self._waited_below = self._store.min_phy, self._waited_below, {}
         unread, kinds = await self._unread(start, end), [kind for kind, below in waited.items() if below <= end]

@@ -9,7 +9,7 @@ from simulated.broker.harness import numbers
 from simulated.broker.pair import pair, put, switch
 from simulated.failover.group import MODES, OK, group
 from simulated.failover.steps import FILLER, SMALL, expire, whole
-from trmq.wire.codes import ResponseCode
+from trmq.wire.codes import RequestCode, ResponseCode
 
 pytestmark = pytest.mark.slow
 MOVED, WAITS = ResponseCode.PULL_OFFSET_MOVED, {"sys_flag": 4 | 2}
@@ -45,6 +45,10 @@ async def test_a_running_consumer_skips_nothing_in_such_a_queue(autojump_clock, 
         client = await made.client(heir)
         await fill(client, "Quiet", new_messages)
         await fill(client, "New", 3)
+        commit = {"consumerGroup": "g", "topic": "Quiet", "queueId": "0", "commitOffset": "3"}
+        await client.heartbeat()
+        assert (await (await made.client(heir)).ask(RequestCode.UPDATE_CONSUMER_OFFSET, commit)).code != OK, "before its heartbeat"
+        assert (await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, commit | {"onlyForward": "true"})).code == OK, "as from a slave"
         answer = await client.pull("Quiet", offset=3, **WAITS)
         assert (answer.code, numbers(answer)[1]) == (MOVED, 0)
         assert (await client.pull("New", offset=2, **WAITS)).code == OK, "a later topic had no former queue"

@@ -10,7 +10,14 @@ from functools import partial
 
 from trmq.broker.clients.history import ConnectionHistory
 from trmq.broker.operations.cold import waits_for_the_disk, waits_in_order
-from trmq.broker.operations.offset_check import checked_commit, commits_a_choice, committed_here, compared, note_correction
+from trmq.broker.operations.offset_check import (
+    checked_commit,
+    commits_a_choice,
+    committed_here,
+    compared,
+    may_have_begun_again,
+    note_correction,
+)
 from trmq.broker.operations.standby import refuse_at_standby
 from trmq.broker.retention.holding import reads_since_ms
 from trmq.broker.state import BrokerState
@@ -235,8 +242,8 @@ def _offset_to_store(broker: BrokerState, conn: Connection, header: UpdateConsum
     end = 0 if queue is None or broker.deleted.covers(topic, queue.index.end_phy - 1) else queue.index.max_offset
     if queue is not None and header.last_read and (trail := compared(broker, queue, header.last_read)).differs is not None:
         end = min(end, trail.same)
-    if offset > end and topic in broker.deleted.table:
-        # The offset may be from before the deletion. Lowered only to `end`, it would skip all messages of the new topic.
+    if (offset > end and topic in broker.deleted.table) or (handed_back and may_have_begun_again(broker, header)):
+        # The offset may be of the former queue. Lowered only to `end`, it would skip all messages of the new one.
         end = 0
     stored = offset if offset <= end else max(end, committed_here(broker, header, offset))
     if stored < offset and not broker.is_slave:  # a slave may only lag
