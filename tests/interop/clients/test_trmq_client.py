@@ -362,8 +362,7 @@ async def test_starting_points(cluster: Cluster, topic: str) -> None:
             await reader.seek_to_committed()
             assert reader.position(queue) == 2
             reader.seek(queue, 1_000)
-            after = [m.offset for m in await reader.getmany()]
-            assert after == ([] if cluster.kind == "apache" else [0, 1, 2, 3]), "beyond the end: Apache goes to it, trmq skips nothing"
+            assert await reader.getmany() == [], "beyond the end, a reader goes to it"
             assert reader.position(queue) == 4
 
 
