@@ -24,6 +24,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from math import inf
 
 from .clause import PAIRS, SYNC_PAIR, Witnesses, clause, reachable
 from .history import (
@@ -52,6 +54,8 @@ from .history import (
     SlaveConnected,
     SlaveDisconnected,
 )
+from .history.event import FeatureEvent
+from .history.event import event as history_event
 from .history.faults import CORRUPTED, Faults
 
 BOTH_WROTE = "ref:articles#replication"
@@ -62,6 +66,60 @@ HELD_S = 10.0
 """With a slow disk, the operating system may block a write and the previous write for this long."""
 RECOVERS_S = 200.0
 """Mostly a few seconds. A master waits longest if the name servers still list an interim master that lost power (P-RT-8)."""
+
+ROUNDING_S = 1e-6
+TIMEOUTS = ("FLUSH_SLAVE_TIMEOUT", "FLUSH_DISK_TIMEOUT")
+TOLD_INSTEAD = {
+    "retry copy": dict.fromkeys(TIMEOUTS, "SYSTEM_ERROR"),
+    "ack": dict.fromkeys(TIMEOUTS, "SYSTEM_ERROR") | {"SLAVE_NOT_AVAILABLE": "OK"},
+}
+"""The kinds of write whose client does not read a send's status, with the answers that they get in its place."""
+
+
+@history_event
+class QuorumSet(FeatureEvent):
+    """A master's `inSyncReplicas` (0: all) and `enableAutoInSyncReplicas`, and its slaves that the name servers know."""
+
+    node: str
+    copies: int
+    lowers: bool
+    registered: frozenset[str]
+
+
+@history_event
+class WriteRead(FeatureEvent):
+    """A master stored a request up to `end`, or refused it (`end` is 0). `kind` is send, one-way, or one of `TOLD_INSTEAD`.
+
+    Requests that were read together are a batch. The log ended at `log_end` before the batch, and at `batch_end` after it.
+    """
+
+    id: str
+    node: str
+    kind: str
+    wait: bool
+    log_end: int
+    end: int
+    batch_end: int
+    at: float = 0.0
+
+
+@history_event
+class WriteAnswered(FeatureEvent):
+    """The answer to a `WriteRead` left the master."""
+
+    id: str
+    status: str
+    at: float = 0.0
+
+
+@history_event
+class ReadLimitSeen(FeatureEvent):
+    """A master's slaves let its consumers read up to `limit`."""
+
+    node: str
+    limit: int
+    log_end: int
+    at: float = 0.0
 
 
 class Reports:
@@ -149,6 +207,90 @@ class ReplicaState:
 
     def in_sync(self, master: str, end: int, gap: int, now: float) -> int:
         return self.reports.in_sync(master, self.attached(master, now=now), end, gap)
+
+    def connected_reports(self, master: str) -> dict[str, int]:
+        """The furthest report of each slave on its open connections."""
+        links = sorted((self.spoke[number], number) for number in self.open if number in self.spoke)
+        return {self.sessions[number].slave: offset for offset, number in links if self.sessions[number].master == master}
+
+    def reports_in_sync(self, master: str, log_end: int) -> list[int]:
+        return [offset for offset in self.connected_reports(master).values() if log_end - offset < self.serving[master].gap]
+
+    def copies_needed(self, rules: QuorumSet, log_end: int) -> tuple[int, frozenset[str]]:
+        """How many members must have the next record, and the slaves that must be among them."""
+        master, present = self.serving[rules.node], self.attached(rules.node)
+        if master.role != "SYNC_MASTER":
+            return 1, frozenset()
+        everyone = rules.registered | present
+        wanted = rules.copies or max(2, 1 + len(everyone))
+        need = max(min(wanted, 1 + len(self.reports_in_sync(rules.node, log_end))), master.min_in_sync) if rules.lowers else wanted
+        all_identified = everyone == present and not any(self.serving[slave].plain for slave in present)
+        return need, everyone if not rules.copies and need == wanted and all_identified else frozenset()
+
+
+@dataclass
+class Write:
+    """Model: a request, the copies that it needs, and the answers that its copies justify."""
+
+    read: WriteRead
+    master: BrokerStarted
+    need: int
+    named: frozenset[str]
+    alone: bool  # it needed a slave, and none had reported
+    is_refused: bool
+    held: int = 0  # enough slaves had reported this offset while they were connected together
+    flushed: float = inf
+    complete_at: float = inf  # from then on its whole batch had all copies
+    answers: list[tuple[WriteAnswered, bool]] = field(default_factory=list)
+
+    def look(self, reports: dict[str, int], flushed: int, now: float) -> None:
+        offsets = sorted((offset for slave, offset in reports.items() if slave in self.named or not self.named), reverse=True)
+        if self.need == 1 or self.alone:
+            self.held = self.read.batch_end
+        elif len(offsets) >= self.need - 1:
+            self.held = max(self.held, offsets[self.need - 2])
+        if self.master.sync_flush and self.read.wait:
+            self.flushed = flushed
+        if self.is_refused or min(self.held, self.flushed) >= self.read.batch_end:
+            self.complete_at = min(self.complete_at, now)
+
+    def justifies(self, answer: WriteAnswered) -> bool:
+        if self.is_refused:
+            status, earliest_s = NOT_ENOUGH, 0.0
+        elif self.held < self.read.end:
+            status, earliest_s = "FLUSH_SLAVE_TIMEOUT", min(self.master.slave_timeout_s, self.master.flush_timeout_s)
+        elif self.flushed < self.read.end:
+            status, earliest_s = "FLUSH_DISK_TIMEOUT", self.master.flush_timeout_s
+        else:
+            status, earliest_s = "SLAVE_NOT_AVAILABLE" if self.alone else "OK", 0.0
+        told = TOLD_INSTEAD.get(self.read.kind, {}).get(status, status)
+        return answer.status == told and answer.at - self.read.at >= earliest_s - ROUNDING_S
+
+
+def begin_write(read: WriteRead, rules: QuorumSet, board: ReplicaState) -> Write:
+    master = board.serving[read.node]
+    need, named = board.copies_needed(rules, read.log_end) if read.wait else (1, frozenset[str]())
+    too_few = master.role == "SYNC_MASTER" and 1 + len(board.reports_in_sync(read.node, read.log_end)) < master.min_in_sync
+    return Write(read, master, need, named, need > 1 and not board.connected_reports(read.node), read.wait and too_few)
+
+
+def writes(history: History) -> list[Write]:
+    """Each request, with its answers and whether they were justified."""
+    rules = {one.node: one for one in history.all(QuorumSet)}
+    board, found, incomplete = ReplicaState(), dict[str, Write](), list[Write]()
+    for one in history.events if rules else ():
+        if type(one) in board.EVENTS:
+            board.step(one)
+        elif isinstance(one, WriteRead):
+            found[one.id] = begin_write(one, rules[one.node], board)
+            incomplete.append(found[one.id])
+        elif isinstance(one, WriteAnswered):
+            found[one.id].answers.append((one, found[one.id].justifies(one)))
+        if isinstance(one, WriteRead | AckReceived | LogEndSeen):
+            for write in incomplete[-1:] if isinstance(one, WriteRead) else incomplete:
+                write.look(board.connected_reports(write.read.node), board.wrote.get(write.read.node, (0, 0))[1], one.at)
+            incomplete = [write for write in incomplete if write.complete_at == inf]
+    return list(found.values())
 
 
 def watched(history: History, applies: Callable[[BrokerStarted], bool] | None = None) -> Iterator[tuple[Event, ReplicaState]]:
@@ -492,6 +634,65 @@ def sends_succeed_again(history: History) -> Witnesses:
                 members.setdefault(event.group, set()).add(event.node)
             case NodeStopped() | NodeResumed() | FaultBegan() | FaultEnded() | FaultsHealed():
                 calm, sends = event.at, []
+
+
+@clause(
+    "P-ACK-13",
+    "An answer says what its record lacks. A master reports a timeout only after that time, a missing slave only if none had reported, "
+    "and too few replicas only below minInSyncReplicas. Otherwise it reports success, and only with the flush and the copies that its "
+    "settings ask for. A popped message's ack and the retry copy of Java's consumer get an error for a timeout; the ack succeeds without "
+    "a slave.",
+    source="org.apache.rocketmq.store.CommitLog#handleDiskFlushAndHA, #calcNeedAckNums",
+    mutants=("lowered_at_once", "a_late_ack_succeeds"),
+    upstream="not compared",
+    modes=SYNC_PAIR,
+    faults=("cut", "link"),
+)
+def answers_are_justified(history: History) -> Witnesses:
+    for write in history.derived(writes):
+        yield from (((write.read, answer), is_justified) for answer, is_justified in write.answers)
+
+
+@clause(
+    "P-ACK-14",
+    "A request that stores records is answered once: within 0.25 s after all requests that were read with it have their flush and their "
+    "copies, or else at its timeout. A one-way request gets no answer.",
+    source=TRANSFER,
+    kind="eventually",
+    mutants=("a_report_wakes_no_send",),
+    upstream="the answer is delayed by earlier requests in the queue",
+    modes=SYNC_PAIR,
+    faults=("cut", "link"),
+)
+def answers_come_with_the_last_copy(history: History) -> Witnesses:
+    end = history.last_time(WriteRead, WriteAnswered, ReadLimitSeen)
+    for write in history.derived(writes):
+        master, times = write.master, [answer.at for answer, _ in write.answers]
+        timeout_s = max(master.slave_timeout_s, master.flush_timeout_s) if master.sync_flush else master.slave_timeout_s
+        due = min(write.complete_at, write.read.at + timeout_s) + SLACK_S
+        if write.read.kind == "one-way":
+            yield write.read, not times
+        elif times or end > due:
+            yield (write.read, times), len(times) == 1 and times[0] <= due
+
+
+@clause(
+    "P-ACK-15",
+    "A SYNC_MASTER that needs k copies lets consumers read exactly as far as k-1 slaves in sync have reported. If fewer are in sync, it "
+    "waits for those only.",
+    source="ref:articles#reliability",
+    mutants=("readers_wait_for_a_straggler",),
+    upstream="broken: consumers get every record at once",
+    modes=SYNC_PAIR,
+    faults=("cut", "link"),
+)
+def readers_follow_the_quorum(history: History) -> Witnesses:
+    rules = {one.node: one for one in history.all(QuorumSet)}
+    for seen, board in watched(history, lambda broker: broker.node in rules):
+        if isinstance(seen, ReadLimitSeen):
+            need, _ = board.copies_needed(rules[seen.node], seen.log_end)
+            furthest = sorted(board.reports_in_sync(seen.node, seen.log_end), reverse=True)[: need - 1]
+            yield seen, seen.limit == min(furthest, default=seen.log_end)
 
 
 @reachable(

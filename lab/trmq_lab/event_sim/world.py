@@ -227,6 +227,14 @@ class EventWorld:
             for data in held:
                 self.arrive(pipe, data)
 
+    def let_one_through(self, pipe: Pipe) -> None:
+        """Deliver the oldest piece that a blocked pipe holds. The pipe stays blocked, and its target must not be paused."""
+        data = pipe.held.pop(0)
+        if pipe.open and (data is EOF or data is RESET):
+            self._learn(pipe.conn, pipe.target)
+        elif pipe.open:
+            pipe.take(data)
+
     def _reset_sender(self, pipe: Pipe) -> None:
         """The target does not know this connection. If it has power and is reachable, it answers with a reset."""
         if pipe.target.powered and self.way(pipe.source.name, pipe.target.name) and not pipe.conn.knows[self._side(pipe.conn, pipe.source)]:

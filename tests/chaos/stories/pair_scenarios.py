@@ -9,6 +9,7 @@ import trio
 
 from chaos.bare import BareSlave
 from chaos.scenarios import SCENARIOS, cluster, scenario
+from property.decisions.answers import Answers
 from trmq_lab.cluster import Cluster, Flush
 from trmq_lab.testbed.settings import SEGMENT
 from trmq_specs.history import BrokerStarted, History
@@ -496,3 +497,17 @@ def a_group_comes_late(seed: str, patient: bool) -> Iterator[History]:
         await lab.finish()
 
     yield cluster({"a": 1}, story, seed, patient, sync=True)
+
+
+@scenario
+def answers_step_by_step(seed: str, patient: bool) -> Iterator[History]:
+    """A master needs three copies, and two while a slave is behind. One slave keeps up, and the other stops."""
+    state = Answers()
+    state.start(quorum=("3", 2, True), flush="ASYNC_FLUSH", gap=200, slaves=["joins", "joins"], name_servers=True, connected=2)
+    for _ in range(3):
+        state.write(requests=[("send", True)])
+        state.report(slave="a1", behind=0)
+        state.let_time_pass(seconds=4)
+    state.write(requests=[("ack", True)])
+    state.heal()
+    yield state.history()
