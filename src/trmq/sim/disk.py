@@ -170,12 +170,12 @@ class SimDisk(SimDevice):
         if path in self._platter.names:
             self._call("remove", path)
             del self._platter.names[path]
-            self._platter.changes.append(Change(frozenset({folder_of(path)}), {path: None}))
+            self._platter.changes.append(Change({folder_of(path)}, {path: None}))
         elif self.is_folder(path):
             if self._platter.names_in(path):
                 raise OSError(errno.ENOTEMPTY, "folder not empty", path)
             self._call("remove", path)
-            self._platter.folders.discard(path)
+            self._platter.remove_folder(path)
 
     async def freed(self) -> None:
         await trio.lowlevel.checkpoint()
@@ -257,5 +257,5 @@ class SimDisk(SimDevice):
             raise DiskFull(f"no space left for another file: {path}")
         node = self._platter.names[path] = Node(size)
         self._platter.folders.update(parents_of(path))
-        self._platter.changes.append(Change(frozenset({folder_of(path)}), {path: node}))
+        self._platter.changes.append(Change({folder_of(path)}, {path: node}))
         return node

@@ -73,7 +73,7 @@ class Node:
 class Change(NamedTuple):
     """An atomic change of names: path → file, or None for a removed path."""
 
-    folders: frozenset[str]
+    folders: set[str]
     names: dict[str, Node | None]
 
 
@@ -104,7 +104,13 @@ class Platter:
             self.folders.discard(folder)
             self.folders.add(new + folder[len(old) :])
         self.folders.update(parents_of(new))
-        self.changes.append(Change(frozenset({folder_of(old), folder_of(new)}), moved))
+        self.changes.append(Change({folder_of(old), folder_of(new)}, moved))
+
+    def remove_folder(self, folder: str) -> None:
+        """Once the removal of a folder is durable, so are the changes that emptied it."""
+        self.folders.discard(folder)
+        for change in self.changes_in(folder):
+            change.folders.add(folder_of(folder))
 
     def changes_in(self, folder: str) -> list[Change]:
         return [change for change in self.changes if folder in change.folders]
@@ -137,7 +143,7 @@ class Platter:
         other.names = {path: copies[id(node)] for path, node in self.names.items()}
         other.durable_names = {path: copies[id(node)] for path, node in self.durable_names.items()}
         other.changes = [
-            Change(change.folders, {path: node and copies[id(node)] for path, node in change.names.items()}) for change in self.changes
+            Change(set(change.folders), {path: node and copies[id(node)] for path, node in change.names.items()}) for change in self.changes
         ]
         other.folders = set(self.folders)
         return other

@@ -114,6 +114,16 @@ async def test_a_folder_that_is_synced_holds_its_own_names_only() -> None:
     assert disk.crash("power", kept="none").paths() == ["a/1"]
 
 
+async def test_the_files_of_a_folder_that_was_durably_removed_stay_away() -> None:
+    disk = SimDisk(1)
+    await synced(disk, "topic/0/units", b"old")
+    disk.remove("topic/0/units")
+    disk.remove("topic/0")
+    assert disk.clone().crash("power", kept="none").paths() == ["topic/0/units"]
+    await disk.sync_directory("topic")
+    assert disk.crash("power", kept="none").paths() == []
+
+
 async def test_a_slow_sync_of_a_folder_does_not_undo_a_later_one(autojump_clock: trio.testing.MockClock) -> None:
     disk = SimDisk(1)
     await disk.open("f.new").sync()
