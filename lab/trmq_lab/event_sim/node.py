@@ -28,6 +28,7 @@ class BrokerGroup:
         self.nodes: list[BrokerNode] = []
         self.master: BrokerNode
         self.replaced: set[BrokerNode] = set()
+        """The former masters that have followed no other master since."""
         self.registered_master: BrokerNode | None = None
         self.registered: dict[int, str] = {}
         """broker id -> name of the running slaves."""

@@ -132,6 +132,7 @@ class SlaveRole(Role):
         hello = self.session.hello(self.store.flushed, self.durability.durable_flushed)
         Invariant.FIRST_REPORT.check(node.name, holds=hello.endswith(REPORT.pack(node.end)))
         node.observer.own_tail = False
+        node.group.replaced.discard(node)
         self.send(hello)
 
     def receive(self, data: bytes) -> None:
