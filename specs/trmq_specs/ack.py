@@ -122,6 +122,14 @@ class ReadLimitSeen(FeatureEvent):
     at: float = 0.0
 
 
+@history_event
+class WaitSeen(FeatureEvent):
+    """A master said whether a request that ends at or below `end` still waits for its answer."""
+
+    end: int
+    waits: bool
+
+
 class Reports:
     """Model: the offsets that slaves reported. A record is held by its master and by each slave that reported at least its end. A slave
     counts once, however many connections it has. A master forgets all reports when it starts or stops."""
@@ -693,6 +701,26 @@ def readers_follow_the_quorum(history: History) -> Witnesses:
             need, _ = board.copies_needed(rules[seen.node], seen.log_end)
             furthest = sorted(board.reports_in_sync(seen.node, seen.log_end), reverse=True)[: need - 1]
             yield seen, seen.limit == min(furthest, default=seen.log_end)
+
+
+@clause(
+    "P-ACK-16",
+    "A master knows whether a request up to an offset still waits for its answer. A new slave that skips the log up to there gets no frame "
+    "meanwhile, because its reports would acknowledge that request.",
+    source=TRANSFER,
+    mutants=("no_send_seems_to_wait",),
+    upstream="not compared",
+    modes=SYNC_PAIR,
+)
+def waiting_requests_are_known(history: History) -> Witnesses:
+    unanswered: dict[str, int] = {}
+    for one in history.of(WriteRead, WriteAnswered, WaitSeen):
+        if isinstance(one, WriteRead) and one.kind != "one-way":
+            unanswered[one.id] = one.end
+        elif isinstance(one, WriteAnswered):
+            unanswered.pop(one.id, None)
+        elif isinstance(one, WaitSeen):
+            yield one, one.waits == any(end <= one.end for end in unanswered.values())
 
 
 @reachable(

@@ -43,6 +43,8 @@ from .history import (
     StreamReplayed,
     TailTruncated,
 )
+from .history.event import FeatureEvent
+from .history.event import event as history_event
 from .history.faults import CORRUPTED, Faults
 
 ARTICLE = "ref:articles#master-slave"
@@ -53,6 +55,15 @@ HEARTBEAT_S = 5.0
 SLACK_S = 1.0
 PLACE_S, CROWD = 5.0, 60
 CATCH_UP_S, CATCH_UP_AGAIN_S = 10.0, 15.0
+
+
+@history_event
+class TailCompared(FeatureEvent):
+    """Observed on the disks at a `TailTruncated`: the master has the first `shared` records of that tail."""
+
+    node: str
+    shared: int
+    at: float = 0.0
 
 
 class Wire:
@@ -385,6 +396,19 @@ def slaves_find_a_place(history: History) -> Witnesses:
                 waiting.pop(node, None)
     for event in waiting.values():
         yield event, now - event.at <= PLACE_S
+
+
+@clause(
+    "P-HA-11",
+    "An old master truncates no record that the new one has. Such a record may have been acknowledged, and would lose a copy.",
+    source="docs/en/controller/design.md of Apache RocketMQ, Truncation algorithm",
+    mutants=("whole_segment_truncated",),
+    upstream="compares logs only under a controller",
+    modes=PAIRS,
+    faults=("kill", "power", "cut"),
+)
+def shared_records_stay(history: History) -> Witnesses:
+    return ((tail, not tail.shared) for tail in history.all(TailCompared))
 
 
 @clause(

@@ -10,6 +10,7 @@ import trio
 from chaos.bare import BareSlave
 from chaos.scenarios import SCENARIOS, cluster, scenario
 from property.decisions.answers import Answers
+from property.decisions.pair import Pair
 from trmq_lab.cluster import Cluster, Flush
 from trmq_lab.testbed.settings import SEGMENT
 from trmq_specs.history import BrokerStarted, History
@@ -511,3 +512,14 @@ def answers_step_by_step(seed: str, patient: bool) -> Iterator[History]:
     state.write(requests=[("ack", True)])
     state.heal()
     yield state.history()
+
+
+@scenario
+def logs_part_inside_a_segment(seed: str, patient: bool) -> Iterator[History]:
+    """A former master returns with a tail of its own. The numbers decide the sizes of the messages."""
+    for number in range(4):
+        state = Pair()
+        state.start(seed=number, mode="async-pair", flush="async")
+        state.fail_over(shared=3, own=3, how="kill", newer=2, events=0)
+        state.heal()
+        yield state.history()

@@ -20,7 +20,7 @@ from trmq.broker.write.pending_acks import PendingAcks, PendingBatch
 from trmq.config import BrokerConfig
 from trmq.replica.quorum import Replicas
 from trmq.replica.write_policy import WritePolicy
-from trmq_specs.ack import QuorumSet, ReadLimitSeen
+from trmq_specs.ack import QuorumSet, ReadLimitSeen, WaitSeen
 from trmq_specs.history import AckReceived, BrokerStarted, History, LogEndSeen, SlaveConnected, SlaveDisconnected
 
 MASTER, STANDBY_ID = "a0", 9
@@ -58,6 +58,7 @@ class Answers(Machine):
         "No ack before the slaves' reports": ("P-ACK-1", "P-ACK-8"),
         "A master without enough slaves says so": ("P-ACK-6", "P-ACK-7", "P-ACK-9", "P-ACK-10"),
         "An answer says what its record lacks": ("P-ACK-13",),
+        "A master knows which requests wait": ("P-ACK-16",),
         "Consumers read as far as the slaves have reported": ("P-ACK-15",),
     }
     IN_THE_END = {"Each request is answered as soon as it can be": ("P-ACK-3", "P-ACK-4", "P-ACK-14")}
@@ -98,9 +99,12 @@ class Answers(Machine):
         """The master reads these requests at once from one connection."""
         quorum, too_few = self.policy.quorum(), self.policy.gated and self.policy.refusal() is not None
         batch = [Request(kind, wait, is_refused=too_few and wait) for kind, wait in requests]
-        if answers := self.clients.store(batch, self.log):
+        before, answers = self.log.max_phy, self.clients.store(batch, self.log)
+        ends = [before, *(answer.end for answer in answers)]
+        if answers:
             self.clients.read(b"".join(self.acks.add(PendingBatch(self.clients, answers, self.now, quorum))))
         self.let_time_pass(0)
+        self.events += [WaitSeen(end, self.acks.waits_up_to(end)) for end in ends]
 
     @rule(writes=st.lists(REQUESTS, min_size=2, max_size=5), apart_s=st.sampled_from([0, 0, 1]))
     def write_one_by_one(self, writes, apart_s):
@@ -182,6 +186,14 @@ class Answers(Machine):
             self.events.append(SlaveDisconnected(slave.links[0], at=self.now))
             self.replicas.leave(slave.broker_id, slave.ip, slave.links.pop(0))
             self.let_time_pass(0)
+
+    @rule(requests=st.lists(REQUESTS, min_size=1, max_size=3), behind=BEHIND)
+    def write_without_slaves(self, requests, behind):
+        for slave in self.slaves.values():
+            while slave.links:
+                self.drop_a_connection(slave.name)
+        self.write(requests)
+        self.finish_a_sync(behind)
 
     # --- peers that must not count, and that the history therefore leaves out
 

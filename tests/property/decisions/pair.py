@@ -10,12 +10,14 @@ from hypothesis.stateful import initialize, precondition, rule
 
 from property.machine import SEEDS, Machine, among
 from trmq_lab.event_sim.ending import SETTLE
+from trmq_lab.event_sim.observer import common_prefix
 from trmq_lab.event_sim.play import Player
 from trmq_lab.event_sim.store import visible, walk
 from trmq_lab.event_sim.world import MS, S
 from trmq_lab.judging import CORES
 from trmq_lab.scenario import Scenario, Step
-from trmq_specs.history import History, ReplicasIdle
+from trmq_specs.ha_transfer import TailCompared
+from trmq_specs.history import History, ReplicasIdle, TailTruncated
 
 NODES = st.sampled_from(["a0", "a1"])
 STOPS = st.sampled_from(["kill", "power", "close"])
@@ -28,14 +30,14 @@ class Pair(Machine):
         "No ack before the slave's write": ("P-ACK-1", "P-ACK-8"),
         "No consumer reads ahead of the slave": ("P-ACK-11",),
         "A slave's log is a copy of its master's": ("P-HA-1", "P-HA-2", "P-HA-3"),
-        "A former master saves the tail that it truncates": ("P-HA-9",),
+        "A former master truncates only its own tail, and saves it": ("P-HA-9", "P-HA-11"),
     }
     IN_THE_END = {
         "No acknowledged message is lost while one promised copy is left": ("P-LOSS-1",),
         "Each send is answered in time": ("P-ACK-4",),
         "The slave catches up, also if it was the master": ("P-HA-5",),
     }
-    CLAUSES = CORES
+    CLAUSES = (*CORES, "P-HA-11")
 
     player = None
 
@@ -44,7 +46,7 @@ class Pair(Machine):
         """The seed also decides the quorum and the sizes of the messages."""
         self.player = Player(Scenario(mode=mode, flush=flush, seed=seed, steps=()))
         self.world, self.group = self.player.world, self.player.groups["a"]
-        self.world.masters_too = True
+        self.world.masters_too, self.world.note = True, self.note
         for node in self.group.nodes:
             node.start()
         self.let_time_pass(20)
@@ -126,6 +128,13 @@ class Pair(Machine):
 
     def do(self, verb, *args):
         self.player.do(Step(self.world.seconds, verb, tuple(map(str, args))))
+
+    def note(self, event):
+        self.world.history.append(event)
+        if isinstance(event, TailTruncated):
+            common = event.start + common_prefix(event.dropped, self.group.master.observer.raw(event.start, event.end))
+            shared = sum(phy + size <= min(common, self.group.master.end) for phy, size, *_ in walk(event.dropped, event.start))
+            self.world.history.append(TailCompared(event.node, shared, event.at))
 
     def holding(self):
         return [pipe for conn in self.world.conns for pipe in (conn.there, conn.back) if pipe.held]

@@ -1,9 +1,10 @@
-"""Seeded bugs in a master's choice of an answer, of its time, and of what consumers may read."""
+"""Seeded bugs in a master's choice of an answer, of its time, of what consumers may read, and of where two logs part."""
 
 from __future__ import annotations
 
 from support.patching import rewrite
 from support.seeded import Patch, bug
+from trmq.broker.cluster.divergence import Records
 from trmq.broker.write.pending_acks import AckAnswer, PendingAcks
 from trmq.replica import quorum
 from trmq.replica.write_policy import WritePolicy
@@ -31,3 +32,14 @@ def a_report_wakes_no_send(patch: Patch) -> None:
 @bug("P-ACK-15", stories=STORIES)
 def readers_wait_for_a_straggler(patch: Patch) -> None:
     patch.setattr(WritePolicy, "confirm_limit", lambda self: min(self.replicas.acks(), default=None))
+
+
+@bug("P-ACK-16", stories=STORIES)
+def no_send_seems_to_wait(patch: Patch) -> None:
+    patch.setattr(PendingAcks, "waits_up_to", lambda self, end: False)
+
+
+@bug("P-HA-11", stories=("logs_part_inside_a_segment",))
+def whole_segment_truncated(patch: Patch) -> None:
+    """The search for the last common record ends at the first record of a segment."""
+    rewrite(patch, Records, "_last_same", "return starts[known]", "return starts[0]")
