@@ -20,6 +20,7 @@ Other sources: `CommitLog#recoverNormally`, `#recoverAbnormally` and `truncateDi
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 
 from trmq_specs.clause import STOPS, Witnesses, clause
 from trmq_specs.history import (
@@ -27,6 +28,7 @@ from trmq_specs.history import (
     ConfigSaved,
     ConfigSaving,
     Event,
+    FeatureEvent,
     FlushReported,
     History,
     PutAccepted,
@@ -44,6 +46,19 @@ from trmq_specs.history import (
 
 NONE_LOST = "ref:articles#reliability"
 RECOVER = "org.apache.rocketmq.store.CommitLog#recoverAbnormally"
+
+
+@dataclass(frozen=True)
+class TruncationBegan(FeatureEvent):
+    """The store was asked to end its flushed log at `offset`. `ends` has the id and the end of each record that the log had then."""
+
+    offset: int
+    ends: tuple[tuple[str, int], ...]
+
+
+@dataclass(frozen=True)
+class TruncationEnded(FeatureEvent):
+    """The store reported that the truncation is done."""
 
 
 class Log:
@@ -287,3 +302,53 @@ def config_survives(history: History) -> Witnesses:
             possible = {event.content}
         elif isinstance(event, ConfigLoaded):
             yield event, event.content in possible
+
+
+@clause(
+    "P-REC-10",
+    "A truncation removes exactly the records from its offset on, and they stay away after any stop. One that fails or is interrupted "
+    "leaves a prefix of the log with all records below that offset. Exception: retention has removed them.",
+    source="ref:design#D7; org.apache.rocketmq.store.DefaultMessageStore#truncateDirtyFiles",
+    mutants=("truncation_is_not_synced",),
+    upstream="broken: the truncated tail is back after a power loss",
+    faults=STOPS,
+)
+def truncation_removes_the_tail(history: History) -> Witnesses:
+    began: TruncationBegan | None = None
+    is_done, removed = False, set[str]()
+    for event in history.of(TruncationBegan, TruncationEnded, StoreSnapshot):
+        if isinstance(event, TruncationBegan):
+            began, is_done = event, False
+        elif isinstance(event, TruncationEnded) and began is not None:
+            is_done = True
+            removed |= {id for id, end in began.ends if end > began.offset}
+        elif isinstance(event, StoreSnapshot):
+            found = ids(event)
+            if began is not None:
+                before = [id for id, end in began.ends if end > event.min_phy]
+                below = [id for id, end in began.ends if event.min_phy < end <= began.offset]
+                yield began, (found == below) if is_done else (found == before[: len(found)] and len(found) >= len(below))
+            if removed:
+                yield sorted(removed), removed.isdisjoint(found)
+            began = None if event.final else began
+
+
+@clause(
+    "P-REC-11",
+    "A store starts after any stop. Exceptions: a record was damaged (P-REC-4), or another process has the store (P-REC-8).",
+    source=NONE_LOST,
+    mutants=("truncation_keeps_the_marks",),
+    faults=STOPS,
+)
+def a_store_starts_again(history: History) -> Witnesses:
+    is_damaged = is_in_use = False
+    for event in history.of(RecordCorrupted, StoreSnapshot, StoreStopped, StartRefused):
+        if isinstance(event, StoreSnapshot):
+            yield event.max_phy, True
+            is_damaged, is_in_use = is_damaged and not event.final, event.final
+        elif isinstance(event, StartRefused):
+            yield event, is_damaged or is_in_use
+        elif isinstance(event, StoreStopped):
+            is_in_use = False
+        else:
+            is_damaged = True

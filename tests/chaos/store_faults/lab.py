@@ -189,18 +189,17 @@ class StoreRig:
     async def _incarnation(self, ops: Sequence[Op], end: str, final: bool) -> None:
         marker = self.disk.exists("abort")
         self.service = broker = await opening.open_store(self, self.config)  # type: ignore[arg-type]  # a partial Host
-        self.image = look(self.disk, broker, self.sent, marker, final=final)
-        self.events.append(self.image)
+        self._note_image(marker, final)
         self.events.append(loaded_config(self.disk, CONFIG))
         self._note_marks(broker)
         self._cursor: dict[tuple[str, int], int] = {}
         try:
             async with trio.open_nursery() as nursery:
-                self.acks = flush_acks(broker.flushed, FLUSH_TIMEOUT_S)
+                self._nursery = nursery
                 self._unanswered: list[str] = []
                 self._connected = True
                 await nursery.start(broker.run)
-                nursery.start_soon(self.acks.run)
+                self._begin_acks()
                 self._pull()
                 for op in ops:
                     await getattr(self, f"_{op[0]}")(*op[1:])
@@ -220,6 +219,16 @@ class StoreRig:
             raise
         await broker.close()
         self.events.append(StoreStopped("close"))
+
+    def _note_image(self, marker: bool, final: bool) -> None:
+        assert self.service is not None
+        self.image = look(self.disk, self.service, self.sent, marker, final=final)
+        self.events.append(self.image)
+
+    def _begin_acks(self) -> None:
+        assert self.service is not None
+        self.acks = flush_acks(self.service.flushed, FLUSH_TIMEOUT_S)
+        self._nursery.start_soon(self.acks.run)
 
     def _note_marks(self, broker: StoreService) -> None:
         mark = broker.store.mark_flushed

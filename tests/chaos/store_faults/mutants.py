@@ -10,7 +10,7 @@ from typing import Any
 import trio
 from msgspec.structs import replace
 
-from support.patching import wrap
+from support.patching import rewrite, wrap
 from support.seeded import Patch, bug
 from trmq import kernel
 from trmq.broker.write.pending_acks import AckBoard
@@ -26,6 +26,7 @@ from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.scan import Scan, Scanned
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.durability import checkpoint
+from trmq.log.durability.durability import Truncation
 from trmq.log.durability.flush_schedule import FlushSchedule
 from trmq.log.index.key_index import KeyIndex
 from trmq.log.reader import StoreReader
@@ -418,3 +419,17 @@ def max_offset_back(patch: Patch) -> None:
         return found if queue is None else replace(found, max_offset=queue.index._base)
 
     wrap(patch, StoreReader, "pull", pull)
+
+
+# --- truncation
+
+
+@bug("P-REC-10", stories=("tail_truncated",))
+def truncation_is_not_synced(patch: Patch) -> None:
+    rewrite(patch, Truncation, "_truncate_log", "await self._durability.sync(self._durability.begin_flush())", "pass")
+
+
+@bug("P-REC-11", stories=("tail_truncated",))
+def truncation_keeps_the_marks(patch: Patch) -> None:
+    """The checkpoint still calls the removed records durable."""
+    rewrite(patch, Truncation, "lower_marks", "await self._marks.save()", "await self._marks.save(synced=self._store.max_phy)")

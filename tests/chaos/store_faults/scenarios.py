@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 
 from chaos.store_faults.image import segments
 from chaos.store_faults.lab import SMALL, Op, StoreRig, crash_points
+from chaos.store_faults.roles import RoleRig
 from chaos.store_faults.sweep import AFTER, RETENTION, WORKLOAD, crashes_in_recovery, survivors, sweep
 from trmq.errors import LogError
 from trmq.log import opening
@@ -299,6 +300,17 @@ def index_runs_ahead(seed: str, patient: bool) -> Iterator[History]:
             lab.crash("power", variant=die + 100)
             lab.live(LOOK)
             yield lab.history(f"die={die}")
+
+
+@scenario
+def tail_truncated(seed: str, patient: bool) -> Iterator[History]:
+    """The power fails in a disk call of a truncation, or just after it."""
+    for fuse in range(1, 60, 4):
+        lab = RoleRig(seed, sync_flush=False, patient=patient)
+        lab.live((("send", 4), ("send", 4), ("flush",), ("checkpoint",), ("fuse", fuse), ("truncate", 5)), end="leave")
+        lab.crash("power", kept="none")
+        lab.live()
+        yield lab.history(f"fuse={fuse}")
 
 
 def last_image(history: History) -> StoreSnapshot:

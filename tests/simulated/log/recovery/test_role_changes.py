@@ -15,7 +15,7 @@ import trio
 from simulated.log.copying import more, starts
 from simulated.log.store_world import SMALL, Machine, everything, put, run_until_dead, serving
 from trmq.common.record import decode_record
-from trmq.errors import DiskFailed, DiskFull, LogError
+from trmq.errors import DiskFailed, DiskFull
 from trmq.log import StoreService, open_store
 from trmq.log.check.check import check_store
 from trmq.log.commitlog.checksums import checks_until, read_groups
@@ -47,54 +47,6 @@ def state(service: StoreService) -> object:
 def assert_sound(machine: Machine) -> None:
     report = check_store(machine.disk, index_layout=(SMALL.index_slots, SMALL.index_entries))
     assert report.ok, report.findings
-
-
-async def follow(service: StoreService, machine: Machine, rng: random.Random, name: str) -> None:
-    """Copy some records from a master that has the same log, then become a master again."""
-    await service.drain()
-    master = await open_store(Machine(machine.disk.clone().crash("kill")), SMALL)  # type: ignore[arg-type]
-    more(master, rng.randrange(12), name)
-    follower, log = Follower(service.store), master.store.log
-    while (at := service.store.max_phy) < log.max_phy:
-        follower.append(at, log.read(at, min(log.max_phy - at, 1024 - at % 1024)) or memoryview(b""))
-        follower.dispatch(rng.choice((0, 1, 500)))
-    with pytest.raises(LogError, match="copies"):
-        put(service, "A", 0, b"refused")
-    follower.release()
-    if rng.random() < 0.3:
-        await service.truncate(rng.choice(await starts(service)))
-    await service.drain()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(20))
-async def test_any_sequence_of_roles_leaves_the_state_that_a_restart_finds(seed: int, autojump_clock: object) -> None:
-    rng, machine, before = random.Random(seed), Machine(), None
-    for life in range(4):
-        close = rng.random() < 0.4
-        async with serving(machine, attrs.evolve(SMALL, sync_flush=bool(seed % 2)), close=close) as service, trio.open_nursery() as tasks:
-            if life and rng.random() < 0.5:  # else the queues stay closed
-                assert state(service) == before
-            for step in range(6):
-                match rng.randrange(5):
-                    case 0 | 1:
-                        service.store.confirm_limit = rng.choice((None, service.store.confirm))
-                        more(service, rng.randrange(30), f"{life}.{step}")
-                    case 2:
-                        await follow(service, machine, rng, f"{life}.{step}")
-                    case 3:
-                        await service.truncate(rng.choice(await starts(service)))
-                    case 4:
-                        await service.flush()
-                        tasks.start_soon(service.durability.checkpoint)
-                        await trio.sleep(rng.choice((0, 0, 6)))
-            await service.drain()
-            before = state(service)
-        if rng.random() < 0.5:
-            machine.disk = machine.disk.crash("power", rng)
-    async with serving(machine) as service:
-        assert state(service) == before
-    assert_sound(machine)
 
 
 @pytest.mark.slow
