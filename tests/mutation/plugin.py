@@ -1,9 +1,10 @@
-"""Runs inside the pytest of a trial. It writes a line of JSON for each test: its time, the probes that it reached, and its failure."""
+"""Runs inside the pytest of a trial. It writes a line of JSON for each test: its CPU time, the probes that it reached, its failure."""
 
 from __future__ import annotations
 
 import json
 import os
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,6 +15,7 @@ RESULTS, TESTS = "MUTATION_RESULTS", "MUTATION_TESTS"
 REACHED: set[str] = set()
 AT_IMPORT: set[str] = set()
 """A constant can change each test."""
+BEGAN = pytest.StashKey[float]()
 
 
 @pytest.hookimpl(trylast=True)
@@ -25,6 +27,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     AT_IMPORT.update(REACHED)
     honest = {item.nodeid: item for item in items if "monkeypatch" not in getattr(item, "fixturenames", ())}
     items[:] = [honest[name] for name in json.loads(os.environ.get(TESTS, "null")) or honest]
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    item.stash[BEGAN] = time.process_time()
 
 
 def _causes(error: BaseException | None) -> Iterator[BaseException]:
@@ -39,7 +46,7 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     if call.when == "call" or causes:
         result = {
             "test": item.nodeid,
-            "seconds": call.duration,
+            "seconds": time.process_time() - item.stash.get(BEGAN, 0.0),
             "reached": sorted(REACHED | AT_IMPORT),
             "clauses": sorted({clause for cause in causes for clause in getattr(cause, "clauses", ())}),
             "error": repr(causes[-1])[:200] if causes else "",

@@ -19,8 +19,8 @@ from mutation.sample import PRODUCT, ROOT, Mutant, with_probes
 
 CLAUSE, CRASH, HANG, SURVIVED, UNREACHED = "caught by a clause", "caught by a crash", "caught by a hang", "SURVIVED", "NOT REACHED"
 CAUGHT = (CLAUSE, CRASH, HANG)
-SLOWER_MAX, START_S = 5, 45
-"""A test hangs if it takes so many times its time without the mutant, and so many seconds more."""
+SLOWER_MAX, START_S = 3, 30
+"""A test hangs if it takes so many times its CPU time without the mutant, and so many seconds more."""
 MEMORY_MAX = 4 << 30
 Result = dict[str, Any]
 """A line that `mutation.plugin` has written."""
