@@ -11,12 +11,46 @@ clauses judge its answers to any series of requests, also stale and repeated one
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from .clause import Witnesses, clause
 from .elections import CONTROLLER
 from .history import BrokerHeard, GroupDecided, History, IdClaimed, IdRemoved, SetProposed
+from .history.event import FeatureEvent
+from .history.event import event as recorded
+
+COMPARE_S = 30.0
+SETTLES_S = 35.0
+
+
+@recorded
+class LogDescribed(FeatureEvent):
+    """What a trmq broker adds to its heartbeat. `start` is that of its log, and `since` the time of its connection's first heartbeat.
+
+    `all_ack`: its masters wait for every member. `has_room`: True offers to take over, and False asks for a successor.
+    """
+
+    id: int
+    start: int
+    rebooted: bool
+    all_ack: bool
+    has_room: bool | None
+    known_epoch: int
+    since: float
+
+
+@recorded
+class ControllerStarted(FeatureEvent):
+    """The controller has restarted, or has a new leader. It knows no heartbeat, and each is due by `heard_by`."""
+
+    heard_by: float
+
+
+@recorded
+class GroupLeftAlone(FeatureEvent):
+    """For `SETTLES_S`, no request came and no broker changed."""
 
 
 @dataclass
@@ -27,6 +61,10 @@ class Register:
     owners: dict[int, str] = field(default_factory=dict)
     removed: set[int] = field(default_factory=set)
     alive: dict[int, tuple[int, int]] = field(default_factory=dict)
+    logs: dict[int, LogDescribed] = field(default_factory=dict)
+
+    def live_members(self) -> list[int]:
+        return [id for id in (self.group.members if self.group else ()) if id in self.alive]
 
     def step(self, event: object) -> None:
         match event:
@@ -38,6 +76,10 @@ class Register:
                 del self.owners[event.id]
                 self.removed.add(event.id)
                 self.alive.pop(event.id, None)
+            case LogDescribed():
+                self.logs[event.id] = event
+            case ControllerStarted():
+                self.alive.clear()
             case BrokerHeard(position=None):
                 self.alive.pop(event.id, None)
             case BrokerHeard() if event.position is not None:
@@ -50,6 +92,14 @@ def with_register(history: History) -> Iterator[tuple[object, Register]]:
     for event in history.events:
         yield event, model
         model.step(event)
+
+
+def elections(history: History) -> Iterator[tuple[GroupDecided, int, GroupDecided, Register]]:
+    """Each choice of a master from a set: the state before, the winner, the state after, and the model before."""
+    for now, model in with_register(history):
+        before = model.group
+        if isinstance(now, GroupDecided) and before and before.members and now.master and now.master_epoch != before.master_epoch:
+            yield before, now.master, now, model
 
 
 @clause(
@@ -109,8 +159,100 @@ def one_state_per_epoch(history: History) -> Witnesses:
     mutants=("an_operator_elects_any_broker", "the_longest_log_wins_in_any_epoch", "a_dead_broker_is_elected"),
 )
 def the_best_member_wins(history: History) -> Witnesses:
+    for before, winner, now, model in elections(history):
+        live = {id: model.alive[id] for id in model.live_members()}
+        yield (before, now, live), winner in live and (now.designated or live[winner] == max(live.values()))
+
+
+@clause(
+    "P-CTL-5",
+    f"Within {SETTLES_S:g} s after the last change, a group has a live master if a member of its set is alive. A master without room has"
+    " given way if a member with the best log offers to take over, and has not rebooted.",
+    source="ref:ha-semantics#P-CTL-5",
+    kind="eventually",
+    upstream="a master with a full disk stays",
+    modes=CONTROLLER,
+    mutants=("a_full_master_stays",),
+)
+def a_live_member_leads(history: History) -> Witnesses:
+    for now, model in with_register(history):
+        if isinstance(now, GroupLeftAlone) and model.group and (live := model.live_members()):
+            yield (model.group, live), model.group.master in live
+            if (master := model.logs.get(model.group.master or 0)) and master.has_room is False:
+                best = max(model.alive[id] for id in live)
+                heirs = [id for id in live if model.alive[id] == best and model.logs[id].has_room and not model.logs[id].rebooted]
+                yield (model.group, heirs), not heirs
+
+
+@clause(
+    "P-CTL-6",
+    "Unless an operator asks, a live master is replaced only by a member that offers to take over, and has not rebooted. Either the master"
+    " has no room, and the member has the best log. Or the member has every committed record, and older ones than the master.",
+    source="ref:ha-semantics#P-CTL-1, #P-CTL-6",
+    modes=CONTROLLER,
+    mutants=("any_member_relieves_a_full_master",),
+)
+def a_live_master_stays(history: History) -> Witnesses:
     for now, model in with_register(history):
         before = model.group
-        if isinstance(now, GroupDecided) and before and before.members and now.master and now.master_epoch != before.master_epoch:
-            live = {id: model.alive[id] for id in before.members if id in model.alive}
-            yield (before, now, live), now.master in live and (now.designated or live[now.master] == max(live.values()))
+        if not (isinstance(now, GroupDecided) and before and before.master and before.master in model.alive) or now.designated:
+            continue
+        master, heir = model.logs.get(before.master), model.logs.get(now.master or 0)
+        if now.master_epoch == before.master_epoch or not (master and heir and heir.id in model.live_members()):
+            yield (before, now), now.master_epoch == before.master_epoch
+            continue
+        has_best_log = model.alive[heir.id] == max(model.alive[id] for id in model.live_members())
+        has_older_records = heir.all_ack and heir.start < master.start <= model.alive[heir.id][1]
+        has_reason = has_best_log if master.has_room is False else has_older_records
+        yield (before, master, heir), bool(heir.has_room) and not heir.rebooted and has_reason
+
+
+@clause(
+    "P-CTL-7",
+    "Among trmq brokers, a live member succeeds a dead master. It has not rebooted, unless all live members have. Unless an operator has"
+    " named it, it has the best log of those. An early start of the log counts last, or first if all have every committed record.",
+    source="ref:ha-semantics#P-CTL-6",
+    upstream="it knows neither of reboots nor of the start of a log",
+    modes=CONTROLLER,
+    mutants=("a_rebooted_member_counts_like_the_others",),
+)
+def the_best_trmq_broker_wins(history: History) -> Witnesses:
+    for before, winner, now, model in elections(history):
+        if model.logs and (now.designated or before.master not in model.alive):
+            live = [model.logs[id] for id in model.live_members()]
+            rivals = [one for one in live if not one.rebooted] or live
+            all_are_complete = all(one.all_ack and not one.rebooted for one in rivals)
+            ranks = {one.id: _rank(one, model.alive[one.id], start_first=all_are_complete) for one in rivals}
+            yield (before, now, ranks), winner in ranks and (now.designated or ranks[winner] == max(ranks.values()))
+
+
+def _rank(log: LogDescribed, position: tuple[int, int], *, start_first: bool) -> tuple[float, ...]:
+    earliness = -log.start if position[1] else -math.inf
+    return (earliness, *position) if start_first else (*position, earliness)
+
+
+@clause(
+    "P-CTL-8",
+    "Unless an operator names the winner, an election waits for members that may have a better log. After the controller's start, it waits"
+    f" one heartbeat timeout for each. A winner that has rebooted waits {COMPARE_S:g} s for each to report that it knows of no master.",
+    source="ref:ha#H24, #H28",
+    upstream="it does not wait after a reboot",
+    modes=CONTROLLER,
+    mutants=("an_election_awaits_nobody", "rebooted_members_are_not_compared"),
+)
+def elections_wait_for_better_logs(history: History) -> Witnesses:
+    heard_by, heard = -math.inf, set[int]()
+    for now, model in with_register(history):
+        before = model.group
+        if isinstance(now, ControllerStarted):
+            heard_by, heard = now.heard_by, set()
+        elif isinstance(now, BrokerHeard):
+            heard.add(now.id)
+        elif isinstance(now, GroupDecided) and before and now.master and now.master_epoch != before.master_epoch and not now.designated:
+            is_failover = before.master not in model.alive
+            if is_failover and now.at < heard_by:
+                yield (before, now, set(heard)), heard >= set(before.members) - {before.master}
+            live = [model.logs[id] for id in model.live_members() if id in model.logs]
+            if is_failover and len(before.members) > 1 and any(one.id == now.master and one.rebooted for one in live):
+                final = [one for one in live if before.master is None and one.known_epoch >= before.master_epoch]
+                yield (before, now, live), len(final) == len(before.members) or now.at >= min(one.since for one in live) + COMPARE_S

@@ -60,10 +60,40 @@ from .history import (
     SyncStateSetChanged,
     TopicDrained,
 )
+from .history.event import FeatureEvent
+from .history.event import event as recorded
 
 HEALS_S = 20.0
 CONTROLLER, VOTE = ("controller",), ("vote",)
 FAULTS = (*STOPS, "disk", "pause", "cut", "link", "disk-full", "clock")
+ONLY_AT_L2 = ("P-EL-13", "P-EL-14", "P-EL-15")
+"""Runs of whole servers do not record the events of these clauses."""
+
+
+@recorded
+class TailTruncated(FeatureEvent):
+    """A slave ended this `log` at the offset `end`."""
+
+    node: str
+    end: int
+    log: bytes = field(repr=False)
+
+
+@recorded
+class ServiceResumed(FeatureEvent):
+    """A whole group met one fault that does not end, or a transfer. After `seconds`, a new send had succeeded at a right master."""
+
+    why: str
+    seconds: float
+
+
+@recorded
+class MasterWatched(FeatureEvent):
+    """A whole group ran for a while, with a fault of one slave or with none. `before` and `after` have what must not change."""
+
+    fault: str
+    before: tuple[int, ...]
+    after: tuple[int, ...]
 
 
 @dataclass
@@ -430,6 +460,54 @@ def answered_changes_are_kept(history: History) -> Witnesses:
             newest = max(master.epoch for master in history.all(MasterBegan) if master.at <= event.began)
             if promised_from(history) < change.began and change.at <= event.began and event.epoch == newest:
                 yield (event, change), event.value in [one.value for one in (change, *unanswered) if one.entry == event.entry]
+
+
+# --- truncation, and single faults
+
+
+@clause(
+    "P-EL-13",
+    "A slave never truncates its copy of a record that got a success code, if the group survives the later faults.",
+    source="ref:ha-semantics#P-EP-3",
+    upstream="not with the defaults of the controller mode (ref:ha#H18)",
+    modes=ELECTED,
+    mutants=("a_slave_truncates_a_whole_epoch",),
+)
+def only_uncommitted_tails_are_truncated(history: History) -> Witnesses:
+    acks: list[SendAcknowledged] = []
+    for one in history.of(SendAcknowledged, TailTruncated):
+        if isinstance(one, SendAcknowledged) and one.began > promised_from(history):
+            acks.append(one)
+        elif isinstance(one, TailTruncated):
+            lost = [ack for ack in acks if one.node in ack.holders and ack.log_offset >= one.end and holds(one.log, ack)]
+            yield (one, lost), not lost
+
+
+@clause(
+    "P-EL-14",
+    f"In a whole group of three or more brokers, a send succeeds within {HEALS_S:g} s although one broker stays dead, paused or cut off."
+    " So it does at the target of a transfer and, under a vote, although the master's HA port stays blocked.",
+    source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
+    kind="eventually",
+    modes=ELECTED,
+    mutants=("a_silent_slave_stays_in_the_set", "a_master_without_slaves_stays"),
+)
+def one_lasting_fault_stops_no_sends(history: History) -> Witnesses:
+    for resumed in history.all(ServiceResumed):
+        yield resumed, resumed.seconds <= HEALS_S
+
+
+@clause(
+    "P-EL-15",
+    "A whole group of three or more brokers keeps its master while one slave is dead, paused or cut off. Without any fault, it also keeps"
+    " its SyncStateSet, and each send succeeds. Exception: a preferred master takes over.",
+    source="ref:ha-semantics#P-SSS-5, #P-RAFT-9",
+    modes=ELECTED,
+    mutants=("a_master_ignores_its_majority",),
+)
+def a_sound_master_stays(history: History) -> Witnesses:
+    for watched in history.all(MasterWatched):
+        yield watched, watched.before == watched.after
 
 
 # --- what may happen

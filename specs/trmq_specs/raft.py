@@ -4,7 +4,8 @@ Both automatic modes rest on Raft (ref:articles#deployment-modes). The nodes of 
 vote use the same election, with the commit log as Raft's log: P-EL-1 to P-EL-6 judge them.
 
 These clauses hold while messages are lost, repeated and late, members crash before or after a write, and the members change one at a time.
-They also hold while one member at a time loses its disk.
+They also hold while one member at a time loses its disk. A group is *calm* if no fault is in force, and all members have applied the
+leader's log.
 
 **Not promised**:
 
@@ -17,9 +18,35 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from .clause import ELECTED, Witnesses, clause
-from .history import CommitRaised, EntriesApplied, History, RaftCalmed, RaftLogSaved, VoteGiven
+from .history import CommitRaised, EntriesApplied, History, NodeStopped, RaftCalmed, RaftLogSaved, VoteGiven
+from .history.event import FeatureEvent, event
 
-CALMS_S = 60.0
+CALMS_S, REPLACED_S = 60.0, 10.0
+
+
+@event
+class LeadChecked(FeatureEvent):
+    """A leader began a check of its role with the heartbeat `beat`. If the check succeeds, the event is repeated as `confirmed`."""
+
+    term: int
+    beat: int
+    confirmed: bool
+
+
+@event
+class LeaderReplaced(FeatureEvent):
+    """A calm group had to change its leader. After `seconds`, the only leader was a right one, and had committed a new entry."""
+
+    why: str
+    seconds: float
+
+
+@event
+class FollowersStruck(FeatureEvent):
+    """A fault of a minority of followers began in a calm group, and has ended. `terms` has the leader's before and after, or 0."""
+
+    how: str
+    terms: tuple[int, int]
 
 
 @dataclass
@@ -93,19 +120,18 @@ def logs_match(history: History) -> Witnesses:
         "a_vote_for_a_shorter_log",
         "a_wiped_member_has_no_floor",
         "a_wiped_member_asks_only_one_other",
-        "a_late_message_truncates",
         "two_changes_of_the_members_at_once",
     ),
 )
 def leaders_are_complete(history: History) -> Witnesses:
     committed = Committed()
-    for event in history.of(EntriesApplied, RaftLogSaved, RaftCalmed):
-        if isinstance(event, EntriesApplied):
-            committed.step(event)
-        elif isinstance(event, RaftCalmed):
-            yield event, event.last >= len(committed.entries)
-        elif isinstance(event, RaftLogSaved) and event.leading:
-            yield (event, missing := committed.missing_in(event)), not missing
+    for one in history.of(EntriesApplied, RaftLogSaved, RaftCalmed):
+        if isinstance(one, EntriesApplied):
+            committed.step(one)
+        elif isinstance(one, RaftCalmed):
+            yield one, one.last >= len(committed.entries)
+        elif isinstance(one, RaftLogSaved) and one.leading:
+            yield (one, missing := committed.missing_in(one)), not missing
 
 
 @clause(
@@ -145,3 +171,93 @@ def only_the_own_term_commits(history: History) -> Witnesses:
 def the_group_recovers(history: History) -> Witnesses:
     for calmed in history.all(RaftCalmed):
         yield calmed, calmed.seconds <= CALMS_S
+
+
+@clause(
+    "P-RAFT-8",
+    "A leader commits an entry only after a majority of the members has made it durable. While a member keeps its disk, it drops no entry"
+    " of its present term.",
+    source="ref:ha-semantics#P-RAFT-2, #P-RAFT-4",
+    upstream="DLedger commits before any fsync (ref:ha#H28)",
+    modes=ELECTED,
+    mutants=("a_leader_counts_itself_twice", "a_late_message_truncates"),
+)
+def a_majority_has_saved_it(history: History) -> Witnesses:
+    logs: list[RaftLogSaved] = []
+    latest: dict[str, RaftLogSaved] = {}
+    for one in history.of(RaftLogSaved, CommitRaised, NodeStopped):
+        if isinstance(one, RaftLogSaved):
+            if (before := latest.get(one.member)) and before.entries and before.entries[-1][0] == one.term:
+                yield (before, one), has_entry(one, before.after + len(before.entries), one.term)
+            logs.append(one)
+            latest[one.member] = one
+        elif isinstance(one, NodeStopped) and one.how == "disk":
+            latest.pop(one.node, None)
+        elif isinstance(one, CommitRaised):
+            holders = {log.member for log in logs if has_entry(log, one.index, one.entry_term)}
+            yield (one, holders), 2 * len(holders.intersection(one.members)) > len(one.members)
+
+
+def has_entry(log: RaftLogSaved, index: int, term: int) -> bool:
+    return index <= log.after or (index <= log.after + len(log.entries) and log.entries[index - log.after - 1][0] == term)
+
+
+@clause(
+    "P-RAFT-9",
+    "A member votes for one candidate in a term. Exception: a candidate that loses its disk may forget its vote for itself.",
+    source="ref:ha-semantics#P-RAFT-1, #P-RAFT-6",
+    upstream="DLedger does not fsync its vote (ref:ha#H26)",
+    modes=ELECTED,
+    mutants=("two_votes_in_one_term",),
+)
+def one_vote_per_term(history: History) -> Witnesses:
+    votes: dict[tuple[str, int], str] = {}
+    for one in history.of(VoteGiven, NodeStopped):
+        if isinstance(one, VoteGiven):
+            yield one, votes.setdefault((one.member, one.term), one.candidate) == one.candidate
+        elif isinstance(one, NodeStopped) and one.how == "disk":
+            votes = {(member, term): chosen for (member, term), chosen in votes.items() if not member == chosen == one.node}
+
+
+@clause(
+    "P-RAFT-10",
+    "A leader's check of its role fails if a later term had a leader when the check began. So a deposed controller answers nothing.",
+    source="ref:ha-semantics#P-CTL-4",
+    modes=ELECTED,
+    mutants=("a_leader_confirms_itself",),
+)
+def the_deposed_are_not_confirmed(history: History) -> Witnesses:
+    newest, newest_at_check = 0, dict[tuple[int, int], int]()
+    for one in history.of(RaftLogSaved, LeadChecked):
+        if isinstance(one, RaftLogSaved) and one.leading:
+            newest = max(newest, one.term)
+        elif isinstance(one, LeadChecked) and one.confirmed:
+            yield one, newest_at_check[one.term, one.beat] <= one.term
+        elif isinstance(one, LeadChecked):
+            newest_at_check[one.term, one.beat] = newest
+
+
+@clause(
+    "P-RAFT-11",
+    f"A calm group replaces its leader within {REPLACED_S:g} election timeouts: if a minority with the leader dies or is cut off, if the"
+    " leader resigns or is unfit, and for a member that is named, is preferred or has older records. The old leader has stepped down.",
+    source="ref:ha-semantics#P-RAFT-8, #P-RAFT-9",
+    kind="eventually",
+    modes=ELECTED,
+    mutants=("a_leader_without_a_majority_stays",),
+)
+def the_leader_is_replaced(history: History) -> Witnesses:
+    for replaced in history.all(LeaderReplaced):
+        yield replaced, replaced.seconds <= REPLACED_S
+
+
+@clause(
+    "P-RAFT-12",
+    "The leader of a calm group keeps its role and its term while a minority of followers restarts, or is cut off and returns.",
+    source="ref:ha#7.4",
+    modes=ELECTED,
+    mutants=("a_campaign_needs_no_pre_vote",),
+)
+def followers_depose_no_leader(history: History) -> Witnesses:
+    for struck in history.all(FollowersStruck):
+        yield struck, struck.terms[0] == struck.terms[1]

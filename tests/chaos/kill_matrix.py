@@ -26,8 +26,8 @@ from chaos import every
 from chaos.bugs.event_searches import SEARCHES, Search
 from chaos.features import every as features
 from chaos.store_faults import upkeep
-from simulated.controller import random_requests
-from simulated.failover import healing_stories, stories
+from simulated.controller import stories as controller_stories
+from simulated.failover import decision_stories, healing_stories, stories
 from simulated.failover.sites import stories as site_stories
 from simulated.healthy_day import stories as day_stories
 from simulated.raft import stories as raft_stories
@@ -67,7 +67,8 @@ SUBJECTS = (
     (every.BUGS, every.SCENARIOS, CLUSTER),
     (load_bugs("simulated.failover.mutants"), stories.SCENARIOS, ELECTIONS),
     (raft_stories.BUGS, raft_stories.SCENARIOS, RAFT),
-    (load_bugs("simulated.controller"), random_requests.SCENARIOS, CONTROLLER),
+    (controller_stories.BUGS, controller_stories.SCENARIOS, CONTROLLER),
+    (decision_stories.BUGS, decision_stories.SCENARIOS, ELECTIONS),
     (features.BUGS, features.SCENARIOS, FEATURES),
     (load_bugs("simulated.failover.healing_bugs"), healing_stories.SCENARIOS, HEALING),
     (load_bugs("simulated.failover.sites.clause_bugs"), site_stories.SCENARIOS, SITES),

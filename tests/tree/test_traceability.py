@@ -1,7 +1,7 @@
 """Clauses, tests and seeded bugs agree: nothing is promised that no test judges, and no clause passes because it cannot fail.
 
 The clauses and seeded bugs run in `store_faults/test_scenarios.py`, `chaos/test_scenarios.py`, `failover/test_clauses.py`,
-`failover/test_healing.py`, `relay/test_clauses.py`, `healthy_day/test_clauses.py`, `raft/test_storm.py`, `controller/test_clauses.py` and
+`failover/test_healing.py`, `relay/test_clauses.py`, `healthy_day/test_clauses.py`, `raft/test_clauses.py`, `controller/test_clauses.py` and
 `features/test_clauses.py`.
 """
 

@@ -14,6 +14,7 @@ from trmq_lab.election_sim.slave import SlaveRound
 from trmq_lab.election_sim.talking import Talking
 from trmq_lab.election_sim.voting import Voting
 from trmq_lab.election_sim.world import Task, World, sleep
+from trmq_specs.elections import TailTruncated
 
 
 class Broker(Node):
@@ -68,6 +69,7 @@ class Broker(Node):
             self.group.moment("a truncation", self)
             await sleep(self.world.fsync_s())
             self.world.sometimes["records were truncated"] += self.log.max_phy > at
+            self.world.note(TailTruncated(self.name, at, self.log.data))
             self.log.end_at(at)
             await sleep(self.world.fsync_s())
         await failover.trim()

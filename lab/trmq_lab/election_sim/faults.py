@@ -44,37 +44,37 @@ class Faults:
         await (self._hunt_the_master() if hunts else self._depose())
         for _ in range(plan.faults - 1):
             await (self._hunt_the_master() if hunts else self._strike_at_a_moment())
-        if await self._until((world.pick("a new master", "a join", "a join"),)) or group.masters():
+        if await self.until((world.pick("a new master", "a join", "a join"),)) or group.masters():
             await self._send_some()
 
     async def _depose(self) -> None:
         """The first fault mostly costs the master its role."""
         world, kind = self._world, self._plan.kinds[0]
         if world.random() < 0.95:
-            await self._until(world.pick((), (), ("a join",)))
+            await self.until(world.pick((), (), ("a join",)))
         await self._send_some()
-        await self._strike(kind, self._target(0.95), world.pick(*LASTS_S) if kind in CRASHES else FAILOVER_S)
+        await self.strike(kind, self._target(0.95), world.pick(*LASTS_S) if kind in CRASHES else FAILOVER_S)
 
     async def _strike_at_a_moment(self) -> None:
         world = self._world
-        found = await self._until((world.pick(*MOMENTS), world.pick(*MOMENTS), world.pick("a truncation", "a join")))
+        found = await self.until((world.pick(*MOMENTS), world.pick(*MOMENTS), world.pick("a truncation", "a join")))
         await self._send_some()
         if found is not None:
             world.sometimes[f"a fault during {found[0]}"] += 1
         node = found[1] if found is not None and world.random() < 0.5 else self._target(0.5)
         assert isinstance(node, Server)
-        await self._strike(world.pick(*self._plan.kinds), node, world.pick(*LASTS_S))
+        await self.strike(world.pick(*self._plan.kinds), node, world.pick(*LASTS_S))
 
     async def _hunt_the_master(self) -> None:
         """End an epoch before or just after its first commit. The logs then have tails of different epochs."""
         world = self._world
-        await self._until(("a new master",))
+        await self.until(("a new master",))
         if world.random() < 0.5:
             self._group.produce()
         else:
-            await self._until(("a join",))
+            await self.until(("a join",))
             await sleep(world.random() * 4 * (self._plan.network_s + self._plan.disk_s))
-        await self._strike("kill", self._target(1.0), world.pick(0.05, 0.3, 0.3, 1.2))
+        await self.strike("kill", self._target(1.0), world.pick(0.05, 0.3, 0.3, 1.2))
 
     async def _send_some(self) -> None:
         """So that the next step finds records on their way."""
@@ -108,7 +108,7 @@ class Faults:
         if moment in self._wanted and self._found is None:
             self._found = moment, node
 
-    async def _until(self, wanted: tuple[str, ...]) -> tuple[str, Machine] | None:
+    async def until(self, wanted: tuple[str, ...]) -> tuple[str, Machine] | None:
         """Wait for one of these moments. None comes if the group is whole and without a fault."""
         group, self._wanted, self._found = self._group, wanted, None
         if group.whole_in():
@@ -124,7 +124,7 @@ class Faults:
 
     # --- faults that keep all data
 
-    async def _strike(self, kind: str, node: Server, lasts_s: float) -> None:
+    async def strike(self, kind: str, node: Server, lasts_s: float) -> None:
         world = self._world
         world.hits[kind] += 1
         if kind in CRASHES:
@@ -141,7 +141,7 @@ class Faults:
                 world.break_off(conn)
             self._tell_voters(node)
         elif kind == "transfer":
-            self._transfer(world.pick(*self._brokers))
+            self.transfer(world.pick(*self._brokers))
 
     def _lasts(self, seconds: float, end: Callable[[], object]) -> None:
         self._ends[end] = None
@@ -165,6 +165,27 @@ class Faults:
             world.blocked |= links
         self._lasts(seconds, partial(self._mend, links))
 
+    def cut(self, node: Server, links: set[tuple[str, str]], seconds: float) -> None:
+        """Like `strike`, but the caller chooses the node's links."""
+        self._world.note(FaultBegan(node.name, "cut", self._world.seconds))
+        self._world.blocked |= links
+        self._lasts(seconds, partial(self._mend, links))
+
+    def block_ha_port(self, node: Broker, seconds: float) -> None:
+        """No slave reaches this broker, but votes and heartbeats do."""
+        self._world.note(FaultBegan(node.name, "cut", self._world.seconds))
+        node.ha_port_is_blocked = True
+        for conn in [conn for conn in node.conns if conn.there.target is node]:
+            self._world.break_off(conn)
+        self._lasts(seconds, partial(setattr, node, "ha_port_is_blocked", False))
+
+    def slow_down_disks(self, disk_s: float, seconds: float) -> None:
+        """An fsync of any server takes up to `disk_s`."""
+        for server in self._group.servers:
+            self._world.note(FaultBegan(server.name, "slow-disk", self._world.seconds))
+        self._world.disk_s = disk_s
+        self._lasts(seconds, partial(setattr, self._world, "disk_s", self._plan.disk_s))
+
     def _mend(self, links: set[tuple[str, str]]) -> None:
         world = self._world
         blocked, slow = world.blocked - links, {link: delay for link, delay in world.slow.items() if link not in links}
@@ -176,7 +197,7 @@ class Faults:
             if node is not lost and node.up and isinstance(node.elector, Voting):
                 self._world.post(lost, node, node.elector.on_lost, lost.name)
 
-    def _transfer(self, to: Broker) -> None:
+    def transfer(self, to: Broker) -> None:
         if (controller := self._group.controller) is not None and controller.up:
             self._world.after(0, controller, controller.transfer, to.failover.own_id)
         for node in self._group.masters():
@@ -199,7 +220,7 @@ class Faults:
             await self._alone(node, "power", down_s if plan.controllers else REBOOT_S)
         else:
             if plan.reckless:  # a power cut without another fault is promised only after `_alone`'s precautions
-                await self._strike("reset", world.pick(*self._brokers), 0.0)
+                await self.strike("reset", world.pick(*self._brokers), 0.0)
             for one in [node] if kind == "power" else [one for one in self._group.servers if world.random() < 0.8]:
                 self._crash(one, "power", down_s * world.random())
 

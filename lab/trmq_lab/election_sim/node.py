@@ -78,6 +78,7 @@ class Node(Machine):
         self.role: Role | None = None
         self.window: Window | None = None
         self.truncate_at: int | None = None
+        self.ha_port_is_blocked = False
         self._flushing = False
 
     def open_store(self) -> None:

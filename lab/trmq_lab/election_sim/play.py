@@ -51,14 +51,21 @@ def play(plan: Plan) -> World:
 async def _story(group: Group, faults: Faults) -> None:
     world = group.world
     await faults.run()
+    await settle(group, faults)
+    group.look()
+    group.list_queues()
+    world.simulated_s = world.seconds
+    world.queue.clear()
+
+
+async def settle(group: Group, faults: Faults) -> bool:
+    """Heal all faults. Returns whether, in time, a send has succeeded and every broker serves its whole log."""
+    world = group.world
     faults.heal()
     healed = world.seconds
     while await faults.whole(healed + world.plan.patience_s - world.seconds):
         if group.last_success < healed:
             group.produce()
-        if await group.until(partial(group.is_settled, healed), RETRY_S) or world.seconds > healed + world.plan.patience_s:
-            break
-    group.look()
-    group.list_queues()
-    world.simulated_s = world.seconds
-    world.queue.clear()
+        if await group.until(partial(group.is_settled, healed), RETRY_S):
+            return True
+    return False

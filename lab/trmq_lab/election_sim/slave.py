@@ -70,6 +70,8 @@ class SlaveRound:
             if server.role is None:
                 node.wake.set()
             raise CannotFollow("no master listens there")
+        if server.ha_port_is_blocked:
+            raise CannotFollow("the HA port does not answer")
         line = self.line = Line(world, node, server, master.serve, self._close)
         master.lines[line] = None
         common = (

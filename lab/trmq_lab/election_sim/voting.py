@@ -77,3 +77,6 @@ class Voting:
     def transfer(self, member: str) -> None:
         if self._listening and self._election.transfer(member, self._world.seconds):
             self._node.wake.set()
+
+    def declines(self, member: str) -> bool:
+        return self._election.declines(member)

@@ -102,6 +102,11 @@ class World(EventWorld):
     def __init__(self, plan: Plan) -> None:
         super().__init__("elections", plan.seed)
         self.plan, self.jitter = plan, int(plan.network_s * S)
+        self.disk_s = plan.disk_s
+        self.unreliable = 0.01
+        """The share of posted messages that are lost, and that of those that come twice."""
+        self.fate: tuple[float, ...] | None = None
+        """If set, the next posted message arrives once after each of these delays."""
         self.simulated_s = 0.0
         """The time at which the run ended."""
 
@@ -110,7 +115,7 @@ class World(EventWorld):
         return choices[int(self.random() * len(choices))]
 
     def fsync_s(self) -> float:
-        return self.random() ** 3 * self.plan.disk_s
+        return self.random() ** 3 * self.disk_s
 
     def post(self, source: Machine, target: Machine, call: Callable[..., None], *args: Any) -> None:
         """Send a message that may be lost, late or repeated. Most messages on a cut link are lost, and the others come late."""
@@ -120,9 +125,14 @@ class World(EventWorld):
             if dice > 0.1:
                 return
             delay += int(dice * 30 * S)
-        elif dice < 0.01:
+        elif self.fate is not None:
+            for seconds in self.fate:
+                self.after(delay + int(seconds * S), target, call, *args)
+            self.fate = None
             return
-        elif dice < 0.02:
+        elif dice < self.unreliable:
+            return
+        elif dice < 2 * self.unreliable:
             self.after(delay + int(self.random() ** 4 * S), target, call, *args)
         self.after(delay, target, call, *args)
 

@@ -13,6 +13,7 @@ from trmq_lab.testbed.nodes import until
 from trmq_lab.testbed.servers import Servers
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import ELECTED
+from trmq_specs.elections import ONLY_AT_L2
 
 OF_OTHER_RUNS = ("P-EL-11", "P-EL-R1", "P-EL-R2")
 """About consumer groups, and about what may happen."""
@@ -59,5 +60,5 @@ async def story(run: Run) -> None:
         await run.strike()
 
 
-CLAUSES = tuple(id for id in ELECTIONS if id not in OF_OTHER_RUNS)
+CLAUSES = tuple(id for id in ELECTIONS if id not in (*OF_OTHER_RUNS, *ONLY_AT_L2))
 FEATURE = Feature(story, page=None, also=CLAUSES, judged_by_group=True, modes=ELECTED)

@@ -23,7 +23,7 @@ class RaftLogSaved:
 
 @event
 class VoteGiven:
-    """A member sent its vote. `saved` has the term and the vote on its disk at this moment."""
+    """A member sent its vote, or asked for votes with its own. `saved` has the term and the vote on its disk at this moment."""
 
     member: str
     term: int
@@ -33,11 +33,13 @@ class VoteGiven:
 
 @event
 class CommitRaised:
-    """The leader of `term` committed its log up to an entry of `entry_term`."""
+    """The leader of `term` committed its log up to `index`, which has an entry of `entry_term`. `members` is its list of them."""
 
     member: str
     term: int
     entry_term: int
+    index: int
+    members: tuple[str, ...]
 
 
 @event
@@ -76,7 +78,7 @@ class IdRemoved:
 
 @event
 class BrokerHeard:
-    """`position` has the epoch and the log end of the broker's heartbeat. None: its connection has closed."""
+    """`position` has the epoch and the log end of the broker's heartbeat. None: its connection has closed, or its heartbeat has expired."""
 
     id: int
     position: tuple[int, int] | None
@@ -101,6 +103,7 @@ class GroupDecided:
     set_epoch: int
     members: tuple[int, ...]
     designated: bool = False
+    at: float = 0.0
 
 
 RaftEvent = RaftLogSaved | VoteGiven | CommitRaised | EntriesApplied | RaftCalmed

@@ -9,6 +9,8 @@ from trmq.wire.bodies.controller import SyncStateSet
 from trmq.wire.headers import controller as headers
 from trmq.wire.headers.route import BrokerHeartbeat
 
+TIMEOUT_S = 2
+
 
 class Desk:
     """The group `g` with the live brokers 1, 2 and 3. Broker 1 is master in epoch 1, and the set is {1, 2} in epoch 2."""
@@ -31,8 +33,10 @@ class Desk:
             self.rules.liveness.keep("g", decision.event.group)
         return decision.code
 
-    def beat(self, id: int, epoch: int = 0, offset: int = 0, priority: int | None = None, address: str = "", trmq: bool = False) -> None:
-        beat = BrokerHeartbeat("c", address or f"b{id}:1", "g", id, epoch, offset, 0, 2000, priority, trmq or None)
+    def beat(
+        self, id: int, epoch: int = 0, offset: int = 0, priority: int | None = None, address: str = "", trmq: bool = False, **fields
+    ) -> None:
+        beat = BrokerHeartbeat("c", address or f"b{id}:1", "g", id, epoch, offset, 0, TIMEOUT_S * 1000, priority, trmq or None, **fields)
         self.rules.liveness.heartbeat(self.group, beat, id, self.now)
 
     def kill(self, *ids: int) -> None:

@@ -18,6 +18,7 @@ from trmq_lab.features.search import judge
 from trmq_lab.testbed.plan import Plan
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import REGISTRY, Verdict, checks
+from trmq_specs.elections import ONLY_AT_L2
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +26,7 @@ BUGS = load_bugs("simulated.failover.mutants")
 SEED = "pinned"
 MAY = {"P-EL-R1": "an_answer_is_lost/vote", "P-EL-R2": "the_power_fails_everywhere/controller"}
 """Clause -> the story that reaches it."""
-ONE_FOR_EACH_CLAUSE = {REGISTRY[id].mutants[0] for id in ELECTIONS if id not in MAY}
+ONE_FOR_EACH_CLAUSE = {REGISTRY[id].mutants[0] for id in ELECTIONS if id not in (*MAY, *ONLY_AT_L2)}
 ONLY_HERE = {"the_floor_ends_before_the_flush", "a_voter_ignores_its_lost_tail", "a_lost_tail_is_not_saved"}
 """The event simulator cannot show these."""
 IN_CI = ONE_FOR_EACH_CLAUSE | ONLY_HERE
@@ -41,7 +42,7 @@ def test_every_clause_holds_in_the_stories_and_has_something_to_say() -> None:
         for id in [id for id, story in MAY.items() if story == name]:
             assert list(REGISTRY[id].check(history)), f"{id} is not reachable any more"
             assert list(REGISTRY[id].check(kept.load(id)))
-    assert set(verdict.witnesses) == set(ELECTIONS)
+    assert set(verdict.witnesses) == set(ELECTIONS) - set(ONLY_AT_L2)
 
 
 @pytest.mark.parametrize("name", [pytest.param(name, marks=() if name in IN_CI else pytest.mark.long) for name in BUGS])

@@ -29,6 +29,8 @@ IN_A_TASK = {
 """These bugs are seeded in code that only the whole broker runs, or need a damaged log."""
 TABLES = {"P-EL-12", "P-LCK-4"}
 """The simulator has no tables and no locks, so it cannot judge these clauses."""
+DRILLS = {"P-EL-14", "P-EL-15"}
+"""Only the state machine `FailoverGroup` plays the situations of these clauses."""
 ALSO_HERE = {
     "a_timeout_is_a_success": (master, "committed_frames", lambda rule, batch, flushed, held: batch.frames(flushed, held)),
     "old_records_are_committed_by_count": (master.MasterRound, "begin_epoch", lambda self: None),
@@ -73,7 +75,7 @@ def test_random_faults_break_no_clause(profile: str, seed: int) -> None:
     """The long profile uses fresh seeds and requires every coverage goal."""
     tally = EVENTS.search(range(seed, seed + ENOUGH[EVENTS.level]) if profile == "long" else range(150))
     assert tally.violations == []
-    assert {id for id in ELECTIONS + CLAUSES if "-R" not in id} - TABLES <= set(tally.witnesses)
+    assert {id for id in ELECTIONS + CLAUSES if "-R" not in id} - TABLES - DRILLS <= set(tally.witnesses)
     assert tally.sometimes["a run with a failover"] > 0.8 * tally.seeds
     assert tally.sometimes["a new master recognised a retry"]
     assert profile != "long" or never(EVENTS.level, tally.sometimes) == []

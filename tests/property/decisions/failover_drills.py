@@ -1,0 +1,96 @@
+"""The end of a run of `FailoverGroup`. The whole group meets one event that must change its master, or must not."""
+
+from __future__ import annotations
+
+import math
+
+from trmq_lab.election_sim.node import GROUP
+from trmq_lab.election_sim.play import RETRY_S, settle
+from trmq_lab.election_sim.voting import Voting
+from trmq_lab.election_sim.world import sleep
+from trmq_specs.elections import HEALS_S, MasterWatched, ServiceResumed
+
+DRILLS = [
+    *((whom, fault) for whom in ("the master", "a slave") for fault in ("kill", "pause", "cut")),
+    ("the master", "ha-port"),
+    ("a slave", "transfer"),
+    ("nobody", "none"),
+]
+LATE_S = 3.5
+"""After this time, the late messages and the slow writes of earlier faults are over."""
+WATCHED_S = 7.0
+"""Longer than a master's quorum timeout, and than a slave's longest lag."""
+FOR_EVER_S = 500.0
+
+
+def links_of(node, others):
+    return {link for other in others if other is not node for link in ((node.name, other.name), (other.name, node.name))}
+
+
+async def drill(which, group, faults):
+    """It leaves the group settled, unless that fails."""
+    whom, fault = which
+    await sleep(LATE_S)
+    if not await settle(group, faults):
+        return
+    master = group.masters()[0]
+    slave = next(node for node in group.brokers.values() if node is not master)
+    if fault == "none":
+        await _watch_a_healthy_group(group)
+    elif fault == "transfer":
+        await _transfer(group, faults, master, slave)
+    elif not (fault == "ha-port" and group.controller):
+        await _strike(group, faults, fault, master if whom == "the master" else slave)
+    await settle(group, faults)
+
+
+def _epochs(group):
+    return tuple(node.failover.assignment.epoch for node in group.masters())
+
+
+async def _await_a_send(group, why, master=None):
+    world, began, seconds = group.world, group.world.seconds, math.inf
+    if master is not None:
+        await group.until(lambda: group.masters() == [master], HEALS_S)
+    first_send = world.seconds
+    while seconds == math.inf and world.seconds < began + HEALS_S:
+        group.produce()
+        if await group.until(lambda: group.last_success >= first_send, 2 * RETRY_S):
+            seconds = world.seconds - began
+    world.note(ServiceResumed(why, seconds))
+
+
+async def _strike(group, faults, fault, node):
+    world, is_master, before = group.world, node in group.masters(), _epochs(group)
+    watched_until = world.seconds + WATCHED_S
+    if fault == "cut":
+        faults.cut(node, links_of(node, group.servers), FOR_EVER_S)
+    elif fault == "ha-port":
+        faults.block_ha_port(node, FOR_EVER_S)
+    else:
+        await faults.strike(fault, node, FOR_EVER_S)
+    await _await_a_send(group, f"{fault} of {'the master' if is_master else 'a slave'}")
+    if not is_master:
+        await sleep(max(0.0, watched_until - world.seconds))
+        world.note(MasterWatched(fault, before, _epochs(group)))
+
+
+async def _transfer(group, faults, master, heir):
+    """A voter that has just failed as the master declines, and the operator's command says so."""
+    if isinstance(master.elector, Voting) and master.elector.declines(heir.name):
+        return
+    faults.transfer(heir)
+    await _await_a_send(group, "a transfer", heir)
+
+
+async def _watch_a_healthy_group(group):
+    def state(failed_sends):
+        return *_epochs(group), group.controller.state.groups[GROUP].set_epoch if group.controller else 0, failed_sends
+
+    before, failed_sends = state(0), 0
+    for pause_s in (1.0, WATCHED_S, 1.0):
+        began = group.world.seconds
+        group.produce()
+        await sleep(pause_s)
+        failed_sends += group.last_success < began
+    group.world.note(MasterWatched("none", before, state(failed_sends)))

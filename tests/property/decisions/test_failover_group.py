@@ -1,0 +1,12 @@
+"""Hypothesis searches the decisions of a broker group that elects its master."""
+
+from __future__ import annotations
+
+from property.decisions.failover_group import FailoverGroup
+from trmq_specs import ELECTIONS
+from trmq_specs.clause import checks
+
+
+@checks(*ELECTIONS)
+def test_a_failover_loses_nothing_and_ends(check_machine, profile):
+    check_machine(FailoverGroup, examples=20_000 if profile == "long" else 300, steps=14)

@@ -1,0 +1,31 @@
+"""Seeded bugs for the clauses about elections that only L2 can judge."""
+
+from __future__ import annotations
+
+from support.patching import rewrite
+from support.seeded import Patch, bug
+from trmq.broker.failover.voter import Voter
+from trmq.replica.epochs import EpochList
+from trmq.replica.sync_state_set import SyncStateSet
+
+SEARCH = ("failover/search",)
+
+
+@bug("P-EL-13", stories=SEARCH)
+def a_slave_truncates_a_whole_epoch(patch: Patch) -> None:
+    rewrite(patch, EpochList, "ends", "min(end, log_end)", "epoch.start if end < log_end else log_end")
+
+
+@bug("P-EL-14", stories=SEARCH)
+def a_silent_slave_stays_in_the_set(patch: Patch) -> None:
+    rewrite(patch, SyncStateSet, "_proposal", "if self.members & lagging:", "if False:")
+
+
+@bug("P-EL-14", stories=SEARCH)
+def a_master_without_slaves_stays(patch: Patch) -> None:
+    rewrite(patch, Voter, "_check_own_service", "has_resigned or quorum_timed_out", "has_resigned")
+
+
+@bug("P-EL-15", stories=SEARCH)
+def a_master_ignores_its_majority(patch: Patch) -> None:
+    rewrite(patch, Voter, "_check_own_service", "rule.has_majority or is_busy", "is_busy")
