@@ -66,8 +66,16 @@ from .history.event import event as recorded
 HEALS_S = 20.0
 CONTROLLER, VOTE = ("controller",), ("vote",)
 FAULTS = (*STOPS, "disk", "pause", "cut", "link", "disk-full", "clock")
-ONLY_AT_L2 = ("P-EL-13", "P-EL-14", "P-EL-15")
+ONLY_AT_L2 = ("P-EL-13", "P-EL-14", "P-EL-15", "P-EL-16")
 """Runs of whole servers do not record the events of these clauses."""
+
+
+@recorded
+class SendOkGiven(FeatureEvent):
+    """Under a controller, this success code was SEND_OK. `copies` is the master's inSyncReplicas."""
+
+    ack: SendAcknowledged
+    copies: int
 
 
 @recorded
@@ -81,7 +89,7 @@ class TailTruncated(FeatureEvent):
 
 @recorded
 class ServiceResumed(FeatureEvent):
-    """A whole group met one fault that does not end, or a transfer. After `seconds`, a new send had succeeded at a right master."""
+    """A whole group met one fault that does not end, or a transfer. After `seconds`, a new send had got SEND_OK at a right master."""
 
     why: str
     seconds: float
@@ -462,7 +470,7 @@ def answered_changes_are_kept(history: History) -> Witnesses:
                 yield (event, change), event.value in [one.value for one in (change, *unanswered) if one.entry == event.entry]
 
 
-# --- truncation, and single faults
+# --- what only L2 judges
 
 
 @clause(
@@ -485,8 +493,9 @@ def only_uncommitted_tails_are_truncated(history: History) -> Witnesses:
 
 @clause(
     "P-EL-14",
-    f"In a whole group of three or more brokers, a send succeeds within {HEALS_S:g} s although one broker stays dead, paused or cut off."
-    " So it does at the target of a transfer and, under a vote, although the master's HA port stays blocked.",
+    f"In a whole group of three or more brokers, a send gets SEND_OK within {HEALS_S:g} s although one broker stays dead, paused or cut"
+    " off. So it does at the target of a transfer, while all slaves are slow and, under a vote, while the master's HA port is blocked. By"
+    " then a single slow slave delays no send.",
     source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
     kind="eventually",
     modes=ELECTED,
@@ -500,7 +509,7 @@ def one_lasting_fault_stops_no_sends(history: History) -> Witnesses:
 @clause(
     "P-EL-15",
     "A whole group of three or more brokers keeps its master while one slave is dead, paused or cut off. Without any fault, it also keeps"
-    " its SyncStateSet, and each send succeeds. Exception: a preferred master takes over.",
+    " its SyncStateSet, and each send gets SEND_OK. Exception: a preferred master takes over.",
     source="ref:ha-semantics#P-SSS-5, #P-RAFT-9",
     modes=ELECTED,
     mutants=("a_master_ignores_its_majority",),
@@ -508,6 +517,22 @@ def one_lasting_fault_stops_no_sends(history: History) -> Witnesses:
 def a_sound_master_stays(history: History) -> Witnesses:
     for watched in history.all(MasterWatched):
         yield watched, watched.before == watched.after
+
+
+@clause(
+    "P-EL-16",
+    "Under a controller, inSyncReplicas brokers have a record when its SEND_OK arrives. A broker that has lost data counts as having it"
+    " until the group is whole. This requires faults that the group survives.",
+    source="ref:ha#4.6",
+    upstream="not with the defaults of the controller mode (ref:ha#H18)",
+    modes=CONTROLLER,
+    mutants=("a_lone_master_answers_send_ok",),
+)
+def enough_brokers_have_it(history: History) -> Witnesses:
+    copies = {given.ack: given.copies for given in history.all(SendOkGiven)}
+    for one, model in with_survival(history) if copies else ():
+        if isinstance(one, SendAcknowledged) and one in copies and one.began > model.promised_from:
+            yield one, len(one.holders | {stop.node for stop in model.forgot}) >= copies[one]
 
 
 # --- what may happen

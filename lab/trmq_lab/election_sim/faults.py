@@ -171,6 +171,11 @@ class Faults:
         self._world.blocked |= links
         self._lasts(seconds, partial(self._mend, links))
 
+    def slow_down(self, node: Server, links: set[tuple[str, str]], delay_s: float, seconds: float) -> None:
+        self._world.note(FaultBegan(node.name, "slow", self._world.seconds))
+        self._world.slow |= dict.fromkeys(links, int(delay_s * S))
+        self._lasts(seconds, partial(self._mend, links))
+
     def block_ha_port(self, node: Broker, seconds: float) -> None:
         """No slave reaches this broker, but votes and heartbeats do."""
         self._world.note(FaultBegan(node.name, "cut", self._world.seconds))

@@ -14,13 +14,14 @@ from trmq.replica.epochs import EpochList
 from trmq_lab.election_sim import retries
 from trmq_lab.election_sim.broker import Broker
 from trmq_lab.election_sim.controller import ControllerNode
-from trmq_lab.election_sim.master import SUCCESS, MasterRound
+from trmq_lab.election_sim.master import SEND_OK, STORED, MasterRound
 from trmq_lab.election_sim.node import GROUP, Node
 from trmq_lab.election_sim.store import SIZE, TOPIC, message
 from trmq_lab.election_sim.talking import given_id
 from trmq_lab.election_sim.voting import first_vote
 from trmq_lab.election_sim.world import Wake, World
 from trmq_lab.event_sim.world import Machine
+from trmq_specs.elections import SendOkGiven
 from trmq_specs.history import (
     EpochsSeen,
     GroupFormed,
@@ -54,11 +55,16 @@ class Send:
     def post(self, frames: bytes, /, *, soon: bool) -> None:
         group, world, found = self._group, self._node.world, message(self._record)
         assert found is not None
-        if frames != SUCCESS:
+        if frames not in (SEND_OK, STORED):
             world.sometimes["a send was not committed in time"] += 1
             return
         holders = frozenset([name for name, node in group.brokers.items() if node.log.kept().startswith(self._record, self._offset)])
-        world.note(SendAcknowledged(found[0], self._node.name, found[1], self._offset, holders, self._began, world.seconds, self._repeats))
+        ack = SendAcknowledged(found[0], self._node.name, found[1], self._offset, holders, self._began, world.seconds, self._repeats)
+        world.note(ack)
+        if frames == SEND_OK:
+            group.last_send_ok = max(group.last_send_ok, self._began)
+            if group.controller is not None:
+                world.note(SendOkGiven(ack, self._node.config(0).holders_needed))
         retries.note_answer(self._node, *found, self._offset)
         group.last_success = max(group.last_success, self._began)
         group.changed()
@@ -82,8 +88,8 @@ class Group:
         self._condition: Callable[[], object] | None = None
         self._fulfilled = Wake()
         self.unanswered: dict[str, None] = {}
-        self.last_success = -1.0
-        """When the latest send with a success code began."""
+        self.last_success = self.last_send_ok = -1.0
+        """When the latest send with a success code began, and the latest with SEND_OK."""
         self._sent = self._consumed = self._masters = 0
         self._read = b""
         world.note(GroupFormed(plan.mode, tuple(self.brokers), plan.sync_flush))
@@ -180,7 +186,7 @@ class Group:
 
     def show(self, node: Node) -> None:
         """A reader at this broker gets all that it serves. Only a record that differs from the last reading is noted. The consumer keeps
-        its queue offset from broker to broker."""
+        its queue offset from broker to broker. In a reckless run it goes back to a replaced record, as a real broker makes it do."""
         log, world = node.log, self.world
         if log.confirm == log.max_phy:
             self.changed()
@@ -189,7 +195,7 @@ class Group:
         for at in range(len(self._read) if shown.startswith(self._read) else 0, len(shown), SIZE):
             if not self._read.startswith(record := shown[at : at + SIZE], at) and (found := message(record)) is not None:
                 world.note(RecordRead(found[0], node.name, found[1], at, world.seconds, world.seconds))
-                if found[1] >= self._consumed:
+                if found[1] >= self._consumed or world.plan.reckless:
                     self._consumed = found[1] + 1
                     world.note(MessageHandled("client", CONSUMERS, found[0], (TOPIC, 0), GROUP, found[1], True, world.seconds))
         self._read = shown

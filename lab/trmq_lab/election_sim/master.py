@@ -23,12 +23,17 @@ from trmq_lab.election_sim.store import QUEUE, record
 from trmq_lab.election_sim.window import REQUEST, first_offset
 from trmq_lab.election_sim.world import Line
 
-SUCCESS = b"success"
-"""The answer with any code that a client does not retry."""
+SEND_OK, STORED = b"ok", b"stored"
+"""The success codes. The second stands for each other code that a client does not retry."""
 EPOCHS = "the epochs, please"
 
 
 def _ignore(*_: object) -> None: ...
+
+
+class _Answer(Stored, gc=False, eq=False):
+    def late(self, code: int) -> bytes:
+        return STORED
 
 
 class MasterRound:
@@ -86,13 +91,13 @@ class MasterRound:
             epoch = self._node.failover.epochs.at(offset := first_offset(again)).number
             self._world.sometimes["a new master recognised a retry"] += epoch < self.epoch
             sink = client(record(id, epoch, again.queue_offset, offset), offset, True)
-            answers = [Stored(REQUEST, SUCCESS, again.end, again.waits)]
+            answers: list[Stored] = [_Answer(REQUEST, SEND_OK, again.end, again.waits)]
         else:
             data = record(id, self.epoch, log.data.count(QUEUE), log.max_phy)
             sink = client(data, log.max_phy, False)
             log.append(data)
             self._written()
-            answers = [Stored(REQUEST, SUCCESS, log.max_phy, waits=True)]
+            answers = [_Answer(REQUEST, SEND_OK, log.max_phy, waits=True)]
         for frame in self._acks.add(PendingBatch(sink, answers, self._world.seconds, self._policy.quorum())):
             sink.post(frame, soon=False)
         return True

@@ -12,8 +12,9 @@ from trmq_specs.elections import HEALS_S, MasterWatched, ServiceResumed
 
 DRILLS = [
     *((whom, fault) for whom in ("the master", "a slave") for fault in ("kill", "pause", "cut")),
-    ("the master", "ha-port"),
     ("a slave", "transfer"),
+    ("a slave", "slow"),
+    ("all slaves", "slow"),
     ("nobody", "none"),
 ]
 LATE_S = 3.5
@@ -21,25 +22,29 @@ LATE_S = 3.5
 WATCHED_S = 7.0
 """Longer than a master's quorum timeout, and than a slave's longest lag."""
 FOR_EVER_S = 500.0
+SLOW_S = 0.4
+"""The delay of a slow slave's reports. It is too short to count as a lag."""
 
 
 def links_of(node, others):
     return {link for other in others if other is not node for link in ((node.name, other.name), (other.name, node.name))}
 
 
-async def drill(which, group, faults):
-    """It leaves the group settled, unless that fails."""
-    whom, fault = which
+async def drill(group, faults):
+    """It leaves the group settled, unless that fails. The world's dice choose it: Hypothesis would repeat a few drills, and miss others."""
+    whom, fault = group.world.pick(*(DRILLS if group.controller else [*DRILLS, ("the master", "ha-port")]))
     await sleep(LATE_S)
     if not await settle(group, faults):
         return
     master = group.masters()[0]
-    slave = next(node for node in group.brokers.values() if node is not master)
+    slave, *other_slaves = (node for node in group.brokers.values() if node is not master)
     if fault == "none":
         await _watch_a_healthy_group(group)
+    elif fault == "slow":
+        await _slow_down(group, faults, master, [slave] if whom == "a slave" else [slave, *other_slaves])
     elif fault == "transfer":
         await _transfer(group, faults, master, slave)
-    elif not (fault == "ha-port" and group.controller):
+    else:
         await _strike(group, faults, fault, master if whom == "the master" else slave)
     await settle(group, faults)
 
@@ -48,15 +53,17 @@ def _epochs(group):
     return tuple(node.failover.assignment.epoch for node in group.masters())
 
 
-async def _await_a_send(group, why, master=None):
+async def _await_a_send(group, why, master=None, within_s=2 * RETRY_S):
+    """Send again and again, until one send gets SEND_OK `within_s`."""
     world, began, seconds = group.world, group.world.seconds, math.inf
     if master is not None:
         await group.until(lambda: group.masters() == [master], HEALS_S)
-    first_send = world.seconds
     while seconds == math.inf and world.seconds < began + HEALS_S:
         group.produce()
-        if await group.until(lambda: group.last_success >= first_send, 2 * RETRY_S):
+        if await group.until(lambda sent=world.seconds: group.last_send_ok >= sent, within_s):
             seconds = world.seconds - began
+        else:
+            await sleep(2 * RETRY_S - within_s)
     world.note(ServiceResumed(why, seconds))
 
 
@@ -73,6 +80,17 @@ async def _strike(group, faults, fault, node):
     if not is_master:
         await sleep(max(0.0, watched_until - world.seconds))
         world.note(MasterWatched(fault, before, _epochs(group)))
+
+
+async def _slow_down(group, faults, master, slaves):
+    """A real master measures which slaves are slow. Here the drill tells it."""
+    rule = master.role.rule
+    for slave in slaves:
+        faults.slow_down(slave, {(slave.name, master.name)}, SLOW_S, FOR_EVER_S)
+    rule.slow = lambda: [slave.failover.own_id for slave in slaves]
+    await sleep(LATE_S)
+    await _await_a_send(group, f"{len(slaves)} slow slaves", within_s=SLOW_S if len(slaves) == 1 else 2 * RETRY_S)
+    rule.slow = tuple
 
 
 async def _transfer(group, faults, master, heir):
@@ -92,5 +110,5 @@ async def _watch_a_healthy_group(group):
         began = group.world.seconds
         group.produce()
         await sleep(pause_s)
-        failed_sends += group.last_success < began
+        failed_sends += group.last_send_ok < began
     group.world.note(MasterWatched("none", before, state(failed_sends)))

@@ -12,7 +12,7 @@ from itertools import count
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
-from property.decisions.failover_drills import DRILLS, drill, links_of
+from property.decisions.failover_drills import drill, links_of
 from property.machine import SEEDS, Machine
 from trmq_lab.coverage_goals import FAILOVER_MOMENTS
 from trmq_lab.election_sim import retries
@@ -40,7 +40,7 @@ class FailoverGroup(Machine):
     ALWAYS = {
         "An epoch has one master": ("P-EL-1", "P-EL-2"),
         "A deposed master acknowledges nothing": ("P-EL-9",),
-        "No ack before every possible next master has the message": ("P-EL-6", "P-EL-7"),
+        "No ack before every possible next master has the message": ("P-EL-6", "P-EL-7", "P-EL-16"),
         "A new master comes from the SyncStateSet": ("P-EL-8",),
         "A slave truncates its diverged tail, and nothing else": ("P-EL-3", "P-EL-13"),
     }
@@ -59,18 +59,18 @@ class FailoverGroup(Machine):
         seed=SEEDS,
         controllers=st.sampled_from([0, 1]),
         brokers=st.sampled_from([3, 3, 3, 3, 2, 5]),
-        sync_flush=st.booleans(),
+        flush=st.sampled_from(["sync", "async", "sync", "async, reckless"]),
         delays=st.sampled_from([(0.002, 0.005), (0.0002, 0.04), (0.02, 0.0005)]),
         preferred=st.sampled_from([False] * 7 + [True]),
-        last_drill=st.sampled_from(DRILLS),
         then=st.sampled_from([1.0, "a join", "a new master", 6]),
     )
-    def start(self, seed, controllers, brokers, sync_flush, delays, preferred, last_drill, then):
-        self.world = World(Plan(seed, brokers, controllers, sync_flush, *delays, preferred=preferred))
+    def start(self, seed, controllers, brokers, flush, delays, preferred, then):
+        """In a reckless run, power cuts come together with other faults. The group may then lose records, but it must heal."""
+        self.world = World(Plan(seed, brokers, controllers, flush == "sync", *delays, reckless="reckless" in flush, preferred=preferred))
         self.world.unreliable = 0.0
         self.patches.enter_context(without_trio(self.world.clock))
         self.group, self.host = Group(self.world), events.Machine("faults", 10)
-        self.faults, self.last_drill = Faults(self.group, self.host), last_drill
+        self.faults = Faults(self.group, self.host)
         self.last_to_act = self.group.brokers["n0"]
         for server in self.group.servers:
             server.start()
@@ -110,11 +110,13 @@ class FailoverGroup(Machine):
         self.play(self.faults.strike(how, self.server(server), seconds))
         self.go_on(then)
 
+    @precondition(lambda self: not self.world.plan.reckless)
     @rule(broker=st.sampled_from(["the master", "n0", "n1", "n2"]), master_dies=st.booleans(), then=THEN)
     def lose_a_disk(self, broker, master_dies, then):
         """If the master dies too, a wiped voter must vote before it has a log."""
         master = self.server("the master")
-        self.play(self.faults.strike("disk", self.server(broker) if broker != "the master" else self.broker(master), 0.05))
+        self.last_to_act = self.broker(self.server(broker))
+        self.play(self.faults.strike("disk", self.last_to_act, 0.05))
         if master_dies:
             self.play(self.faults.strike("kill", master, 0.3))
         self.go_on(then)
@@ -155,20 +157,27 @@ class FailoverGroup(Machine):
         self.go_on(then)
 
     @precondition(lambda self: self.group.controller)
-    @rule(joins=st.booleans(), holds=st.sampled_from(["the proposal", "the answer"]), seconds=DURATIONS, then=THEN)
-    def hold_up_a_change_of_the_set(self, joins, holds, seconds, then):
+    @rule(
+        change=st.sampled_from(["leaves", "joins", "joins a lone master"]),
+        holds=st.sampled_from(["the proposal", "the answer"]),
+        seconds=DURATIONS,
+        then=THEN,
+    )
+    def hold_up_a_change_of_the_set(self, change, holds, seconds, then):
         """A slave leaves the set, or joins it again. The master does not learn whether the controller agrees, and then loses the slave."""
-        group, master = self.group, self.server("the master")
-        slave = next(node for node in group.brokers.values() if node is not master)
-        self.faults.cut(slave, links_of(slave, [master]), 0.1 if joins else seconds)
-        self.play(self.faults.strike("reset", slave, 0.0))
-        if joins:
+        master = self.server("the master")
+        slave, *others = (node for node in self.group.brokers.values() if node is not master)
+        self.faults.heal()
+        self.part(master, slave, seconds if change == "leaves" else 0.1)
+        for other in others if change == "joins a lone master" else ():
+            self.part(master, other, seconds)
+        if change != "leaves":
             self.go_on("a join")
         if holds == "the answer":
             self.go_on("a change at the controller")
         self.faults.cut(master, {(master.name, "c") if holds == "the proposal" else ("c", master.name)}, seconds)
         self.send(0.1)
-        self.faults.cut(slave, links_of(slave, [master]), seconds)
+        self.part(master, slave, seconds)
         self.send(then)
 
     # --- the end
@@ -182,7 +191,7 @@ class FailoverGroup(Machine):
     async def recover(self):
         plan = self.world.plan
         if await settle(self.group, self.faults) and plan.brokers >= 3 and not plan.preferred:
-            await drill(self.last_drill, self.group, self.faults)
+            await drill(self.group, self.faults)
 
     def history(self):
         return History(tuple(self.world.history))
@@ -218,6 +227,12 @@ class FailoverGroup(Machine):
         elif then:
             done = count(1)
             self.run(1.0, lambda: next(done) == then)
+
+    def part(self, master, slave, seconds):
+        """Both notice it at once."""
+        self.faults.cut(slave, links_of(slave, [master]), seconds)
+        for conn in self.world.between(master.name, slave.name):
+            self.world.break_off(conn)
 
     def server(self, name):
         group = self.group

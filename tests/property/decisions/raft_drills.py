@@ -69,6 +69,12 @@ def _lose_the_leader(storm, how):
     _await_leader(storm, f"the leader {how}", followers)
 
 
+def _lose_the_leader_on_slow_disks(storm):
+    """A vote then takes longer than a candidate's first wait for it."""
+    storm.writes_s = (0.3,)
+    _lose_the_leader(storm, "is killed")
+
+
 def _resign(storm):
     leader, followers, _ = _roles(storm)
     storm.raft(leader).election.resign(storm.now)
@@ -128,12 +134,18 @@ def _strike_followers(storm, how):
     storm.recorded.append(FollowersStruck(how, (before, raft.election.term if raft.leading else 0)))
 
 
-DRILLS = {
-    **{f"the leader {how}": partial(_lose_the_leader, how=how) for how in ("is cut off", "is killed", "loses its power")},
-    "the leader resigns": _resign,
-    "the leader is unfit": _leave_one_fit,
-    "a member is named": _transfer,
-    "a member is preferred": _prefer,
-    "a member has older records": _return_with_older_records,
-    **{f"followers {how}": partial(_strike_followers, how=how) for how in ("restart", "are cut off", "lose the leader")},
-}
+DRILLS = (
+    *(partial(_lose_the_leader, how=how) for how in ("is cut off", "is killed", "loses its power")),
+    _lose_the_leader_on_slow_disks,
+    _resign,
+    _leave_one_fit,
+    _transfer,
+    _prefer,
+    _return_with_older_records,
+    *(partial(_strike_followers, how=how) for how in ("restart", "are cut off", "lose the leader")),
+)
+
+
+def drill(storm):
+    """The storm's dice choose it: Hypothesis would repeat a few drills, and miss others."""
+    storm.dice.choice(DRILLS)(storm)

@@ -12,7 +12,7 @@ from unittest import mock
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
-from property.decisions.raft_drills import DRILLS, calm_down, links_between
+from property.decisions.raft_drills import calm_down, drill, links_between
 from property.machine import SEEDS, Machine
 from simulated.raft.storm import MOMENTS, Storm
 from trmq.raft import core
@@ -46,17 +46,16 @@ class RaftGroup(Machine):
         size=st.sampled_from([3, 3, 3, 3, 5, 4, 2, 1]),
         changing=st.sampled_from([False, False, True]),
         entries_max=st.sampled_from([core.ENTRIES_MAX, 1]),
-        drill=st.sampled_from(list(DRILLS)),
         then=st.sampled_from([1.0, 1.0, "a vote", 3]),
     )
-    def start(self, seed, size, changing, entries_max, drill, then):
+    def start(self, seed, size, changing, entries_max, then):
         """A run either changes the members or wipes disks: a wiped member would need the current list.
 
         With one entry in a message, a follower gets a new leader's old entries without its first own one.
         """
         self.patches.enter_context(mock.patch.object(core, "ENTRIES_MAX", entries_max))
         self.storm = Storm(seed, NAMES[:size], NAMES if changing else NAMES[:size])
-        self.changing, self.drill, self.last_to_act = changing, drill, "a"
+        self.changing, self.last_to_act = changing, "a"
         self.go_on(then)
 
     # --- the application and the operator
@@ -146,6 +145,7 @@ class RaftGroup(Machine):
             self.restart(name)
         self.storm.wipe(name := self.name_of(member))
         self.restart(name)
+        self.last_to_act = name
         self.go_on(then)
 
     @rule(sender=MEMBERS, to=MEMBERS, holds=st.booleans(), then=THEN)
@@ -208,7 +208,7 @@ class RaftGroup(Machine):
     def heal(self):
         self.end_faults(late_messages=True)
         if calm_down(self.storm):
-            DRILLS[self.drill](self.storm)
+            drill(self.storm)
 
     def history(self):
         return self.storm.history()

@@ -9,4 +9,4 @@ from trmq_specs.clause import checks
 
 @checks(*ELECTIONS)
 def test_a_failover_loses_nothing_and_ends(check_machine, profile):
-    check_machine(FailoverGroup, examples=20_000 if profile == "long" else 300, steps=14)
+    check_machine(FailoverGroup, examples=20_000 if profile == "long" else 450, steps=14)

@@ -29,3 +29,8 @@ def a_master_without_slaves_stays(patch: Patch) -> None:
 @bug("P-EL-15", stories=SEARCH)
 def a_master_ignores_its_majority(patch: Patch) -> None:
     rewrite(patch, Voter, "_check_own_service", "rule.has_majority or is_busy", "is_busy")
+
+
+@bug("P-EL-16", stories=SEARCH)
+def a_lone_master_answers_send_ok(patch: Patch) -> None:
+    rewrite(patch, SyncStateSet, "_advance", " and len(self.members) >= self._copies", "")

@@ -1,4 +1,4 @@
-"""The clauses about truncation and single faults catch their seeded bugs. `property/decisions/test_failover_group.py` is the baseline."""
+"""The clauses about elections that only L2 judges catch their seeded bugs. `property/decisions/test_failover_group.py` is the baseline."""
 
 from __future__ import annotations
 

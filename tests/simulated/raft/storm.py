@@ -48,6 +48,7 @@ class Storm(Network):
         """All messages so far, without heartbeats and their answers."""
         self.stalled: set[str] = set()
         """The writes of these members wait for `finish_write`."""
+        self.writes_s: tuple[float, ...] = (0.001, 0.005, 0.05)
         self.moments: dict[str, str] = {}
         """Each of the `MOMENTS` that the last `run` has passed, with its member."""
         self._campaigns: set[int] = set()  # the tokens of real votes
@@ -156,7 +157,7 @@ class Storm(Network):
         while member.writing is None:
             member.writing = ready = member.raft.ready()
             if ready.change is not None:
-                self._later(self.dice.choice((0.001, 0.005, 0.05)), self._written, name, member, member.raft.leading)
+                self._later(self.dice.choice(self.writes_s), self._written, name, member, member.raft.leading)
                 return
             self._finish(member, ready)
             if not ready.committed:
