@@ -97,11 +97,15 @@ class ServiceResumed(FeatureEvent):
 
 @recorded
 class MasterWatched(FeatureEvent):
-    """A whole group ran for a while, with a fault of one slave or with none. `before` and `after` have what must not change."""
+    """A whole group ran for a while, with a fault of one slave or with none. `epochs` has those of all masters, before and after.
+
+    `dropped` has the sound brokers that left the SyncStateSet meanwhile. `failed_sends` is 0 if there was a fault.
+    """
 
     fault: str
-    before: tuple[int, ...]
-    after: tuple[int, ...]
+    epochs: tuple[tuple[int, ...], tuple[int, ...]]
+    dropped: frozenset[str]
+    failed_sends: int = 0
 
 
 @dataclass
@@ -508,15 +512,15 @@ def one_lasting_fault_stops_no_sends(history: History) -> Witnesses:
 
 @clause(
     "P-EL-15",
-    "A whole group of three or more brokers keeps its master while one slave is dead, paused or cut off. Without any fault, it also keeps"
-    " its SyncStateSet, and each send gets SEND_OK. Exception: a preferred master takes over.",
+    "A whole group of three or more brokers keeps its master while one slave is dead, paused or cut off, and no other broker leaves the"
+    " SyncStateSet. Without any fault, each send gets SEND_OK. Exception: a preferred master takes over.",
     source="ref:ha-semantics#P-SSS-5, #P-RAFT-9",
     modes=ELECTED,
     mutants=("a_master_ignores_its_majority",),
 )
 def a_sound_master_stays(history: History) -> Witnesses:
     for watched in history.all(MasterWatched):
-        yield watched, watched.before == watched.after
+        yield watched, watched.epochs[0] == watched.epochs[1] and not watched.dropped and not watched.failed_sends
 
 
 @clause(

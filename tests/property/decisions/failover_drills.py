@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import math
 
-from trmq_lab.election_sim.node import GROUP
 from trmq_lab.election_sim.play import RETRY_S, settle
 from trmq_lab.election_sim.voting import Voting
 from trmq_lab.election_sim.world import sleep
 from trmq_specs.elections import HEALS_S, MasterWatched, ServiceResumed
+from trmq_specs.history import SyncStateSetChanged
 
 DRILLS = [
     *((whom, fault) for whom in ("the master", "a slave") for fault in ("kill", "pause", "cut")),
@@ -21,7 +21,7 @@ LATE_S = 3.5
 """After this time, the late messages and the slow writes of earlier faults are over."""
 WATCHED_S = 7.0
 """Longer than a master's quorum timeout, and than a slave's longest lag."""
-FOR_EVER_S = 500.0
+FOR_EVER_S, BURST = 500.0, 6
 SLOW_S = 0.4
 """The delay of a slow slave's reports. It is too short to count as a lag."""
 
@@ -39,7 +39,7 @@ async def drill(group, faults):
     master = group.masters()[0]
     slave, *other_slaves = (node for node in group.brokers.values() if node is not master)
     if fault == "none":
-        await _watch_a_healthy_group(group)
+        await _watch_a_healthy_group(group, master)
     elif fault == "slow":
         await _slow_down(group, faults, master, [slave] if whom == "a slave" else [slave, *other_slaves])
     elif fault == "transfer":
@@ -51,6 +51,11 @@ async def drill(group, faults):
 
 def _epochs(group):
     return tuple(node.failover.assignment.epoch for node in group.masters())
+
+
+def _dropped_since(group, time):
+    sets = [one.members for one in group.world.history if isinstance(one, SyncStateSetChanged) and one.at >= time]
+    return frozenset(name for name in group.brokers for members in sets if name not in members)
 
 
 async def _await_a_send(group, why, master=None, within_s=2 * RETRY_S):
@@ -69,7 +74,7 @@ async def _await_a_send(group, why, master=None, within_s=2 * RETRY_S):
 
 async def _strike(group, faults, fault, node):
     world, is_master, before = group.world, node in group.masters(), _epochs(group)
-    watched_until = world.seconds + WATCHED_S
+    began = world.seconds
     if fault == "cut":
         faults.cut(node, links_of(node, group.servers), FOR_EVER_S)
     elif fault == "ha-port":
@@ -78,8 +83,8 @@ async def _strike(group, faults, fault, node):
         await faults.strike(fault, node, FOR_EVER_S)
     await _await_a_send(group, f"{fault} of {'the master' if is_master else 'a slave'}")
     if not is_master:
-        await sleep(max(0.0, watched_until - world.seconds))
-        world.note(MasterWatched(fault, before, _epochs(group)))
+        await sleep(max(0.0, began + WATCHED_S - world.seconds))
+        world.note(MasterWatched(fault, (before, _epochs(group)), _dropped_since(group, began) - {node.name}))
 
 
 async def _slow_down(group, faults, master, slaves):
@@ -101,14 +106,15 @@ async def _transfer(group, faults, master, heir):
     await _await_a_send(group, "a transfer", heir)
 
 
-async def _watch_a_healthy_group(group):
-    def state(failed_sends):
-        return *_epochs(group), group.controller.state.groups[GROUP].set_epoch if group.controller else 0, failed_sends
-
-    before, failed_sends = state(0), 0
-    for pause_s in (1.0, WATCHED_S, 1.0):
-        began = group.world.seconds
-        group.produce()
+async def _watch_a_healthy_group(group, master):
+    """In each burst of sends, the master looks at slaves that are a little behind."""
+    world, began, before, failed_sends = group.world, group.world.seconds, _epochs(group), 0
+    for pause_s in (WATCHED_S, 1.0):
+        for _ in range(BURST):
+            master.wake.set()
+            await sleep(world.plan.network_s / 2)
+            group.produce()
+        last_send = world.seconds
         await sleep(pause_s)
-        failed_sends += group.last_send_ok < began
-    group.world.note(MasterWatched("none", before, state(failed_sends)))
+        failed_sends += group.last_send_ok < last_send
+    world.note(MasterWatched("none", (before, _epochs(group)), _dropped_since(group, began), failed_sends))
