@@ -36,7 +36,7 @@ from support.seeded import Bug, load_bugs
 from trmq.log.durability import marks
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim import play as event_sim
-from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, HEALTHY_DAY, PAGES, PROXY, RAFT, SITES, STORE, pages
+from trmq_specs import CLUSTER, ELECTIONS, FEATURES, HEALING, HEALTHY_DAY, PAGES, PROXY, RAFT, SITES, STORE, pages
 from trmq_specs.clause import REGISTRY, Verdict
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
@@ -67,7 +67,7 @@ SUBJECTS = (
     (every.BUGS, every.SCENARIOS, CLUSTER),
     (load_bugs("simulated.failover.mutants"), stories.SCENARIOS, ELECTIONS),
     (raft_stories.BUGS, raft_stories.SCENARIOS, RAFT),
-    (controller_stories.BUGS, controller_stories.SCENARIOS, CONTROLLER),
+    *controller_stories.SUBJECTS,
     (decision_stories.BUGS, decision_stories.SCENARIOS, ELECTIONS),
     (features.BUGS, features.SCENARIOS, FEATURES),
     (load_bugs("simulated.failover.healing_bugs"), healing_stories.SCENARIOS, HEALING),

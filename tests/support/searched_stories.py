@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 
@@ -27,10 +28,11 @@ def searched(machine: type[Machine], steps: int) -> Story:
                 return Verdict()
 
             def teardown(self) -> None:
+                hypothesis_dropped_it = not isinstance(sys.exception(), (type(None), *BROKEN_STATE))
                 try:
                     super().teardown()
                 finally:
-                    with suppress(AttributeError):  # Hypothesis dropped the example before its first step
+                    if not hypothesis_dropped_it:
                         found.append(self.history())
 
         for batch in range(BATCHES_WITH_A_BUG if with_bug else 1):

@@ -220,6 +220,15 @@ class TrmqBrokers(ApacheBrokers):
             else:
                 self.restart(broker, looks)
 
+    @rule(caught_up=st.booleans())
+    def fill_the_masters_disk(self, caught_up):
+        """The group is left alone, and then the disk has room again."""
+        if caught_up:
+            self.catch_up()
+        self.rooms[master := self.id_of("the master")] = False
+        self.heal()
+        self.report_a_disk(list(self.group.members).index(master), self.starts.get(master, 0), has_room=True, looks=True)
+
     @rule()
     def catch_up(self):
         """The running brokers copy the master's log."""

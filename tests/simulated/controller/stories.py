@@ -7,4 +7,9 @@ from support.searched_stories import searched
 from support.seeded import load_bugs
 
 BUGS = load_bugs("simulated.controller")
-SCENARIOS = {"controller/apache_brokers": searched(ApacheBrokers, steps=30), "controller/trmq_brokers": searched(TrmqBrokers, steps=30)}
+MACHINES = {"controller/apache_brokers": ApacheBrokers, "controller/trmq_brokers": TrmqBrokers}
+SCENARIOS = {story: searched(machine, steps=30) for story, machine in MACHINES.items()}
+SUBJECTS = [
+    ({name: bug for name, bug in BUGS.items() if story in bug.stories}, SCENARIOS, machine.CLAUSES) for story, machine in MACHINES.items()
+]
+"""For the kill matrix: the two machines have different clauses."""
