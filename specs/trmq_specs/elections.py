@@ -60,10 +60,52 @@ from .history import (
     SyncStateSetChanged,
     TopicDrained,
 )
+from .history.event import FeatureEvent
+from .history.event import event as recorded
 
 HEALS_S = 20.0
 CONTROLLER, VOTE = ("controller",), ("vote",)
 FAULTS = (*STOPS, "disk", "pause", "cut", "link", "disk-full", "clock")
+ONLY_AT_L2 = ("P-EL-13", "P-EL-14", "P-EL-15", "P-EL-16")
+"""Runs of whole servers do not record the events of these clauses."""
+
+
+@recorded
+class SendOkGiven(FeatureEvent):
+    """Under a controller, this success code was SEND_OK. `copies` is the master's inSyncReplicas."""
+
+    ack: SendAcknowledged
+    copies: int
+
+
+@recorded
+class TailTruncated(FeatureEvent):
+    """A slave ended this `log` at the offset `end`."""
+
+    node: str
+    end: int
+    log: bytes = field(repr=False)
+
+
+@recorded
+class ServiceResumed(FeatureEvent):
+    """A whole group met one fault that does not end, or a transfer. After `seconds`, a new send had got SEND_OK at a right master."""
+
+    why: str
+    seconds: float
+
+
+@recorded
+class MasterWatched(FeatureEvent):
+    """A whole group ran for a while, with a fault of one slave or with none. `epochs` has those of all masters, before and after.
+
+    `dropped` has the sound brokers that left the SyncStateSet meanwhile. `failed_sends` is 0 if there was a fault.
+    """
+
+    fault: str
+    epochs: tuple[tuple[int, ...], tuple[int, ...]]
+    dropped: frozenset[str]
+    failed_sends: int = 0
 
 
 @dataclass
@@ -430,6 +472,71 @@ def answered_changes_are_kept(history: History) -> Witnesses:
             newest = max(master.epoch for master in history.all(MasterBegan) if master.at <= event.began)
             if promised_from(history) < change.began and change.at <= event.began and event.epoch == newest:
                 yield (event, change), event.value in [one.value for one in (change, *unanswered) if one.entry == event.entry]
+
+
+# --- what only L2 judges
+
+
+@clause(
+    "P-EL-13",
+    "A slave never truncates its copy of a record that got a success code, if the group survives the later faults.",
+    source="ref:ha-semantics#P-EP-3",
+    upstream="not with the defaults of the controller mode (ref:ha#H18)",
+    modes=ELECTED,
+    mutants=("a_slave_truncates_a_whole_epoch",),
+)
+def only_uncommitted_tails_are_truncated(history: History) -> Witnesses:
+    acks: list[SendAcknowledged] = []
+    for one in history.of(SendAcknowledged, TailTruncated):
+        if isinstance(one, SendAcknowledged) and one.began > promised_from(history):
+            acks.append(one)
+        elif isinstance(one, TailTruncated):
+            lost = [ack for ack in acks if one.node in ack.holders and ack.log_offset >= one.end and holds(one.log, ack)]
+            yield (one, lost), not lost
+
+
+@clause(
+    "P-EL-14",
+    f"In a whole group of three or more brokers, a send gets SEND_OK within {HEALS_S:g} s although one broker stays dead, paused or cut"
+    " off. So it does at the target of a transfer, while all slaves are slow and, under a vote, while the master's HA port is blocked. By"
+    " then a single slow slave delays no send.",
+    source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
+    kind="eventually",
+    modes=ELECTED,
+    mutants=("a_silent_slave_stays_in_the_set", "a_master_without_slaves_stays"),
+)
+def one_lasting_fault_stops_no_sends(history: History) -> Witnesses:
+    for resumed in history.all(ServiceResumed):
+        yield resumed, resumed.seconds <= HEALS_S
+
+
+@clause(
+    "P-EL-15",
+    "A whole group of three or more brokers keeps its master while one slave is dead, paused or cut off, and no other broker leaves the"
+    " SyncStateSet. Without any fault, each send gets SEND_OK. Exception: a preferred master takes over.",
+    source="ref:ha-semantics#P-SSS-5, #P-RAFT-9",
+    modes=ELECTED,
+    mutants=("a_master_ignores_its_majority",),
+)
+def a_sound_master_stays(history: History) -> Witnesses:
+    for watched in history.all(MasterWatched):
+        yield watched, watched.epochs[0] == watched.epochs[1] and not watched.dropped and not watched.failed_sends
+
+
+@clause(
+    "P-EL-16",
+    "Under a controller, inSyncReplicas brokers have a record when its SEND_OK arrives. A broker that has lost data counts as having it"
+    " until the group is whole. This requires faults that the group survives.",
+    source="ref:ha#4.6",
+    upstream="not with the defaults of the controller mode (ref:ha#H18)",
+    modes=CONTROLLER,
+    mutants=("a_lone_master_answers_send_ok",),
+)
+def enough_brokers_have_it(history: History) -> Witnesses:
+    copies = {given.ack: given.copies for given in history.all(SendOkGiven)}
+    for one, model in with_survival(history) if copies else ():
+        if isinstance(one, SendAcknowledged) and one in copies and one.began > model.promised_from:
+            yield one, len(one.holders | {stop.node for stop in model.forgot}) >= copies[one]
 
 
 # --- what may happen
