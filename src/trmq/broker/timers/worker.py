@@ -230,13 +230,17 @@ class Worker:
             if size >= BATCH_BYTES or self._rolls_in_s(*self._oldest) > 0:
                 break
             last, message = offset, await self._read(offset)
-            if message is not None and (offset in timers or TIMER_DEL_UNIQKEY in message.properties):
+            if message is not None and (TIMER_DEL_UNIQKEY in message.properties or (offset in timers and not self._was_redated(message))):
                 messages.append(message)
                 size += message.size
         if last is not None:
             pending.rolled(last)
             await self.write([partial(self._put_again, message) for message in messages])
         return now
+
+    def _was_redated(self, timer: StoredMessage) -> bool:
+        """Then its copy may be delivered already. A further copy would lie behind that one, so nothing would cancel it."""
+        return timer.queue_offset < self._pending.progress.redated_below and names_a_date(timer.properties)
 
     async def _look_at(self, offset: int) -> tuple[int, int, int]:
         units = await loaded(self._store.disk, partial(self._queue.units, offset, offset + 1))

@@ -342,3 +342,15 @@ async def test_a_timer_comes_once_although_the_log_has_no_room_for_its_progress(
             patch.setattr(worker.Worker, "_put_progress", no_next_file)
             await trio.sleep(10)
         assert await after(lab.broker, 30) == [b"x"]
+
+
+async def test_a_date_that_came_after_a_correction_of_the_clock_is_not_rolled_back_to_life(autojump_clock):
+    """The correction copies the timer. Its first record still waits by the wrong clock."""
+    async with running() as lab:
+        date_ms = lab.broker.now_ms() + 30_000
+        await set_clock_back(lab, 3_600_000)
+        await (await lab.client()).send("T", b"x", {"TIMER_DELIVER_MS": str(date_ms)})
+        lab.world.host("broker").clock.skew_ms = 0
+        assert await after(lab.broker, 25) == [b"x"]
+        lab.broker.timers.roll(lab.broker.store.max_phy)
+        assert await after(lab.broker, 5) == [b"x"]
