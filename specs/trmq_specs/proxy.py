@@ -43,6 +43,7 @@ STAND_IN_S = 3.2
 NO_FAILOVER = ("close", "disk-full", "read-fails", "jump", "reset")
 """A history shows a stop with a hand-over as a transfer."""
 TIMEOUT_S = DELIVERED_S = 3.0
+LOCK_TIMEOUT_S = 1.0
 FAILOVER_FAULTS = ("close", "kill", "power", "pause", "cut")
 ONE_FAILOVER = "A further fault or change of the master ends this promise until the group is settled again."
 
@@ -169,6 +170,67 @@ class QueueRead(FeatureEvent):
 
     first: int
     ids: tuple[str, ...] = field(repr=False)
+
+
+@event
+class RequestRead(FeatureEvent):
+    """The proxy has read a request of an official client. `kind` is send, poll, pop, lock, heartbeat, query or change.
+
+    A poll is a pull. A change is a request of an operator."""
+
+    id: int
+    kind: str
+    is_one_way: bool
+    at: float
+
+
+@event
+class RequestPassedOn(FeatureEvent):
+    """The proxy has written it to a broker. `may_skip_pops`: that broker is a slave of Apache's."""
+
+    id: int
+    is_marked: bool
+    may_skip_pops: bool = False
+
+
+@event
+class RequestServed(FeatureEvent):
+    """A broker has carried it out, and the proxy has read any answer."""
+
+    id: int
+
+
+@event
+class AnswerPassedOn(FeatureEvent):
+    """The proxy has written an answer to the client."""
+
+    id: int
+    at: float
+
+
+@event
+class BrokerAwaited(FeatureEvent):
+    """For this time the proxy had no connection to a broker for the client."""
+
+    began: float
+    at: float
+
+
+@event
+class LinkEnded(FeatureEvent):
+    """The proxy has ended the client's connection. `was_served`: a master had answered all that it got."""
+
+    was_served: bool
+    held_bytes: int
+
+
+@event
+class QuestionSettled(FeatureEvent):
+    """A client has replied to a broker's own request. `heard` has the opaque of each reply that the present broker got for it."""
+
+    opaque: int
+    asker_is_connected: bool
+    heard: tuple[int, ...]
 
 
 class Failover:
@@ -433,3 +495,93 @@ def a_consumer_goes_on(history: History) -> Witnesses:
 def a_given_up_send_is_not_repeated(history: History) -> Witnesses:
     for send in history.all(SendPassedOn):
         yield send, send.at <= send.read_at + TIMEOUT_S
+
+
+@clause(
+    "P-PXY-10",
+    "Until the proxy ends its connection, an official client gets one answer to each two-way request, and none to a one-way request. The"
+    f" answer to a lock comes within {LOCK_TIMEOUT_S:g} s. No request but a poll or a pop waits for a missing broker once it is"
+    f" {TIMEOUT_S:g} s old. An answered request holds no memory.",
+    source="ref:client#3; ref:refusals#4",
+    upstream="a request to a dead broker runs into its timeout",
+    modes=EVERYWHERE,
+    faults=FAILOVER_FAULTS,
+    mutants=("a_given_up_request_gets_no_answer",),
+)
+def each_request_has_one_answer(history: History) -> Witnesses:
+    answered: defaultdict[int, list[float]] = defaultdict(list)
+    for answer in history.all(AnswerPassedOn):
+        answered[answer.id].append(answer.at)
+    unsettled: list[RequestRead] = []
+    for one in history.of(RequestRead, LinkEnded):
+        if isinstance(one, RequestRead):
+            unsettled.append(one)
+        elif isinstance(one, LinkEnded):
+            yield one, not one.held_bytes
+            for request in unsettled:
+                times = answered[request.id]
+                yield request, not times if request.is_one_way else len(times) == 1 and times[0] <= _answer_is_due(history, request)
+            unsettled = []
+
+
+def _answer_is_due(history: History, request: RequestRead) -> float:
+    if request.kind == "lock":
+        return request.at + LOCK_TIMEOUT_S
+    waits = () if request.kind in ("poll", "pop") else history.all(BrokerAwaited)
+    return min((due for wait in waits if (due := max(wait.began, request.at + TIMEOUT_S)) < wait.at), default=math.inf)
+
+
+@clause(
+    "P-PXY-11",
+    "The proxy repeats no change of an operator, and no request but a heartbeat once a broker has served it. A repeated send has a mark."
+    " A one-way send is kept until a broker serves it, unless the proxy ends the client's connection first.",
+    source="ref:client#3; ref:refusals#4",
+    upstream="a one-way send to a dead broker is lost",
+    modes=EVERYWHERE,
+    faults=FAILOVER_FAULTS,
+    mutants=("an_operators_change_is_repeated",),
+)
+def only_safe_requests_are_repeated(history: History) -> Witnesses:
+    requests, passed, served = dict[int, RequestRead](), set[int](), set[int]()
+    for one in history.of(RequestRead, RequestPassedOn, RequestServed, LinkEnded):
+        match one:
+            case RequestRead():
+                requests[one.id] = one
+            case RequestPassedOn(id=id) if id in requests:
+                if id in passed and (kind := requests[id].kind) != "heartbeat":
+                    yield one, id not in served and kind != "change" and (one.is_marked or kind != "send")
+                passed.add(id)
+            case RequestServed():
+                served.add(one.id)
+            case LinkEnded():
+                kept = [send for send in requests.values() if send.kind == "send" and send.is_one_way and one.was_served]
+                yield from ((send, send.id in served) for send in kept)
+                requests = {}
+
+
+@clause(
+    "P-PXY-12",
+    "The proxy gives no pop to a slave of Apache's, whose promotion would skip the popped messages.",
+    source="org.apache.rocketmq.broker.processor.PopMessageProcessor; ref:articles#consuming",
+    upstream="its slave takes the pop",
+    modes=(*PAIRS, *ELECTED),
+    faults=FAILOVER_FAULTS,
+    mutants=("each_slave_gets_pops",),
+)
+def no_pop_at_apaches_slave(history: History) -> Witnesses:
+    pops = {request.id for request in history.all(RequestRead) if request.kind == "pop"}
+    yield from ((one, not one.may_skip_pops) for one in history.all(RequestPassedOn) if one.id in pops)
+
+
+@clause(
+    "P-PXY-13",
+    "A client's reply to a broker's own request reaches that broker, under its opaque. It reaches no later broker.",
+    source="ref:client#3",
+    upstream="a connection has only one broker",
+    modes=EVERYWHERE,
+    faults=FAILOVER_FAULTS,
+    mutants=("questions_outlive_their_broker",),
+)
+def a_reply_reaches_the_broker_that_asked(history: History) -> Witnesses:
+    for question in history.all(QuestionSettled):
+        yield question, question.heard == ((question.opaque,) if question.asker_is_connected else ())

@@ -12,7 +12,7 @@ an ack. So a slave gets a *probe* in place of each pop, until an answer has show
 
 The kernel may take the first frames of a read, as long as they only open or close a `USUAL` request. It keeps no state.
 
-Upholds P-PXY-5, P-PXY-6, P-PXY-7, P-PXY-8, P-PXY-9.
+Upholds P-PXY-5, P-PXY-6, P-PXY-7, P-PXY-8, P-PXY-9, P-PXY-10, P-PXY-11, P-PXY-12, P-PXY-13.
 """
 
 from __future__ import annotations

@@ -19,6 +19,7 @@ from trmq.route.views import MASTER_ID
 from trmq.wire.codes import RequestCode
 
 RESTARTS = "a_group_is_added_and_servers_restart"
+SESSION = "a_session_loses_its_brokers"
 
 
 @bug("P-PXY-1", stories=("a_master_fails/cut_from_peers",))
@@ -115,3 +116,30 @@ def a_pull_comes_before_the_first_commit(patch: Patch) -> None:
 @bug("P-PXY-9", stories=("answers_are_lost_for_long",))
 def a_request_is_never_given_up(patch: Patch) -> None:
     patch.setattr(session, "GIVEN_UP_S", 3600.0)
+
+
+@bug("P-PXY-10", stories=(SESSION,))
+def a_given_up_request_gets_no_answer(patch: Patch) -> None:
+    patch.setattr(Session, "_answer", lambda self, request, answer: self._release(request))
+
+
+@bug("P-PXY-11", stories=(SESSION,))
+def an_operators_change_is_repeated(patch: Patch) -> None:
+    patch.setitem(TREATMENTS, RequestCode.DELETE_TOPIC_IN_BROKER, Treatment.REPEAT)
+
+
+@bug("P-PXY-12", stories=(SESSION,))
+def each_slave_gets_pops(patch: Patch) -> None:
+    patch.setattr(session, "POPS", frozenset())
+
+
+@bug("P-PXY-13", stories=(SESSION,))
+def questions_outlive_their_broker(patch: Patch) -> None:
+    disconnected = Session.disconnected
+
+    def keeping(self: Session) -> None:
+        questions = self._questions
+        disconnected(self)
+        self._questions = questions
+
+    patch.setattr(Session, "disconnected", keeping)

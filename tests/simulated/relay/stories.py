@@ -8,6 +8,7 @@ from functools import partial
 
 import trio
 
+from property.decisions.proxy_session import ProxySession
 from simulated.failover.stories import roles
 from simulated.relay.rig import PORT, ProxyRig, cluster
 from trmq.broker.operations.hand_over import drain
@@ -104,6 +105,21 @@ for fault in FAULTS:
 def story(told: Callable[[], Awaitable[list[Event]]]) -> Callable[[], Awaitable[list[Event]]]:
     SCENARIOS[told.__name__] = lambda seed, _patient: iter([History(tuple(run_seeded(told, seed)), origin=told.__name__)])
     return told
+
+
+def a_session_loses_its_brokers(_seed: str, _patient: bool) -> Iterator[History]:
+    state = ProxySession()
+    state.start(language="JAVA", uses_kernel=True, is_member=False, first=["send", "one-way send", "change", "lock"])
+    state.ask_the_client(is_oneway=False)
+    state.fail_over(pause_s=0.5, broker="master", meanwhile=["pop"])
+    state.reply()
+    state.fail_over(pause_s=3.5, broker="Apache's slave", meanwhile=[])
+    state.write(names=["pop"], cut=0)
+    state.heal()
+    yield state.history()
+
+
+SCENARIOS["a_session_loses_its_brokers"] = a_session_loses_its_brokers
 
 
 class Ports:
