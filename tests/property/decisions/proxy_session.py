@@ -88,10 +88,10 @@ class ProxySession(Machine):
         self.look()
 
     @precondition(lambda self: self.questions)
-    @rule()
-    def reply(self):
+    @rule(then=SOME_WRITES)
+    def reply(self, then=()):
         question, asker = self.questions.pop(0)
-        self.link.from_client(encode_response(question, ResponseCode.SUCCESS))
+        self.link.from_client(encode_response(question, ResponseCode.SUCCESS) + b"".join(map(self.frame, then)))
         heard = tuple(one.opaque for one in self.look())
         self.events.append(proxy.QuestionSettled(QUESTION, self.broker is not None and asker is self.inbox, heard))
 
@@ -115,10 +115,11 @@ class ProxySession(Machine):
         self.link.from_broker(encode_request(RequestCode.GET_CONSUMER_RUNNING_INFO, QUESTION, oneway=is_oneway))
         self.look()
 
-    @precondition(lambda self: self.broker == "master" and self.inbox and not self.has_handed_over)
-    @rule(forwards=st.booleans(), pause_s=PAUSES_S, stays=st.booleans())
-    def hand_over(self, forwards, pause_s, stays):
+    @precondition(lambda self: self.broker == "master" and not self.has_handed_over)
+    @rule(names=WRITES, forwards=st.booleans(), pause_s=PAUSES_S, stays=st.booleans())
+    def hand_over(self, names, forwards, pause_s, stays):
         """The master refuses the next request. One that `forwards` has its successor serve the later ones."""
+        self.write(names, 0)
         self.events.append(FaultBegan(self.link.master, "transfer", self.link.now))
         self.has_handed_over = self.refuses = True
         self.answer(self.inbox[:1], 0)
@@ -127,6 +128,7 @@ class ProxySession(Machine):
             self.refuses = False
         if not stays:
             self.answer(list(self.inbox), 0)
+        if not stays and self.link.session.was_refused:
             self.fail_over(pause_s, "master", [])
 
     @precondition(lambda self: self.broker)

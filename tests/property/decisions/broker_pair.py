@@ -1,0 +1,132 @@
+"""What the machines share whose classes need a store: one broker or a manual pair, which bare requests reach."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+
+import trio
+
+from property.machine import SimulatedMachine
+from simulated.broker.pair import Pair
+from simulated.client.lab import ClusterRig
+from trmq.sim.world import World
+from trmq_lab.testbed.nodes import until
+from trmq_specs.history import BrokerStarted, History, NodeStopped
+
+SLAVE_IDS = {"a": 2, "a1": 1}
+ROLE_FILES = "trmq/updated-config.json", "trmq/updated-config.json.bak"
+"""They keep a role that was changed at run time, against the keys of the next start."""
+JOINS_S = 40
+
+
+@asynccontextmanager
+async def _name_server(seed):
+    async with trio.open_nursery() as nursery:
+        lab = ClusterRig(World(seed), nursery)
+        await lab.start_names()
+        yield lab
+        nursery.cancel_scope.cancel()
+
+
+class BrokerPair(SimulatedMachine):
+    """`master` and `slave` are "a" and "a1", in either order. The master is an ASYNC_MASTER, so a step can lose the end of its log."""
+
+    def open(self, seed, *, has_slave, **config):
+        self.events, self.config, self.stopped = [], config, set()
+        self.master, self.slave = "a", "a1" if has_slave else None
+        self.slave_has_joined = False
+        self.lab = self.boot(seed, _name_server(seed))
+        self.run(self.start_broker, self.master)
+
+    @property
+    def broker(self):
+        return self.lab.brokers[self.master]
+
+    @property
+    def nodes(self):
+        return [self.master, self.slave] if self.slave else [self.master]
+
+    def host(self, node):
+        return self.lab.world.hosts[f"broker-{node}"]
+
+    async def connect(self, name="client", node=None):
+        return await Pair(self.lab).client(node or self.master, name)
+
+    def history(self):
+        return History(tuple(self.events))
+
+    # --- processes
+
+    async def start_broker(self, node):
+        role, broker_id = ("ASYNC_MASTER", 0) if node == self.master else ("SLAVE", SLAVE_IDS[node])
+        disk = self.lab.world.host(f"broker-{node}").disk
+        for path in filter(disk.exists, ROLE_FILES):
+            disk.remove(path)
+        await self.lab.start_broker(node, broker_name="a", broker_role=role, broker_id=broker_id, **self.config)
+        self.stopped.discard(node)
+        self.note_start(BrokerStarted(node, "a", broker_id, role, sync_flush=False, at=trio.current_time()))
+
+    def note_start(self, started):
+        self.events.append(started)
+
+    async def stop_broker(self, node, how, kept=None):
+        """`how` is close, kill, power or disk. `kept` says which unflushed writes outlast a power cut. The peers notice the end at once."""
+        if how == "close":
+            self.lab.brokers[node].stop()
+            await trio.sleep(3)
+        self.events.append(NodeStopped(node, how, trio.current_time()))
+        for peer in self.lab.world.hosts if how in ("power", "disk") else ():
+            self.lab.world.net.reset(f"broker-{node}", peer)
+        self.lab.nodes.halt(f"broker-{node}", "kill" if how == "close" else how, kept)
+        self.stopped.add(node)
+
+    # --- the slave
+
+    async def catch_up(self):
+        """Mend the link, start the slave if it is down, and wait until it has its master's log."""
+        if self.slave is None:
+            return
+        self.lab.nodes.heal()
+        if self.slave not in self.lab.brokers or self.slave in self.stopped:
+            await self.start_broker(self.slave)
+        slave = self.lab.brokers[self.slave]
+        has_copy = await until(lambda: slave.replication.link_is_up and slave.store.max_phy == self.broker.store.max_phy, JOINS_S)
+        assert has_copy, "the slave does not catch up"
+        self.slave_has_joined = True
+
+    async def begin_a_tail(self):
+        """What the master stores from now on is neither flushed nor copied."""
+        await self.catch_up()
+        await self.broker.store_service.flush()
+        if self.slave:
+            self.lab.nodes.part(f"broker-{self.master}", f"broker-{self.slave}")
+
+    async def replace_master(self, how, kept=None):
+        """Stop the master. An operator promotes the slave, and the former master stays down. A single broker starts again."""
+        if self.slave is None:
+            await self.restart(self.master, how, kept)
+            return
+        if not self.slave_has_joined:
+            await self.catch_up()
+        await self.stop_broker(self.master, how, kept)
+        self.lab.nodes.heal()
+        await trio.sleep(0.1)
+        await self.promote_the_slave()
+
+    async def depose_master(self):
+        """An operator gives the master's role to the slave, whatever that lacks. Both keep running."""
+        await self.broker.change_role("SLAVE", SLAVE_IDS[self.master])
+        await self.promote_the_slave()
+
+    async def switch_roles(self):
+        await self.catch_up()
+        await self.depose_master()
+        await self.catch_up()
+
+    async def promote_the_slave(self):
+        self.master, self.slave, self.slave_has_joined = self.slave, self.master, False
+        await self.broker.change_role("ASYNC_MASTER")
+
+    async def restart(self, node, how, kept=None):
+        await self.stop_broker(node, how, kept)
+        await self.start_broker(node)
