@@ -206,6 +206,8 @@ def _changes(
     if (end := broker.deleted.table.get(header.topic)) is not None:
         # The store keeps no time of a deletion. But it is older than the first message of the new queue.
         age = 0 if first_ms is None else age_ms(broker, end, first_ms)
+        # Only the process that has seen the deletion can tell an older member from a later run of a job.
+        may_be_older = header.topic not in broker.deleted.seen and member is not None and 0 < member.since_ms < (first_ms or 0)
         change = Change(
             ms=broker.deleted.seen.get(header.topic, 0),
             age_ms=age,
@@ -215,7 +217,7 @@ def _changes(
             trail_is_newer=trail.same > 0,
             group_is_newer=table.groups_made_at.get(header.consumer_group, 0) > end,
             client_has_read=of_client.deleted_at == end,
-            group_has_read=of_group.deleted_at == end,
+            group_has_read=of_group.deleted_at == end and not may_be_older,
         )
         yield 0, change
 

@@ -141,6 +141,24 @@ async def test_a_group_that_is_newer_than_a_deletion_may_start_anywhere(autojump
         assert [(await client.pull(offset=1, consumer_group=group)).code for group in ("new", "old")] == [OK, MOVED]
 
 
+async def test_after_a_restart_a_new_member_does_not_vouch_for_one_that_is_older_than_a_deletion(autojump_clock):
+    async with pair(slaves=0) as one:
+        client, subscribed_ms = await one.client(), one.lab.brokers["a"].now_ms()
+        await client.send("T")
+        await client.pull()
+        await trio.sleep(1)
+        await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
+        await client.send("T"), await client.send("T")
+        await trio.sleep(6)
+        one.lab.crash("a")
+        await one.master()
+        new, older = await one.client(name="new"), await one.client(name="older")
+        await new.heartbeat(kind="CONSUME_ACTIVELY")
+        await new.pull()
+        await older.heartbeat(kind="CONSUME_ACTIVELY", version=subscribed_ms)
+        assert (await older.pull(offset=1)).code == MOVED
+
+
 async def test_a_group_that_was_deleted_with_its_topic_is_not_new(autojump_clock):
     async with running() as lab:
         client = await lab.client()
