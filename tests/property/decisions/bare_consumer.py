@@ -157,6 +157,11 @@ class BareConsumer:
         if is_nameless:
             await trio.sleep(2 * HEARTBEAT_LATE_S)
 
+    async def let_a_neighbour_read(self, node):
+        """Another reader of this process shares its connection, and reads the first message."""
+        fields = self.pull_fields(1) | {"queueOffset": "0", pull.LAST_READ: ""}
+        await (await self.connection(node)).ask(RequestCode.PULL_MESSAGE, fields)
+
     def pull_fields(self, most):
         commits = self.kind.consume_type == PUSH and not (self.kind.keeps_its_offset or self.kind.has_trail) and self.offset > 0
         fields = {

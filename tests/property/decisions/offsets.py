@@ -125,6 +125,7 @@ class Offsets(BrokerPair):
             await self.store(stored)
             await self.let_newcomers_read()
             if reader_has_chosen and stored:
+                await reader.let_a_neighbour_read(self.master)
                 reader.seek(reader.offset, ago_ms=round(1000 * (trio.current_time() - began)))
                 await reader.read(self.master, ALL)
             if self.slave and slave.endswith("takes over"):
@@ -204,6 +205,7 @@ class Offsets(BrokerPair):
     async def recover(self):
         """The consumers read everything, restart, and read on. P-ALO-1 allows `QUIET_S` for that, so the last event is dated that late."""
         await self.store(8)
+        await self.let_a_new_reader_seek()
         await self.drain()
         await self.let_stop(list(KINDS), is_clean=True)
         if self.ends_with_a_change:
@@ -246,6 +248,17 @@ class Offsets(BrokerPair):
             newcomer.begin_day()
             await newcomer.read(self.master, 1)
             await newcomer.disconnect()
+
+    async def let_a_new_reader_seek(self):
+        """Its choice holds also after a loss. It waits at the queue's end, so it has no trail yet."""
+        reader = BareConsumer(self, "trmq-reader", "seeker")
+        await reader.start(self.master)
+        reader.begin_day()
+        reader.seek(len(messages(self.broker)))
+        await reader.read(self.master, 1)
+        await self.store(1)
+        await reader.read(self.master, 1)
+        await reader.disconnect()
 
     async def drain(self):
         end = len(messages(self.broker))

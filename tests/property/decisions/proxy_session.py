@@ -128,7 +128,6 @@ class ProxySession(Machine):
             self.refuses = False
         if not stays:
             self.answer(list(self.inbox), 0)
-        if not stays and self.link.session.was_refused:
             self.fail_over(pause_s, "master", [])
 
     @precondition(lambda self: self.broker)

@@ -15,7 +15,7 @@ def test_a_session_carries_requests_from_broker_to_broker(check_machine, profile
 
 @checks("P-PXY-5", "P-PXY-6", "P-PXY-7", "P-PXY-9", "P-PXY-10", "P-PXY-11")
 def test_a_send_that_the_proxy_repeats_is_stored_once(check_machine, profile):
-    check_machine(ProxiedPair, examples=3000 if profile == "long" else 30, steps=5)
+    check_machine(ProxiedPair, examples=3000 if profile == "long" else 35, steps=5)
 
 
 @checks("P-ONCE-1", "P-ONCE-2")

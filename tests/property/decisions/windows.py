@@ -1,7 +1,4 @@
-"""The window against duplicates: the ring `KeyWindow` alone, and a broker's window across restarts, promotions and lost tails.
-
-The history leaves out the sends of a lost tail. So the window must still have the older keys, which those had pushed out.
-"""
+"""The window against duplicates: the ring `KeyWindow` alone, and a broker's window across restarts, promotions and lost tails."""
 
 from __future__ import annotations
 
@@ -18,15 +15,11 @@ from trmq.common.key_window import ABSENT, KeyWindow
 from trmq_specs.history import BrokerRemembers, BrokerStarted, History, LogRecord, LogSnapshot, SendAnswered, SendAttempted, SendReceived
 
 PROMISES = {"A retry within the window is stored once": ("P-ONCE-1",), "An answer names a record of its message": ("P-ONCE-2",)}
-WINDOW_S = 10
+WINDOW_S, BROKER_WINDOW_S = 10, 30
 FILE_BYTES = 1 << 16
 QUEUE = "T", 0
 HASHES = [high << 40 | low for high in (-3, 0, 5, 9) for low in (0, 1, 2)]
 """They share three slots."""
-
-
-def without(events, lost):
-    return [one for one in events if getattr(one, "id", None) not in lost]
 
 
 class Ring(Machine):
@@ -89,17 +82,19 @@ class Ring(Machine):
 
 
 class BrokerWindow(BrokerPair):
+    """The history leaves out the sends of a lost tail. So the window must again have the older keys, which those had pushed out."""
+
     ALWAYS, IN_THE_END, CLAUSES = {}, PROMISES, ("P-ONCE-1", "P-ONCE-2")
 
     @initialize(seed=SEEDS, has_slave=st.sampled_from([True, True, False]), keys=st.sampled_from([6, 3, 100]))
     def start(self, seed, has_slave, keys):
         self.keys, self.numbers, self.sent = keys, count(), []
-        window = {"duplicate_window_keys": keys, "duplicate_window_ms": WINDOW_S * 3000}
+        window = {"duplicate_window_keys": keys, "duplicate_window_ms": BROKER_WINDOW_S * 1000}
         self.open(seed, has_slave=has_slave, mapped_file_size_commit_log=FILE_BYTES, flush_interval_commit_log=60_000, **window)
         self.send(2, 0, reuses_a_key=False)
 
     def note_start(self, started):
-        self.events += [started, BrokerRemembers(started.node, self.keys, WINDOW_S * 3)]
+        self.events += [started, BrokerRemembers(started.node, self.keys, BROKER_WINDOW_S)]
 
     @rule(many=st.integers(1, 4), size=st.sampled_from([0, FILE_BYTES * 2 // 5]), reuses_a_key=st.booleans())
     def send(self, many, size, reuses_a_key):
@@ -122,9 +117,10 @@ class BrokerWindow(BrokerPair):
     @rule(how=st.sampled_from(["kill", "close", "switch"]), back=st.integers(0, 2))
     def restart_or_switch(self, how, back):
         self.look()
-        self.run(self.switch_roles) if how == "switch" and self.slave else self.run(
-            self.restart, self.master, how.replace("switch", "kill")
-        )
+        if how != "switch":
+            self.run(self.restart, self.master, how)
+        elif self.slave:
+            self.run(self.switch_roles)
         self.retry(back)
 
     @rule(lost=st.sampled_from([0, 1, 6]), stored=st.integers(0, 2), former_takes_over=st.booleans(), back=st.integers(0, 2))
@@ -134,9 +130,12 @@ class BrokerWindow(BrokerPair):
         kept = len(self.sent)
         self.send(lost, 0, reuses_a_key=False)
         self.look()
-        self.run(self.depose_master) if self.slave else self.run(self.replace_master, "power", "none")
+        if self.slave:
+            self.run(self.depose_master)
+        else:
+            self.run(self.restart, self.master, "power", "none")
         gone = {id for id, _, _ in self.sent[kept:]} - {self.id_of(one) for one in messages(self.broker)}
-        self.events = without(self.events, gone)
+        self.events = [one for one in self.events if getattr(one, "id", None) not in gone]
         self.send(stored, 0, reuses_a_key=False)
         if former_takes_over and self.slave:
             self.run(self.switch_roles)
