@@ -3,6 +3,9 @@
 The controller gives each broker an id, keeps the SyncStateSet of each group, and elects its master (ref:articles#deployment-modes). These
 clauses judge its answers to any series of requests, also stale and repeated ones. P-EL-7 and P-EL-8 judge it together with real brokers.
 
+P-CTL-4 is about brokers that report only their epoch and their log's end, as Apache's do. trmq's brokers also report a reboot and the start
+of their log, and P-CTL-7 says how these count.
+
 **Not promised**:
 
 - A winner with the longest log. The controller knows only each broker's last heartbeat, which may be old.

@@ -212,10 +212,10 @@ def extra_copies(request: DelayRequested | SendBackReceived, unclean: UncleanSto
 
 @clause(
     "P-DUP-4",
-    "A group finds at most one copy of a message per send attempt or send-back. A delayed message or a retry may have one more for each "
-    "crash in its broker group, until that group has run for 70 s without a fault since it was due. A clean stop counts as a crash within "
-    "70 s after a fault of the group, and at a master whose slaves have not all been connected for 5 s. A destroyed machine counts "
-    "until its group has a master, and enough brokers for SEND_OK.",
+    "A group finds at most one copy of a message per send attempt or send-back. Exception: a delayed message or a retry may have one "
+    "more for each crash in its broker group, until that group has run for 70 s without a fault since it was due. A clean stop counts as "
+    "a crash within 70 s after a fault of the group, and at a master whose slaves have not all been connected for 5 s. A destroyed "
+    "machine counts until its group has a master, and enough brokers for SEND_OK.",
     source=f"{CAUSES}; {LOST_ANSWER}",
     mutants=("delayed_comes_twice", "taken_back_twice", "a_stop_leaves_slaves_behind"),
 )
