@@ -361,8 +361,9 @@ def ok_without_slaves(history: History) -> Iterator[object]:
 
 @clause(
     "P-ACK-3",
-    "A message with WAIT=false waits for neither flush nor slave, and is never answered with a timeout of either. While the master's disk "
-    "is slow, and for 10 s after that, an answer may take 10 s longer. A send that a pause of the master interrupts has no limit.",
+    "A message with WAIT=false waits for neither flush nor slave, and is never answered with a timeout of either. Exception: while the "
+    "master's disk is slow, and for 10 s after that, an answer may take 10 s longer. A send that a pause of the master interrupts has no "
+    "limit.",
     source="org.apache.rocketmq.store.CommitLog#needHandleHA",
     mutants=("unwaited_waits",),
 )
@@ -523,8 +524,8 @@ def written_before_ok(history: History) -> Witnesses:
 @clause(
     "P-ACK-9",
     "With no slave connected, a SYNC_MASTER that needs one answers a first attempt with SLAVE_NOT_AVAILABLE at once (under SYNC_FLUSH: "
-    "after the flush), never with SEND_OK. It has 0.25 s to notice that, also after a pause. WAIT=false, a slow disk and a pause count as "
-    "in P-ACK-3.",
+    "after the flush), never with SEND_OK. It has 0.25 s to notice that, also after a pause. Exception: WAIT=false, a slow disk and a "
+    "pause count as in P-ACK-3.",
     source="ref:design#D5; the status `SLAVE_NOT_AVAILABLE` of 4.x",
     mutants=("nobody_is_enough", "waits_for_nobody"),
     upstream="broken: with its defaults it answers SEND_OK; with inSyncReplicas=2 it waits until the timeout",

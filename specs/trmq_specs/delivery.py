@@ -290,8 +290,9 @@ def masters(history: History) -> Iterator[tuple[Event, set[str]]]:
 
 @clause(
     "P-OFF-1",
-    "A master answers an offset query with the last commit. Two kinds of commit leave the offset open until the next one: that of a "
-    "member which has died, and after a crash or a promotion, that of a member which the master has not yet served from the queue.",
+    "A master answers an offset query with the last commit. Exception: two kinds of commit leave the offset open until the next one: "
+    "that of a member which has died, and after a crash or a promotion, that of a member which the master has not yet served from the "
+    "queue.",
     source=OFFSETS,
     mutants=("commits_are_forgotten",),
 )
@@ -309,8 +310,8 @@ def the_last_commit_counts(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-2",
-    "A committed offset never passes a message that the group has neither finished nor successfully sent back. After a broker has moved a "
-    "member back, the former offset is allowed until 1 s after that member pulls from the new one.",
+    "A committed offset never passes a message that the group has neither finished nor successfully sent back. Exception: after a broker "
+    "has moved a member back, the former offset is allowed until 1 s after that member pulls from the new one.",
     source=PROCESS_QUEUE,
     mutants=("commits_max_instead_of_min", "sendback_failure_passes_offset"),
 )
@@ -326,9 +327,9 @@ def nothing_unfinished_is_passed(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-3",
-    "All offsets survive a master's clean stop. A crash or power loss keeps the commits (P-OFF-1) made until 5 s before it, if the master "
-    "returns with its disk. A stop while its disk is slow or refuses writes, a crash within 15 s after that, and a crash during a pause "
-    "count as a crash at the beginning of that fault.",
+    "All offsets survive a master's clean stop. A crash or power loss keeps the commits (P-OFF-1) made until 5 s before it, if the "
+    "master returns with its disk. Exception: a stop while its disk is slow or refuses writes, a crash within 15 s after that, and a "
+    "crash during a pause count as a crash at the beginning of that fault.",
     source=f"{OFFSETS}; {RECOVERED}",
     mutants=("offsets_not_loaded_after_restart", "offsets_not_written_at_a_stop"),
 )

@@ -304,8 +304,8 @@ def read_is_kept(history: History) -> Witnesses:
 
 @clause(
     "P-EL-6",
-    "Under a vote, a majority of the voters has a record when its success code arrives. Under SYNC_FLUSH their copies are durable. A"
-    " broker that has lost data counts as having it until the group is whole. This requires faults that the group survives.",
+    "Under a vote, a majority of the voters has a record when its success code arrives. Under SYNC_FLUSH their copies are durable. "
+    "Exception: a broker that has lost data counts as having it until the group is whole. This requires faults that the group survives.",
     source="ref:ha-semantics#P-RAFT-4",
     upstream="DLedger answers before any fsync (ref:ha#H28)",
     modes=VOTE,
@@ -443,9 +443,9 @@ def the_consumers_get_everything(history: History) -> Witnesses:
 
 @clause(
     "P-EL-12",
-    "After a change of a topic, a group or a consumer offset got a success code, the newest master never shows an older value, if the group"
-    " survives the later faults. A change without a success code may take effect at any time. A slave may lower such a commit to the end"
-    " of its queue or, after a change of master, to the offset where the logs may differ.",
+    "After a change of a topic, a group or a consumer offset got a success code, the newest master never shows an older value, if the "
+    "group survives the later faults. Exception: a change without a success code may take effect at any time. A slave may lower such a "
+    "commit to the end of its queue or, after a change of master, to the offset where the logs may differ.",
     source="ref:ha#3",
     upstream="slaves copy these tables every few seconds, so a new master may lack the last changes",
     modes=ELECTED,
@@ -525,8 +525,8 @@ def a_sound_master_stays(history: History) -> Witnesses:
 
 @clause(
     "P-EL-16",
-    "Under a controller, inSyncReplicas brokers have a record when its SEND_OK arrives. A broker that has lost data counts as having it"
-    " until the group is whole. This requires faults that the group survives.",
+    "Under a controller, inSyncReplicas brokers have a record when its SEND_OK arrives. Exception: a broker that has lost data counts as "
+    "having it until the group is whole. This requires faults that the group survives.",
     source="ref:ha#4.6",
     upstream="not with the defaults of the controller mode (ref:ha#H18)",
     modes=CONTROLLER,

@@ -301,8 +301,8 @@ def outcomes(history: History) -> list[tuple[SendAnswered, bool, bool]]:
 
 @clause(
     "P-LOSS-1",
-    "A message answered with SEND_OK is readable at the end, unless later faults destroyed every copy that the answer promised. Each stop "
-    "of a broker with a corrupted log may destroy its copy, until its disk is replaced. Retention ends the promise.",
+    "A message answered with SEND_OK is readable at the end, unless later faults destroyed every copy that the answer promised. "
+    "Exception: each stop of a broker with a corrupted log may destroy its copy, until its disk is replaced. Retention ends the promise.",
     source=ARTICLE,
     mutants=("ack_before_report", "report_before_write", "longer_slave_accepted", "ack_before_the_flush"),
     upstream="broken in the cases marked in ref:ha-semantics#B",

@@ -159,8 +159,8 @@ def offsets_ascend(history: History) -> Witnesses:
 
 @clause(
     "P-ORD-2",
-    "In an orderly group no message overtakes an unfinished one, and only one member at a time handles a message of a queue. A second "
-    "member may begin once the first one's lock is 30 s old, or within 30 s after the start of the queue's master.",
+    "In an orderly group no message overtakes an unfinished one, and only one member at a time handles a message of a queue. Exception: "
+    "a second member may begin once the first one's lock is 30 s old, or within 30 s after the start of the queue's master.",
     source=IN_ORDER,
     mutants=("a_failing_message_is_overtaken", "hands_out_the_next_at_once"),
 )

@@ -45,7 +45,7 @@ NO_FAILOVER = ("close", "disk-full", "read-fails", "jump", "reset")
 TIMEOUT_S = DELIVERED_S = 3.0
 LOCK_TIMEOUT_S = 1.0
 FAILOVER_FAULTS = ("close", "kill", "power", "pause", "cut")
-ONE_FAILOVER = "A further fault or change of the master ends this promise until the group is settled again."
+ONE_FAILOVER = "Exception: a further fault or change of the master ends this promise until the group is settled again."
 
 
 @event

@@ -231,9 +231,9 @@ def comes_again(history: History) -> Witnesses:
 @clause(
     "P-RTY-4",
     "After its last try a message becomes a dead letter, with body, UNIQ_KEY and origin, and no later try follows. Each confirmed final "
-    "send-back stores exactly one, as safely as a send (P-LOSS-1). An unconfirmed one stores at most one, and a stable group makes up for "
-    "it within 60 s. After a send-back in doubt, its member may repeat its own copy once, and the stored copy may still come; so may a "
-    "duplicate of an earlier try (P-DUP-3, P-DUP-4).",
+    "send-back stores exactly one, as safely as a send (P-LOSS-1). An unconfirmed one stores at most one, and a stable group makes up "
+    "for it within 60 s. Exception: after a send-back in doubt, its member may repeat its own copy once, and the stored copy may still "
+    "come; so may a duplicate of an earlier try (P-DUP-3, P-DUP-4).",
     source=SEND_BACK,
     mutants=("dlq_loses_key", "dlq_loses_origin", "retries_beyond_the_limit"),
 )

@@ -105,8 +105,8 @@ def routes(history: History) -> Iterator[tuple[RouteSeen, Registrations]]:
 
 @clause(
     "P-RT-1",
-    "A route names only addresses that are registered now, within the times of P-RT-2, and no address under two ids. A slave may stand in "
-    "for a missing master. A registration whose connection ends at once may leave the earlier one in place.",
+    "A route names only addresses that are registered now, within the times of P-RT-2, and no address under two ids. Exception: a slave "
+    "may stand in for a missing master. A registration whose connection ends at once may leave the earlier one in place.",
     source=f"{MANAGER}#pickupTopicRouteData",
     mutants=("unregistered_stays", "one_address_two_ids"),
 )

@@ -99,8 +99,8 @@ clause(
 )(rule("H6"))
 clause(
     "P-HIS-7",
-    "A message sent to a queue after the answer to another message is stored and delivered after that one. A member may retry a failed "
-    "message out of order. An offset may be used again if faults may have destroyed its message.",
+    "A message sent to a queue after the answer to another message is stored and delivered after that one. Exception: a member may retry "
+    "a failed message out of order. An offset may be used again if faults may have destroyed its message.",
     source="ref:ha-semantics#P-ORD-1, #P-ORD-3, #P-RTY-2",
     mutants=("given_in_reverse",),
 )(rule("H7"))

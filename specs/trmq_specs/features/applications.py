@@ -174,8 +174,9 @@ def in_the_order_of_the_sends(history: History) -> Witnesses:
 
 @clause(
     "P-APP-5",
-    "An orderly group begins no message of a queue during the first 30 s of its handler for another one. Without elections a master "
-    "forgets its locks, so another member may do that if the master has changed or restarted since 30 s before that handler began.",
+    "An orderly group begins no message of a queue during the first 30 s of its handler for another one. Exception: without elections a "
+    "master forgets its locks, so another member may do that if the master has changed or restarted since 30 s before that handler "
+    "began.",
     source="ref:client#6",
     mutants=("each_member_gets_the_lock",),
     upstream="an elected master forgets the locks too",

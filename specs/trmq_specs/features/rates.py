@@ -108,8 +108,8 @@ def received(history: History) -> Iterator[LimitedReceived]:
 @clause(
     "P-RATE-1",
     "A limited group gets no more than its rate and a tenth from a broker group: by pull or by pop, also after a restart or a failover. "
-    "A burst may take 2 s more, and each restart or new master among its brokers allows one more. Unused credit counts only during a "
-    "fault, and for 45 s after it or after such a start.",
+    "Exception: a burst may take 2 s more, and each restart or new master among its brokers allows one more. Unused credit counts only "
+    "during a fault, and for 45 s after it or after such a start.",
     source=SOURCE,
     mutants=("a_start_forgets_the_limits",),
     upstream="has no limits",

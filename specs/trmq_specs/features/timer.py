@@ -136,8 +136,8 @@ def never_early(history: History) -> Witnesses:
 
 @clause(
     "P-TMR-2",
-    "Without faults, a waiting consumer gets a timer message within half a second of its time. It may take a second more if it was "
-    "sent within 95 s after most wall clocks of a broker group were wrong.",
+    "Without faults, a waiting consumer gets a timer message within half a second of its time. Exception: it may take a second more if "
+    "it was sent within 95 s after most wall clocks of a broker group were wrong.",
     source=DELIVERY,
     kind="eventually",
     modes=FEATURE_MODES,

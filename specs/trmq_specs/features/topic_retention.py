@@ -145,8 +145,8 @@ def _is_there(listed: TopicListed, sent: KeptSent) -> bool:
 
 @clause(
     "P-KEEP-1",
-    "While the disk has room, a message stays readable until the groups that its topic names have read it, unless it is purged. Until its "
-    "group has settled after a fault, a broker may omit it, but its queue does not begin beyond it.",
+    "While the disk has room, a message stays readable until the groups that its topic names have read it, unless it is purged. "
+    "Exception: until its group has settled after a fault, a broker may omit it, but its queue does not begin beyond it.",
     source=ATTRIBUTES,
     mutants=("a_group_without_an_offset_holds_nothing", "the_cleaner_ignores_the_holders"),
     upstream="has no such attribute",
@@ -163,7 +163,7 @@ def unread_is_kept(history: History) -> Witnesses:
 @clause(
     "P-KEEP-2",
     "While the disk has room, a message stays readable for its topic's time, unless its send began before a purge of that topic ended. "
-    "Until its group has settled after a fault, a broker may omit it, but its queue does not begin beyond it.",
+    "Exception: until its group has settled after a fault, a broker may omit it, but its queue does not begin beyond it.",
     source=ATTRIBUTES,
     mutants=("a_longer_time_holds_no_file", "a_purge_reaches_beyond_the_log", "a_step_hides_young_messages"),
     upstream="only with the tiered store",
