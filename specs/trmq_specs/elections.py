@@ -512,8 +512,8 @@ def one_lasting_fault_stops_no_sends(history: History) -> Witnesses:
 
 @clause(
     "P-EL-15",
-    "A whole group of three or more brokers keeps its master while one slave is dead, paused or cut off, and no other broker leaves the"
-    " SyncStateSet. Without any fault, each send gets SEND_OK. Exception: a preferred master takes over.",
+    "A whole group of three or more brokers, of which none is preferred, keeps its master while one slave is dead, paused or cut off. No "
+    "other broker leaves the SyncStateSet then. Without any fault, each send gets SEND_OK.",
     source="ref:ha-semantics#P-SSS-5, #P-RAFT-9",
     modes=ELECTED,
     mutants=("a_master_ignores_its_majority",),

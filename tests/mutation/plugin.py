@@ -20,12 +20,12 @@ BEGAN = pytest.StashKey[float]()
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """A test that plants a bug of its own is left out. It would also fail if the mutant only hid that bug."""
+    """A search that must fail is left out. Its test would also fail if the mutant only hid that failure."""
     from property import machine
 
     machine.SHRINKS = False
     AT_IMPORT.update(REACHED)
-    honest = {item.nodeid: item for item in items if "monkeypatch" not in getattr(item, "fixturenames", ())}
+    honest = {item.nodeid: item for item in items if not item.get_closest_marker("seeks_a_failure")}
     items[:] = [honest[name] for name in json.loads(os.environ.get(TESTS, "null")) or honest]
 
 
@@ -41,8 +41,16 @@ def _causes(error: BaseException | None) -> Iterator[BaseException]:
             yield from _causes(inner)
 
 
+def _is_about_the_search(failure: pytest.ExceptionInfo[BaseException]) -> bool:
+    """An assertion of a test itself says that a situation has come about. A mutant that only changes the timing can break it."""
+    place = Path(failure.traceback[-1].path).name
+    return failure.type is AssertionError and (place == "conftest.py" or place.startswith("test_"))
+
+
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> None:
-    causes = list(_causes(call.excinfo and call.excinfo.value))
+    causes = [] if call.excinfo is None or _is_about_the_search(call.excinfo) else list(_causes(call.excinfo.value))
+    if causes:
+        item.session.shouldfail = "caught"
     if call.when == "call" or causes:
         result = {
             "test": item.nodeid,

@@ -18,6 +18,7 @@ from mutation import plugin
 from mutation.sample import PRODUCT, ROOT, Mutant, with_probes
 
 CLAUSE, CRASH, HANG, SURVIVED, UNREACHED = "caught by a clause", "caught by a crash", "caught by a hang", "SURVIVED", "NOT REACHED"
+NO_RESULT = "NO RESULT"
 CAUGHT = (CLAUSE, CRASH, HANG)
 SLOWER_MAX, START_S = 3, 30
 """A test hangs if it takes so many times its CPU time without the mutant, and so many seconds more."""
@@ -52,7 +53,7 @@ def _start(folder: Path, arguments: Sequence[str], tests: Sequence[str] | None =
     variables = {"PYTHONHASHSEED": "0", plugin.RESULTS: str(folder / "results"), plugin.TESTS: json.dumps(tests)}
     variables["PYTHONPATH"] = os.pathsep.join(str(folder / name) for name in ("src", "specs", "lab", "tests"))
     with (folder / "output").open("w") as output:
-        command = [sys.executable, "-m", "pytest", "-x", "-p", "mutation.plugin", *arguments]
+        command = [sys.executable, "-m", "pytest", "-p", "mutation.plugin", *arguments]
         return subprocess.Popen(command, cwd=folder, env=os.environ | variables, stdout=output, stderr=output)
 
 
@@ -103,5 +104,7 @@ def trial(mutant: Mutant, without: Sequence[Result]) -> Outcome:
         if hangs:
             return Outcome(HANG, f"in {names[min(len(results), len(names) - 1)]}")
         if len(results) < len(tests):
-            return Outcome(CRASH, (folder / "output").read_text().strip().rpartition("\n")[2][:200])
+            output = (folder / "output").read_text().strip()
+            fails_at_import = not results and pytest.returncode > 0 and mutant.module in output
+            return Outcome(CRASH if fails_at_import else NO_RESULT, output.rpartition("\n")[2][:200])
         return Outcome(SURVIVED, f"{len(tests)} tests")

@@ -69,11 +69,13 @@ def test_only_a_fault_that_struck_counts_in_the_table():
     assert tally.cells == {"timer|kill": Counter(runs=1)}
 
 
+@pytest.mark.seeks_a_failure
 def test_the_search_goes_on_after_a_failure(early_timers):
     found = dict(command.results(Mixed(CHEAP), iter([1, 2]), jobs=1, seconds=float("inf")))
     assert {seed: tally.violations[0]["clause"] for seed, tally in found.items()} == {1: "P-TMR-1", 2: "P-TMR-1"}
 
 
+@pytest.mark.seeks_a_failure
 def test_a_failure_shrinks_to_steps_that_can_be_pasted(early_timers, capsys):
     assert command.replay(Mixed(CHEAP), 1, shrinks=True) == VIOLATED
     program = [line for line in capsys.readouterr().out.splitlines() if line.startswith("state")]

@@ -53,6 +53,7 @@ def paste(program):
     exec("\n".join(program), {"Pair": Pair, "StoredOnce": StoredOnce})
 
 
+@pytest.mark.seeks_a_failure
 @checks("P-ACK-8")
 def test_no_ack_before_the_slaves_write(seed, report):
     """The seeded bug: the master does not wait for its slave."""
@@ -74,6 +75,7 @@ def test_no_ack_before_the_slaves_write(seed, report):
     )
 
 
+@pytest.mark.seeks_a_failure
 @checks("P-DUP-R6")
 def test_duplicates_are_possible_after_a_lost_ack(seed, report):
     with pytest.raises(AssertionError, match="a message is stored twice") as found:

@@ -33,6 +33,7 @@ LONG = (
     "property/test_two_properties.py",
     "property/",
     "chaos/features/test_clauses.py",
+    "chaos/test_past_bugs.py",
     "chaos/test_machine_kills.py",
     "chaos/test_scenarios.py",
     "chaos/test_outages.py",

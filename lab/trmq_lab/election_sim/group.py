@@ -186,7 +186,7 @@ class Group:
 
     def show(self, node: Node) -> None:
         """A reader at this broker gets all that it serves. Only a record that differs from the last reading is noted. The consumer keeps
-        its queue offset from broker to broker. In a reckless run it goes back to a replaced record, as a real broker makes it do."""
+        its queue offset from broker to broker. After a reckless power cut it goes back to a replaced record, as a broker makes it do."""
         log, world = node.log, self.world
         if log.confirm == log.max_phy:
             self.changed()
@@ -195,7 +195,7 @@ class Group:
         for at in range(len(self._read) if shown.startswith(self._read) else 0, len(shown), SIZE):
             if not self._read.startswith(record := shown[at : at + SIZE], at) and (found := message(record)) is not None:
                 world.note(RecordRead(found[0], node.name, found[1], at, world.seconds, world.seconds))
-                if found[1] >= self._consumed or world.plan.reckless:
+                if found[1] >= self._consumed or (world.plan.reckless and world.sometimes["a power cut took records"]):
                     self._consumed = found[1] + 1
                     world.note(MessageHandled("client", CONSUMERS, found[0], (TOPIC, 0), GROUP, found[1], True, world.seconds))
         self._read = shown

@@ -58,9 +58,11 @@ class Ring(Machine):
         end = max(0, len(self.log) - many)
         self.lost.update(self.log[end:])
         del self.log[end:]
-        self.latest = {hashed: id for hashed, id in self.latest.items() if id not in self.lost}
         while self.window.take_back(end):
             pass
+        for hashed in [hashed for hashed, id in self.latest.items() if id in self.lost]:
+            del self.latest[hashed]
+            assert self.window.find(hashed) == ABSENT, "the window names a record that the log has lost"
 
     def receive(self, id, hashed):
         self.events += [SendAttempted(id, "p", "a", 0), SendReceived(id, "a", at=self.now)]

@@ -66,7 +66,12 @@ def failed_pull(unlisted_at):
     return [proxy.MasterListed(unlisted_at, ""), proxy.PullEnded(100, 103, served=False)]
 
 
+def second_vote_after_a_lost_disk(first):
+    return [h.VoteGiven("a", 1, first, (1, first)), h.NodeStopped("a", "disk"), h.VoteGiven("a", 1, "c", (1, "c"))]
+
+
 EDGES = [
+    Edge("P-RAFT-9", "its vote for itself", inside=second_vote_after_a_lost_disk("a"), outside=second_vote_after_a_lost_disk("b")),
     Edge("P-EL-4", "faults beyond the table", forgotten(blackout(101)), forgotten(blackout(98))),
     Edge("P-EL-5", "faults beyond the table", forgotten(blackout(101)), forgotten(blackout(98))),
     Edge("P-EL-11", "faults beyond the table", forgotten(blackout(101)), forgotten(blackout(98))),

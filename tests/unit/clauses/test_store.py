@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import trmq_specs.history as h
+from trmq_specs.store.recovery import TruncationBegan, TruncationEnded
 from unit.clauses.edges import QUEUE, Edge, each
 
 PUT = h.PutAccepted("m", QUEUE, 0, 0, 100, keys=("k",))
@@ -59,7 +60,15 @@ def deletion(used):
     return h.RetentionRan((0, 1000), (1000,), {}, 0, 9, False, used, due_above=0.75, force_above=0.85, refuse_above=0.9)
 
 
+def truncated_away(start):
+    """The record lies below the truncation."""
+    return [PUT, TruncationBegan(100, (("m", 100),)), TruncationEnded(), empty(start)]
+
+
 EDGES = [
+    Edge("P-REC-10", "retention has removed the record", inside=truncated_away(100), outside=truncated_away(0)),
+    Edge("P-REC-11", "a damaged record", inside=start_refused(proven=True), outside=[PUT, h.StartRefused("damage")]),
+    Edge("P-REC-11", "the store is in use", inside=[found(), h.StartRefused("locked")], outside=[found(), KILL, h.StartRefused("locked")]),
     Edge("P-LOG-6", "a prefix after a crash", part_of_a_batch("m", "n"), part_of_a_batch("n", "m")),
     Edge(
         "P-LOG-3", "a power loss under ASYNC_FLUSH", after_a_put(read(digest=1), POWER, found()), after_a_put(read(digest=1), KILL, found())

@@ -120,7 +120,7 @@ def _check(
     if offset <= trail.same:
         return ACCEPT
     facts = _facts(broker, conn, header, queue, offset, trail, is_commit=is_commit, choice=choice)
-    changes = _changes(broker, conn, header, offset, trail, _first_ms(broker, header))
+    changes = _changes(broker, conn, header, facts, trail, _first_ms(broker, header))
     phy = min((phy for phy, change in changes if may_precede(facts, change)), default=None)
     return judge_offset(facts, None if phy is None else _first_offset(broker, header, queue, phy))
 
@@ -185,12 +185,12 @@ def _subscribed_ms(broker: BrokerState, conn: Connection, header: Request, *, is
 
 
 def _changes(
-    broker: BrokerState, conn: Connection, header: Request, offset: int, trail: Compared, first_ms: int | None
+    broker: BrokerState, conn: Connection, header: Request, facts: Facts, trail: Compared, first_ms: int | None
 ) -> Iterator[tuple[int, Change]]:
     """The changes of the queue, each with the log offset from which its messages may differ."""
     table, member = broker.divergences, broker.clients.member(header.consumer_group, conn)
-    of_client = NEVER_READ if member is None else table.reading(_place(header), member.client_id, offset)
-    of_group = table.reading(_place(header), ANY_MEMBER, offset)
+    of_client = NEVER_READ if member is None else table.reading(_place(header), member.client_id, facts.offset)
+    of_group = table.reading(_place(header), ANY_MEMBER, facts.offset)
     for one in table.known:
         if one.lacks_only_queues and not _is_concerned(broker, header, one):
             continue
@@ -210,7 +210,7 @@ def _changes(
         # The store keeps no time of a deletion. But it is older than the first message of the new queue.
         age = 0 if first_ms is None else age_ms(broker, end, first_ms)
         # Only the process that has seen the deletion can tell an older member from a later run of a job.
-        may_be_older = header.topic not in broker.deleted.seen and member is not None and 0 < member.since_ms < (first_ms or 0)
+        may_be_older = header.topic not in broker.deleted.seen and 0 < facts.subscribed_ms < (first_ms or inf)
         change = Change(
             ms=broker.deleted.seen.get(header.topic, 0),
             age_ms=age,
@@ -349,7 +349,8 @@ def mark_served(broker: BrokerState, conn: Connection, header: PullMessage) -> N
     if broker.is_slave or header.own_place:
         return
     # An entry is needed if this consumer would be doubted without one, whatever offset within the queue it has by then.
-    facts, changes = _facts(broker, conn, header, queue, 0, Compared()), _changes(broker, conn, header, 0, Compared(), None)
+    facts = _facts(broker, conn, header, queue, 0, Compared())
+    changes = _changes(broker, conn, header, facts, Compared(), None)
     if any(may_precede(facts, change._replace(client_has_read=False, group_has_read=False)) for _, change in changes):
         table, member = broker.divergences, broker.clients.member(group, conn)
         rewound_from = history.corrected.get(_correction(broker, header, "pull"))

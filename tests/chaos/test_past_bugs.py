@@ -5,12 +5,16 @@ Each search here has only a part of the workloads, faults and modes, so that it 
 
 from __future__ import annotations
 
+import logging
+
 import pytest
 
 from property.machine import Violation, printed_steps, search
 from property.mixed_cluster import MixedCluster, narrowed, paste
 from support.seeded import load_bugs
 from trmq_lab.mixed.example import STEPS_MAX
+
+pytestmark = pytest.mark.slow
 
 BUGS = load_bugs("property", "chaos.features")
 PARTS = {
@@ -29,6 +33,7 @@ PATIENCE, LONG_PATIENCE = 60, 2000
 
 @pytest.mark.parametrize("name", PARTS)
 def test_the_machine_finds_a_past_fault(name, monkeypatch, seed, profile):
+    logging.disable(logging.CRITICAL)
     machine, patience = (MixedCluster, LONG_PATIENCE) if profile == "long" else (narrowed(*PARTS[name]), PATIENCE)
     with monkeypatch.context() as patch:
         BUGS[name].plant(patch)
