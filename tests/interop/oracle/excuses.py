@@ -102,7 +102,9 @@ def reads_a_new_topic_from_an_old_offset(d: Difference) -> bool:
 
 
 def commits_to_a_new_topic(d: Difference) -> bool:
-    return re.search(r"; newTopic.*; commit ", d.text) is not None and _has_lower_offsets(d)
+    """A consumer also commits the offset that an operator has set."""
+    commits = re.search(r"; newTopic.*; commit ", d.text) or (d.state.set_beyond_the_end and re.search(r"; newTopic.*; open ", d.text))
+    return bool(commits) and _has_lower_offsets(d)
 
 
 def restarts_with_an_offset_beyond_the_end(d: Difference) -> bool:
@@ -133,12 +135,13 @@ def sends_to_a_topic_that_stays_read_only(d: Difference) -> bool:
 
 def asks_for_the_progress_behind_filtered_messages(d: Difference) -> bool:
     """Only messages of the other tag lie between the two offsets."""
-    if d.verb not in ("progress", "clone") or not re.search(r"; open (subscribe|assign) (A|sql) ", d.text):
+    if d.verb not in ("progress", "clone") or not re.search(r"; open (subscribe|assign|poller) (A|sql) ", d.text):
         return False
     if not (isinstance(d.apache, dict) and isinstance(d.trmq, dict) and d.apache.keys() == d.trmq.keys()):
         return False
+    earlier, later = (d.trmq, d.apache) if d.program.client == "go" else (d.apache, d.trmq)
     tags = d.state.tags
-    return all(offset == d.trmq[queue] or set(tags.get(queue, "")[offset : d.trmq[queue]]) == {"B"} for queue, offset in d.apache.items())
+    return all(offset == later[queue] or set(tags.get(queue, "")[offset : later[queue]]) == {"B"} for queue, offset in earlier.items())
 
 
 def _has_lower_offsets(d: Difference) -> bool:
@@ -163,7 +166,7 @@ EXCUSES = (
         "java-5: topic 1; open plain * last; committed 0",
     ),
     Excuse(
-        "The reported progress of a lite pull consumer whose filter rejects the last messages",
+        "The reported progress of a pull consumer whose filter rejects the last messages",
         asks_for_the_progress_behind_filtered_messages,
         "java-5: topic 1; send sync 0 3 B; open subscribe A first; progress",
     ),
@@ -185,7 +188,7 @@ EXCUSES = (
         "java-5: topic 1; send sync 0 3 A; open plain * last; pull 0 0 32; newTopic; send sync 0 5 A; pull 0 3 1",
     ),
     Excuse(
-        "A consumer's commit in such a topic, before its first pull",
+        "A consumer's commit in such a topic, before its first pull or beyond the end",
         commits_to_a_new_topic,
         "java-5: topic 1; send sync 0 3 A; newTopic; send sync 0 5 A; open plain * last; commit 0 3; close; progress",
     ),
