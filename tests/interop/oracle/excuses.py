@@ -153,6 +153,8 @@ def _has_lower_offsets(d: Difference) -> bool:
 
 
 def _gets_more_messages(d: Difference) -> bool:
+    if d.verb == "release" and isinstance(d.apache, list) and isinstance(d.trmq, list) and d.apache[:-1] == d.trmq[:-1]:
+        d = d._replace(apache=d.apache[-1], trmq=d.trmq[-1])  # the messages that come afterwards
     are_deliveries = all(isinstance(answer, list) and all(str(one).startswith("m") for one in answer) for answer in (d.apache, d.trmq))
     return are_deliveries and Counter(d.apache) < Counter(d.trmq)
 
