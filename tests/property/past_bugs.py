@@ -29,7 +29,7 @@ def retention_follows_the_wall_clock(patch: Patch) -> None:
     rewrite(patch, TopicRetention, "_limit", "self._clock.now_ms()", "self._clock._wall_ms()")
 
 
-@bug("P-KEEP-5")
+@bug("P-KEEP-3", "P-KEEP-5")
 def a_rule_skips_a_group_that_is_down(patch: Patch) -> None:
     """No durable list has the broker groups, so a command knows only those that are registered."""
 
