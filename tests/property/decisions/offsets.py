@@ -283,11 +283,9 @@ class Offsets(BrokerPair):
         await super().stop_broker(node, how, kept)
 
     async def reset(self, groups):
-        """An operator stops these consumers, and sets their offsets to 0. They must then handle each message again.
-
-        Only a lower offset than the master's own is a move back, and cancels the commits that the slave owes."""
+        """An operator stops these consumers, and sets their offsets to 0. They must then handle each message again."""
         tool = await self.connect("tool")
-        for group in (group for group in groups if self.broker.offsets.query(group, "T", 0)):
+        for group in groups:
             await self.consumers[group].stop(is_clean=False)
             if (await tool.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset(group, "T", 0, 0))).code == ResponseCode.SUCCESS:
                 for member in (self.consumers[group], *(one for one in self.others if one.group == group)):

@@ -45,8 +45,9 @@ async def test_a_seek_back_is_on_the_disk_and_at_the_slave_when_it_returns(autoj
         assert (await two.master()).offsets.query("g", "T", 0) == 2
 
 
-@pytest.mark.parametrize("how", ["reset", "seek"])
-async def test_a_commit_that_a_slave_owes_does_not_undo_a_later_move_back(autojump_clock, how):
+@pytest.mark.parametrize(("how", "to"), [("reset", 1), ("seek", 1), ("seek", 4), ("seek", 5)])
+async def test_a_commit_that_a_slave_owes_does_not_undo_a_later_move_back(autojump_clock, how, to):
+    """The master knows only of 4, so it cannot see that 4 and 5 lie behind the group."""
     async with pair() as two:
         await consumed(two, 9, 4)
         two.lab.crash("a")
@@ -55,16 +56,16 @@ async def test_a_commit_that_a_slave_owes_does_not_undo_a_later_move_back(autoju
         two.lab.crash("a1")
         master, client = await two.master(), await two.client()
         if how == "reset":
-            master.offsets.reset("g", "T", 0, 1)
+            master.offsets.reset("g", "T", 0, to)
             for _ in range(2):
-                await client.pull(offset=1)
+                await client.pull(offset=to)
         else:
-            await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 1))
+            await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, to))
         await trio.sleep(1)
         two.lab.crash("a")
         brokers = await two.master(), await two.slave()
         await trio.sleep(15)
-        assert [broker.offsets.query("g", "T", 0) for broker in brokers] == [1, 1]
+        assert [broker.offsets.query("g", "T", 0) for broker in brokers] == [to, to]
 
 
 async def test_a_lowered_offset_of_a_group_that_pops_survives_a_restart(autojump_clock):
