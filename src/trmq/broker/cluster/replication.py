@@ -50,6 +50,7 @@ class Replication:
         self._on_recount = on_recount
         self.joined: dict[Connection, SlaveIdentity] = {}
         """The remoting connections of trmq slaves. They carry the notices of changed tables."""
+        self._settled: set[Connection] = set()
         self.newer = ""
         """Address of the master that replaced this one, "" while this one is the master."""
         self.leaving = False
@@ -89,6 +90,17 @@ class Replication:
     def can_vouch_for(self, phy: int) -> bool:
         """Whether an answer that waits for the log's end covers the record at `phy`. A new slave may have skipped that record."""
         return not self.policy.sync or self.master is None or phy >= self.master.sessions.copied_from
+
+    # --- commits that clients have made at slaves
+
+    def note_settled(self, conn: Connection, *, is_settled: bool) -> None:
+        """Note whether the slave on this connection has handed back all its commits."""
+        settled = self._settled | {conn} if is_settled else self._settled - {conn}
+        self._settled = settled.intersection(self.joined)
+
+    def may_be_owed_commits(self, slaves: int) -> bool:
+        """Whether one of so many slaves is away, or is back and may not have handed back its commits yet."""
+        return self.replicas.present < slaves or not self._settled.issuperset(self.members)
 
     # --- notices of changed tables
 

@@ -148,7 +148,8 @@ class ProgressCopy:
     async def copy_offsets(self) -> None:
         """Fetch the master's `newest` table, and merge the latest one that the local log has `covered`. That may be an older one."""
         broker = self._broker
-        answer = await self._source.ask(RequestCode.GET_ALL_CONSUMER_OFFSET, {offsets.WITH_RESETS: "true"})
+        fields = {offsets.WITH_RESETS: "true"} | ({} if self.is_settled else {offsets.MAY_OWE: "true"})
+        answer = await self._source.ask(RequestCode.GET_ALL_CONSUMER_OFFSET, fields)
         first = self._is_first_merge
         newest = await finished(decode_table(answer.body, OffsetsAndResets))
         broker.offsets.master_offsets = newest.offset_table

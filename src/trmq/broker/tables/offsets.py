@@ -50,6 +50,8 @@ logger = logging.getLogger("trmq.broker")
 PATH = "config/consumerOffset.json"
 WITH_RESETS = "withResets"
 """A field of GET_ALL_CONSUMER_OFFSET by which a trmq slave asks for pending resets too."""
+MAY_OWE = "mayOwe"
+"""A field of that request: the slave may have commits that it has not handed back yet."""
 MAX_PHY = "maxPhyOffset"
 """A field that a trmq master adds to answers with offset tables: the end of its log at that time."""
 QUEUES_MAX = 1_000_000

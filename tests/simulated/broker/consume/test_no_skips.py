@@ -15,6 +15,7 @@ from simulated.client import lab as cluster
 from simulated.client.static_rig import created, lose_and_write_again, send
 from trmq.broker.operations.offset_check import HEARTBEAT_WAIT_S
 from trmq.broker.pop.journal import Replay
+from trmq.broker.roles.table_source import TableSource
 from trmq.broker.tables.topics import Copied
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_request
@@ -66,6 +67,33 @@ async def test_a_commit_that_a_slave_owes_does_not_undo_a_later_move_back(autoju
         brokers = await two.master(), await two.slave()
         await trio.sleep(15)
         assert [broker.offsets.query("g", "T", 0) for broker in brokers] == [to, to]
+
+
+async def test_a_slave_that_is_still_copying_the_log_does_not_undo_a_seek(autojump_clock, monkeypatch):
+    async def log_is_behind(*_):
+        return 0, None
+
+    async with pair() as two:
+        await consumed(two, 9, 4)
+        two.lab.crash("a")
+        await (await two.client("a1")).commit("g", "T", 0, 7)
+        with monkeypatch.context() as patch:
+            patch.setattr(TableSource, "newest_with_log", log_is_behind)
+            master = await two.master()
+            await trio.sleep(15)
+            assert master.replication.members
+            await (await two.client()).ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 5))
+        await trio.sleep(15)
+        assert [two.lab.brokers[name].offsets.query("g", "T", 0) for name in ("a", "a1")] == [5, 5]
+
+
+async def test_the_checkpoint_of_a_job_is_no_reset_in_a_healthy_pair(autojump_clock):
+    async with pair() as two:
+        await consumed(two, 9, 4)
+        await trio.sleep(11)
+        await (await two.client()).ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 5))
+        table = two.lab.brokers["a"].offsets
+        assert (table.query("g", "T", 0), table.rewound) == (5, {})
 
 
 async def test_a_lowered_offset_of_a_group_that_pops_survives_a_restart(autojump_clock):

@@ -14,7 +14,7 @@ import attrs
 
 from trmq.broker.base.turns import joined_in_steps
 from trmq.broker.state import BrokerState
-from trmq.broker.tables.offsets import MAX_PHY, WITH_RESETS
+from trmq.broker.tables.offsets import MAX_PHY, MAY_OWE, WITH_RESETS
 from trmq.broker.tables.updates import as_words
 from trmq.config import changed, properties_text
 from trmq.config.properties import format_properties
@@ -140,6 +140,7 @@ def _pass_on(broker: BrokerState, conn: Connection, command: Command, shared: di
 
 def all_consumer_offsets(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     for_slave = WITH_RESETS in command.ext
+    broker.replication.note_settled(conn, is_settled=MAY_OWE not in command.ext)
     text = yield from joined_in_steps(broker.offsets.pieces(complete=for_slave, quoted_keys=for_slave))
     return encode_response(command, ResponseCode.SUCCESS, {MAX_PHY: str(broker.store.max_phy)}, body=text)
 

@@ -228,8 +228,8 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
             unconfirmed[place] = offset
             return Job(partial(_when_kept, broker, command, place, offset))
         broker.metadata.mark(offsets.PATH)
-    elif chosen and len(broker.replication.members) < broker.group_file.known.slaves:
-        # The group may have committed further at a slave that is away now. Then this choice is a move back too.
+    elif chosen and broker.changes is None and broker.replication.may_be_owed_commits(broker.group_file.known.slaves):
+        # The group may have committed further at a slave, so this may be a move back too. Under elections, its record sees to that.
         broker.offsets.note_rewind(place[0])
         broker.metadata.mark(offsets.PATH)
     return None if command.is_oneway else _confirmed(broker, command, header, remark)
