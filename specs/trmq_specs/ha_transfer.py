@@ -401,7 +401,7 @@ def slaves_find_a_place(history: History) -> Witnesses:
 @clause(
     "P-HA-11",
     "An old master truncates no record that the new one has. Such a record may have been acknowledged, and would lose a copy.",
-    source="docs/en/controller/design.md of Apache RocketMQ, Truncation algorithm",
+    source="ref:ha#4.4",
     mutants=("whole_segment_truncated",),
     upstream="compares logs only under a controller",
     modes=PAIRS,
