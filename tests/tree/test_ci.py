@@ -88,6 +88,11 @@ def test_each_test_belongs_to_ci_run_or_to_one_part_or_to_the_long_profile(dry_r
     assert runs.total() == len(every)
 
 
+def test_the_files_of_the_python_path_exist(dry_run):
+    (words,) = calls(dry_run(".ci/run"), path="pure")
+    assert [word for word in words if word.startswith("tests/") and not (ROOT / word).exists()] == []
+
+
 def test_a_script_fails_if_any_of_its_calls_of_pytest_or_pip_fails(dry_run, full_parts):
     for script in [".ci/run"], *([".ci/full", part] for part in full_parts):
         steps = calls(dry_run(*script))
