@@ -72,19 +72,29 @@ def mismatch_skips_nothing(facts: rule.Facts, change: rule.Change, at: int) -> i
     return _next_offset(facts, change, at)
 
 
-def old_consumer_skips_nothing(facts: rule.Facts, change: rule.Change, at: int) -> int:
-    """A consumer without a trail goes back to the change, if nothing shows that it has read here since. Another member's reading shows
+def old_consumer_is_doubted(facts: rule.Facts, change: rule.Change) -> bool:
+    """A consumer without a trail is doubted, if nothing shows that it has read here since the change. Another member's reading shows
     that for no push or broadcasting consumer, and for none that is older than the change.
 
-    pre: facts.differs is None and facts.same == 0 and possible(facts) and at >= 0
-    pre: not (facts.chosen | facts.repeated | facts.served | facts.given_out)
+    pre: facts.differs is None
     pre: not (change.has_expired | change.trail_is_newer | change.client_has_read)
     pre: not (change.group_has_read | change.group_is_newer) or facts.is_push or facts.broadcasting or 0 < facts.subscribed_ms < change.ms
     pre: not change.is_deletion or facts.broadcasting or not facts.is_member or facts.subscribed_ms < change.ms
     pre: not change.is_new_store or 0 < facts.subscribed_ms < change.ms
+    post: __return__
+    """
+    return rule.may_precede(facts, change)
+
+
+def old_consumer_skips_nothing(facts: rule.Facts, at: int) -> int:
+    """Such a consumer goes back to the change. These are two proofs, because in one their paths would multiply.
+
+    pre: facts.differs is None and facts.same == 0 and possible(facts) and at >= 0
+    pre: not (facts.chosen | facts.repeated | facts.served | facts.given_out)
     post: __return__ <= max(at, facts.committed)
     """
-    return _next_offset(facts, change, at)
+    verdict = rule.judge_offset(facts._replace(heartbeat_may_help=False), at)
+    return facts.offset if verdict is rule.ACCEPT else verdict.offset
 
 
 def beyond_the_end_skips_nothing(facts: rule.Facts, change: rule.Change, at: int) -> int:
