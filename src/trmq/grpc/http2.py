@@ -141,6 +141,10 @@ class Call(msgspec.Struct, eq=False):
         if self.open:
             self.channel.answer(self, b"", [(b"grpc-status", b"%d" % status), (b"grpc-message", quote(text, " :,;()/=").encode())])
 
+    def end_for_stop(self) -> None:
+        """Clients repeat a call with this status at another endpoint."""
+        self.end(GrpcStatus.UNAVAILABLE, "this endpoint is stopping: connect again")
+
 
 Requests = list[tuple[Call, bytes]]
 Watch = tuple[float, Callable[[], None]]
@@ -340,8 +344,8 @@ class Channel:
         method = self._methods.get(path) or (self._methods.get(OTHER, _UNKNOWN) if path.startswith(OTHER) else _UNKNOWN)
         call = self._calls[number] = Call(self, number, method, metadata, CALL_BYTES + size)
         self._call_bytes += call.size
-        if self._refuses_calls:  # it was read before the last GOAWAY has left; its client will repeat it elsewhere
-            call.end(GrpcStatus.UNAVAILABLE, "this endpoint is stopping: connect again")
+        if self._refuses_calls:  # the queued GOAWAY makes the client repeat this call, so a send would be stored twice
+            call.end_for_stop()
         elif not method.bytes_max:  # `_UNKNOWN`, or the method under `OTHER`
             call.fail(GrpcStatus.UNIMPLEMENTED, f"there is no method {path[:200].decode('latin-1')}: use a client for RocketMQ 5")
         elif timeout is not None:

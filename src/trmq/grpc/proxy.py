@@ -129,6 +129,9 @@ class Proxy:
             await self._port_closed.wait()
             while self._channels:
                 await self._channel_ended.wait()
+        if unanswered := sum(len(channel.calls) for channel in self._channels):
+            sentence = "the stop cuts off %d gRPC calls that have not ended in %g s: a client that repeats such a send may store it twice"
+            log.warning(sentence, unanswered, DRAIN_S)
         with trio.move_on_at(deadline + HAND_OVER_S):
             async with trio.open_nursery() as nursery:
                 async for session in paced(list(self.service.sessions.values())):

@@ -123,7 +123,7 @@ class Service:
     def end_if_held(self, call: Call) -> None:
         """For a stop: end a call that only waits. Messages that a broker still lends to such a receive are given back."""
         if call.method is self.methods[_path(TELEMETRY)]:
-            call.end(GrpcStatus.UNAVAILABLE, "this endpoint is stopping: connect again")
+            call.end_for_stop()
         elif call.method is self.methods[_path(RECEIVE)] and call.taken and not call.answered:
             call.put(receive.NOTHING, last=True)
 

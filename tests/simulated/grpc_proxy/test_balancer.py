@@ -81,7 +81,7 @@ async def test_a_stop_ends_held_calls_and_finishes_begun_ones(autojump_clock, se
         assert (outcomes["send"].offset, "drain" in outcomes) == (1, True)
 
 
-async def test_a_stop_ends_telemetry_and_does_not_wait_for_ever(autojump_clock, seed):
+async def test_a_stop_ends_telemetry_and_does_not_wait_for_ever(autojump_clock, seed, caplog):
     async with running(seed) as rig:
         client = rig.client(alive=False)
         telemetry = await client.telemetry(producer_settings())
@@ -90,6 +90,7 @@ async def test_a_stop_ends_telemetry_and_does_not_wait_for_ever(autojump_clock, 
         await trio.sleep(1)
         with trio.fail_after(DRAIN_S + 0.1):
             await rig.proxy.drain()
+        assert "the stop cuts off 1 gRPC calls" in caplog.text
         with pytest.raises(ConnectionLost, match="status 14: this endpoint is stopping"):
             await telemetry.read(pb.TelemetryCommand)
 
