@@ -25,7 +25,7 @@ from trmq.log.check.check_queues import QueueCheck
 from trmq.log.check.report import CheckReport, Progress
 from trmq.message import BORN_HOST_V6, HOSTS_V6, STORE_HOST_V6
 
-REPAIR = f"{NEW_COPY}; recovery must not cut here"
+REPAIR = f"do not truncate the log here, which would lose messages; {NEW_COPY}"
 _WINDOW = 16 << 20
 _RECORD_MAX = 8 << 20
 _PAIR = struct.Struct(">iI")
