@@ -130,7 +130,7 @@ def deaths(cluster: WholeMachines) -> None:
     squat = "import socket; port = socket.create_server(('', 8081)); print(flush=True); open(0).read()"
     with subprocess.Popen([*cluster["mq3"].there, sys.executable, "-c", squat], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
         assert other.stdout is not None
-        other.stdout.readline()
+        assert other.stdout.readline(), "the other program has got the port"
         for machine in cluster:
             machine.start()
         cluster["mq3"].wait_for_log("8081.* is started again")

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from process.rig.ports import LOOPBACK
 from process.rig.probes import CLUSTER_INFO, call, runtime_info
-from process.rig.processes import START_S
+from process.rig.processes import START_S, has_ended
 from process.server import CLEAN_ENV, SMALL_STORE_ENV
 from support.waiting import NotInTime, wait_until
 from trmq.wire.bodies import decode_body
@@ -153,15 +153,19 @@ def _routed_masters(ip: str) -> set[str]:
 
 
 def kill_with_children(servers: list[Server]) -> None:
-    """A child that outlived its parent would hand over by plan. And a parent that was not paused would notice the deaths."""
+    """A child that outlived its parent would hand over by plan. And a parent that was not paused would notice the deaths.
+
+    Returns when the children have ended too: until then, they hold their ports."""
     running = [server for server in servers if server.running]
     for server in running:
         server.pause()
-    for pid in list(_children_of({server.pid for server in running})):
+    children = list(_children_of({server.pid for server in running}))
+    for pid in children:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
     for server in servers:
         server.kill()
+    wait_until(lambda: all(map(has_ended, children)), "the killed children have ended")
 
 
 def _children_of(parents: set[int]) -> Iterator[int]:

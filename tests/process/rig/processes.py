@@ -18,6 +18,15 @@ START_S = 180
 """A JVM on a busy machine may need minutes."""
 
 
+def has_ended(pid: int) -> bool:
+    """For a process that is not our child. A zombie still holds its ports while one of its other threads runs."""
+    try:
+        status = Path(f"/proc/{pid}/status").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+    return "(zombie)" in status and "Threads:\t1\n" in status
+
+
 class ServerProcess:
     """It can be started again after its end. A `with` block kills it at last.
 

@@ -16,6 +16,7 @@ import trio
 
 from process.metrics.scraping import Scrape, get
 from process.rig.ports import free_port
+from process.rig.processes import has_ended
 from process.server import BROKER_RUNTIME, Command, Peer, Server, trmq
 from support.waiting import wait_until
 from trmq.cli.servers.worker_reports import MISSED_REPORTS_MAX, REPORT, REPORT_S, Watchdog, WorkersSource
@@ -41,13 +42,6 @@ def two_workers(broker: Server, port: int) -> tuple[object, ...]:
 def pid_of(proxy: Command, worker: int, start: int = 1) -> int:
     pattern = rf"\[worker-{worker}\] the worker is up, process (\d+)"
     return int(proxy.wait_until(lambda: re.findall(pattern, proxy.errors())[start - 1 :], "the worker is up")[0])
-
-
-def has_ended(pid: int) -> bool:
-    try:
-        return "(zombie)" in Path(f"/proc/{pid}/status").read_text()
-    except FileNotFoundError:
-        return True
 
 
 def is_served(peer: Peer) -> bool:
