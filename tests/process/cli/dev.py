@@ -10,13 +10,6 @@ from process.rig.ports import base_port
 from process.server import Command
 
 
-def alive(pid: int) -> bool:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except OSError:
-        return False
-
-
 class Dev(Command):
     """`pids` has the latest process of each node, by the lines that were read."""
 

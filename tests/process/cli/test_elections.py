@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from process.cli.dev import Dev, alive
+from process.cli.dev import Dev
 from process.rig.nodes import SYNC_STATE_DATA
 from process.rig.probes import call
+from process.rig.processes import has_ended
 from process.server import Finished
 from support.waiting import wait_until
 from trmq import cli
@@ -31,7 +32,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.
         ended = one.end()
     assert ended == 0
     assert one.errors() == ""
-    assert not any(map(alive, one.all_pids))
+    assert all(map(has_ended, one.all_pids))
 
 
 def test_an_operator_moves_the_master_and_sees_the_epochs(cluster: Dev, capsys: pytest.CaptureFixture[str]) -> None:

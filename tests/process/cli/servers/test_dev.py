@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from process.cli.dev import Dev, alive
+from process.cli.dev import Dev
 from process.rig.ports import base_port
+from process.rig.processes import has_ended
 from process.server import trmq
 from support.waiting import COMMAND_PAUSE_S, wait_until
 
@@ -32,7 +33,7 @@ def dev(tmp_path: Path) -> Iterator[Callable[..., Dev]]:
     for each in started:
         each.kill()
         for pid in each.all_pids:
-            wait_until(lambda pid=pid: not alive(pid), f"process {pid} ended with the one that started it")
+            wait_until(lambda pid=pid: has_ended(pid), f"process {pid} ended with the one that started it")
 
 
 def test_up_and_down_in_order(dev: Callable[..., Dev]) -> None:
@@ -49,7 +50,7 @@ def test_up_and_down_in_order(dev: Callable[..., Dev]) -> None:
     stops = [line.split(maxsplit=1)[1].strip() for line in one.lines if " stopped: " in line]
     assert stops[-1] == "namesrv stopped: exit code 0"
     assert sorted(stops[:-1]) == ["a-0 stopped: exit code 0", "b-0 stopped: exit code 0"]
-    assert not any(map(alive, one.all_pids))
+    assert all(map(has_ended, one.all_pids))
 
 
 def test_ctrl_c_is_130(dev: Callable[..., Dev]) -> None:
@@ -88,7 +89,7 @@ def test_a_paused_node_is_stopped_too(dev: Callable[..., Dev]) -> None:
     os.kill(one.pids["a-0"], signal.SIGSTOP)
     assert one.end() == 0
     assert one.errors() == ""
-    assert not any(map(alive, one.all_pids))
+    assert all(map(has_ended, one.all_pids))
 
 
 def test_nothing_is_left_when_dev_itself_is_killed(dev: Callable[..., Dev]) -> None:
@@ -96,7 +97,7 @@ def test_nothing_is_left_when_dev_itself_is_killed(dev: Callable[..., Dev]) -> N
     one.line("stop ")
     one.process.kill()
     for pid in one.all_pids:
-        wait_until(lambda pid=pid: not alive(pid), f"process {pid} ended with the one that started it")
+        wait_until(lambda pid=pid: has_ended(pid), f"process {pid} ended with the one that started it")
     assert not list(one.stores.glob("*/store/abort")), "stopped cleanly"
 
 
