@@ -15,7 +15,7 @@ from support.source_tree import ROOT, Source, circle, import_edges, import_graph
 
 VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window", "credentials", "structuring"}
 VALUES |= {"inner_batch", "kernel", "option_names", "pacing", "progress_log", "disk_meter", "usage", "generations", "group_counts"}
-VALUES |= {"remedies"}
+VALUES |= {"remedies", "bucket", "guesses"}
 VALUES |= {"client_times"}
 """Modules that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
@@ -37,6 +37,8 @@ ARROWS: dict[str, set[str]] = {
     "pacing": set(),
     "progress_log": set(),
     "usage": set(),
+    "bucket": set(),
+    "guesses": {"bucket"},
     "generations": set(),
     "group_counts": set(),
     "structuring": set(),
@@ -123,6 +125,7 @@ SHELL_MODULES = {
     "relay/one_port.py",
     "relay/own_host.py",
     "relay/service.py",
+    "relay/signed_requests.py",
     "relay/stand_ins.py",
     "relay/watch.py",
     "raft/group.py",

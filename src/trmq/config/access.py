@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import attrs
 
 from trmq.credentials import Credentials
@@ -11,6 +13,17 @@ from .fields import INNER_USER
 from .server import ServerConfig
 
 FIRST_USER = ("username", "password")
+CLUSTER_AUTHENTICATION = (
+    "name servers and controllers take a change only from innerClientAuthenticationCredentials and initAuthenticationUser"
+)
+OF_NAME_SERVER = (
+    "cluster_authentication_enabled",
+    "inner_client_authentication_credentials",
+    "second_inner_client_authentication_credentials",
+    "init_authentication_user",
+    "second_init_authentication_user",
+    "signature_nonce_required",
+)
 
 
 def accepted(first: str, second: str, names: tuple[str, str] = INNER_USER) -> tuple[Credentials, ...]:
@@ -22,6 +35,8 @@ def accepted(first: str, second: str, names: tuple[str, str] = INNER_USER) -> tu
 class AccessConfig(ServerConfig):
     authentication_enabled: bool = f.flag(False, "each request must be signed by a user")
     authorization_enabled: bool = f.flag(False, "a user may do only what its policies allow")
+    cluster_authentication_enabled: bool = f.flag(False, f"{CLUSTER_AUTHENTICATION}; here for the name server in `trmq serve`")
+    console_login_required: bool = f.flag(False, "each console of this cluster shows its pages only after a login")
     init_authentication_user: str = f.credentials(FIRST_USER, 'a Super user for operators: {"username":"...","password":"..."}')
     inner_client_authentication_credentials: str = f.credentials(
         INNER_USER, 'a Super user for brokers, whose secret also seals stored passwords: {"accessKey":"...","secretKey":"..."}'
@@ -41,6 +56,11 @@ class AccessConfig(ServerConfig):
     admin_listen_port: int = f.whole(0, "the only port that serves admin commands; 0: all ports do", 0, 65535)
     admin_bind_address: str = f.text("", "address of that port; empty: bindAddress")
     admin_requests: str = f.codes("request codes that only adminListenPort serves; empty: all changes, and all about users")
+
+    @property
+    def name_server_values(self) -> dict[str, Any]:
+        """The attributes that a name server in this broker's process takes over."""
+        return {name: getattr(self, name) for name in OF_NAME_SERVER}
 
     @property
     def inner_credentials(self) -> Credentials | None:

@@ -317,12 +317,16 @@ class BrokerConfig(MachineConfig):
                 return f"{keys} protect nothing without authenticationEnabled=true: set that, or remove them"
             if self.bind_replies_to_user:
                 return "bindRepliesToUser protects nothing without authenticationEnabled=true: set that, or remove it"
+            if self.console_login_required:
+                return "consoleLoginRequired needs users who can log in: set authenticationEnabled=true, or remove it"
         elif inner is None:
             return "authenticationEnabled=true needs innerClientAuthenticationCredentials: set it, to one value for all brokers of a group"
         elif first is not None and first.access_key == inner.access_key and first != inner:
             return "initAuthenticationUser and innerClientAuthenticationCredentials give one user two passwords: use two names"
         elif self.authorization_enabled and f.parse_codes(self.authentication_whitelist) - f.parse_codes(self.authorization_whitelist):
             return "a request in authenticationWhitelist has no user whose policies could be checked: add it to authorizationWhitelist"
+        if self.cluster_authentication_enabled and inner is None:
+            return "clusterAuthenticationEnabled=true needs innerClientAuthenticationCredentials: set it, to one value for all servers"
         if not self.admin_listen_port and (self.admin_requests or self.admin_bind_address):
             return "adminRequests and adminBindAddress have no effect without adminListenPort: set it, or remove them"
         return None

@@ -5,9 +5,10 @@ from __future__ import annotations
 import attrs
 
 from trmq.credentials import Credentials
+from trmq.errors import ConfigError
 
 from . import fields as f
-from .access import accepted
+from .access import CLUSTER_AUTHENTICATION, FIRST_USER, accepted
 from .server import ServerConfig, buffer_bytes
 
 
@@ -25,11 +26,17 @@ class ControllerConfig(ServerConfig):
         False, "elect a broker outside the SyncStateSet if none in it is alive; it may lack messages"
     )
     notify_broker_role_changed: bool = f.flag(True, "tell the brokers about a new master at once; else they learn it when they next ask")
-    controller_authentication_enabled: bool = f.flag(False, "the controller serves only requests that the next key's user has signed")
-    inner_client_authentication_credentials: str = f.credentials(f.INNER_USER, "the user of all controllers and their brokers")
+    cluster_authentication_enabled: bool = f.flag(False, CLUSTER_AUTHENTICATION)
+    controller_authentication_enabled: bool = f.flag(False, "the same only for a controller, and without initAuthenticationUser")
+    inner_client_authentication_credentials: str = f.credentials(f.INNER_USER, "the user of all servers, as in the brokers' files")
     second_inner_client_authentication_credentials: str = f.credentials(
         f.INNER_USER, "during a rolling change of that secret: the other value, which is accepted too"
     )
+    init_authentication_user: str = f.credentials(FIRST_USER, "the operator, as in the brokers' files; for clusterAuthenticationEnabled")
+    second_init_authentication_user: str = f.credentials(
+        FIRST_USER, "during a change of initAuthenticationUser: the other value, which is accepted too"
+    )
+    signature_nonce_required: bool = f.flag(False, "with clusterAuthenticationEnabled: refuse signatures that can be replayed")
     buffer_bytes_max: int = buffer_bytes(256 << 20)
 
     @property
@@ -39,3 +46,13 @@ class ControllerConfig(ServerConfig):
     @property
     def inner_users(self) -> tuple[Credentials, ...]:
         return accepted(self.inner_client_authentication_credentials, self.second_inner_client_authentication_credentials)
+
+    @property
+    def configured_users(self) -> tuple[Credentials, ...]:
+        """The operator and the servers' user. A name comes twice while its password changes."""
+        return *accepted(self.init_authentication_user, self.second_init_authentication_user, FIRST_USER), *self.inner_users
+
+    def require_inner_user(self, key: str) -> None:
+        """Raises `ConfigError` if this key, which is switched on, would lock the brokers out."""
+        if self.inner_credentials is None:
+            raise ConfigError(f"{key}=true needs innerClientAuthenticationCredentials: give it the brokers' value")

@@ -323,7 +323,7 @@ def unknown(kind: Kind, key: str) -> str:
     return f"{key} is not a key of trmq or of Apache RocketMQ 5.5{hint}"
 
 
-PROTECTING = ("useTLS", "controllerAuthenticationEnabled", "innerClientAuthenticationCredentials")
+PROTECTING = ("useTLS", "clusterAuthenticationEnabled", "controllerAuthenticationEnabled", "innerClientAuthenticationCredentials")
 """No admin command may change these keys, or those of TLS."""
 CHANGE_CHARS_MAX = 16_384
 """Twice the size of all keys with their values."""

@@ -24,8 +24,9 @@ from trmq.raft.group import parse_group
 from trmq.raft.node import CannotVoteYet, Node, NotLeader
 from trmq.remoting import Answer, Budget, Connection, HandlerSteps, Job, Limits, Service, serve_remoting, server_budget
 from trmq.remoting.audit import Change, audited, fields_in, settings_in
+from trmq.remoting.authenticator import checked_user
+from trmq.remoting.configured_users import ConfiguredUsers, OnlyUsers
 from trmq.remoting.meter import RequestMeter
-from trmq.remoting.one_user import OneUser
 from trmq.tls import server_host
 from trmq.wire.bodies import decode_in_steps, encode_body
 from trmq.wire.bodies.controller import SyncStateSet
@@ -34,7 +35,6 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import Header
 from trmq.wire.headers import controller as headers
 from trmq.wire.headers.route import BrokerHeartbeat
-from trmq.wire.signature import ACCESS_KEY
 
 from .decide import Decision, Rules
 from .liveness import Liveness
@@ -72,6 +72,18 @@ def _change_details(command: Command) -> dict[str, str] | None:
     return settings_in(command, (UPDATABLE,)) if command.code == RequestCode.UPDATE_CONTROLLER_CONFIG else None
 
 
+def _accepted_users(host: Host, config: ControllerConfig) -> ConfiguredUsers | None:
+    """None if the controller serves everybody. Raises `ConfigError`."""
+    if config.cluster_authentication_enabled:
+        config.require_inner_user("clusterAuthenticationEnabled")
+        advice = "a controller serves only the operator (initAuthenticationUser) and servers (innerClientAuthenticationCredentials)"
+        return ConfiguredUsers(host, config.configured_users, advice=advice, needs_stamp=config.signature_nonce_required)
+    if config.controller_authentication_enabled:
+        config.require_inner_user("controllerAuthenticationEnabled")
+        return ConfiguredUsers(host, config.inner_users)
+    return None
+
+
 class Controller(Service):
     """One controller. Its log is a file in the root of the host's disk. Raises `ConfigError` for a bad peer list."""
 
@@ -80,8 +92,7 @@ class Controller(Service):
 
     def __init__(self, host: Host, config: ControllerConfig | None = None) -> None:
         self.config = config = config or ControllerConfig()
-        if config.controller_authentication_enabled and config.inner_credentials is None:
-            raise ConfigError("controllerAuthenticationEnabled=true needs innerClientAuthenticationCredentials: give it the brokers' value")
+        self._users = _accepted_users(host, config)
         self._host = server_host(host, config)
         self.group = parse_group(config.controller_group, config.controller_peers, config.controller_self_id, "controllerDLeger")
         self.state = State()
@@ -130,7 +141,7 @@ class Controller(Service):
         config, (ip, port) = self.config, self.group.addresses[self.group.me]
         limits = Limits.of(config)
         budget = self.budget or server_budget(self._host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
-        service = OneUser(self._host, self, config.inner_users) if config.controller_authentication_enabled else self
+        service = self if self._users is None else OnlyUsers(self, self._users)
         serve = partial(serve_remoting, key="controllerDLegerPeers", meter=self.meter)
         bound: Address = await nursery.start(serve, self._host, service, (config.controller_bind_address or ip, port), limits, budget)
         self.group.addresses[self.group.me] = ip, bound[1]  # a single controller may have asked for a free port
@@ -155,8 +166,7 @@ class Controller(Service):
             return self._heartbeat(conn, command)
         if (details := _change_details(command)) is None:
             return self._handle_rare(command)
-        user = command.ext.get(ACCESS_KEY) if self.config.controller_authentication_enabled else None
-        return audited(Change(conn, command, user, details), partial(self._handle_rare, command))
+        return audited(Change(conn, command, checked_user(command), details), partial(self._handle_rare, command))
 
     def _handle_rare(self, command: Command) -> Answer:
         code = command.code

@@ -36,12 +36,11 @@ from .flow import Flow, Tasks
 from .http2 import Call
 from .own_user import NOT_ACCEPTED, is_not_accepted
 from .schema import Code
+from .signature_checks import SignatureChecks
 from .status import Refused
 
 KEPT_S = 2.0
 """A change of a user applies after this time at the latest."""
-CHECKS_MAX = 256
-"""Different signatures from one address that wait for the broker. More wrong ones would delay all users."""
 _HEADER = re.compile(r"\S{1,40} Credential=([^,/]{1,255})[^,]{0,255}, ?SignedHeaders=[^,]{0,255}, ?Signature=(\w{40})")
 
 
@@ -66,7 +65,7 @@ class Access:
         self._config, self._instance, self._tasks, self._own = config, instance, tasks, own
         self._known: dict[tuple[str, str], User | None] = {}
         self._known_until = -math.inf
-        self._checks: dict[str, set[tuple[str, str]]] = {}  # by ip
+        self._checks = SignatureChecks()
         self._brokers: list[str] = []
         self._generations: dict[str, int] = {}  # of the groups of these brokers
         self._listing = trio.Lock()
@@ -105,16 +104,9 @@ class Access:
         if (user := self.known_user(call)) is not None:
             return user
         if (key := _signed(call)) not in self._known and (found := _HEADER.fullmatch(key[0])) is not None:
-            checks = self._checks.setdefault(ip := call.channel.peer[0], set())
-            if len(checks) >= CHECKS_MAX and key not in checks:
-                raise Refused(Code.TOO_MANY_REQUESTS, f"{CHECKS_MAX} signatures from {ip} are being checked: try again later")
-            checks.add(key)
-            try:
-                user = self._known[key] = yield from self._tasks.wait(partial(self._fetch, found[1], key[1], found[2]), ("user", key))
-            finally:
-                checks.discard(key)
-                if not self._checks.get(ip):
-                    self._checks.pop(ip, None)
+            fetch = partial(self._fetch, found[1], key[1], found[2])
+            check = partial(self._checks.run, call.channel.peer[0], call.text(b"x-mq-client-id"), found[1], fetch)
+            user = self._known[key] = yield from self._tasks.wait(check, ("user", key))
         if user is None:
             only_one = "" if self.application is None else "; this proxy serves only the user of its own accessKey"
             raise Refused(Code.UNAUTHORIZED, NOT_AUTHENTICATED + only_one)

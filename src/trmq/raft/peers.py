@@ -21,7 +21,7 @@ from trmq.credentials import Credentials
 from trmq.errors import ConfigError, ConnectionLost, RemoteProtocolError, TrmqError
 from trmq.host import Address, Host
 from trmq.remoting import Connection, Limits, RemotingClient, Service, serve_remoting
-from trmq.remoting.one_user import OneUser
+from trmq.remoting.configured_users import ConfiguredUsers, OnlyUsers
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.controller import GetControllerMetadataResponse, RaftMessage
@@ -114,7 +114,7 @@ class Peers(Service):
 
         With `only`, a message counts only if it is signed with one of these.
         """
-        service: Service = OneUser(self._host, self, only) if only else self
+        service: Service = OnlyUsers(self, ConfiguredUsers(self._host, only)) if only else self
         ip, port = self.group.addresses.get(self.group.me) or self._other_addresses[self.group.me]
         await serve_remoting(self._host, service, (bind or ip, port), key=f"{self.group.keys}Peers", task_status=task_status)
 

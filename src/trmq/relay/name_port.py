@@ -6,24 +6,35 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 
 from trmq.client.core.calls import API_TIMEOUT, call
-from trmq.client.core.name_servers import NameServers
-from trmq.client.core.parallel import ask_each
+from trmq.client.core.name_servers import HEAD_START, NameServers
+from trmq.client.core.parallel import ask_each, ask_first
 from trmq.common import client_times
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
 from trmq.host import Address, WouldBlock, address_text
 from trmq.remoting import Answer, Connection, Job, RemotingClient, Service
+from trmq.route.access import is_public
 from trmq.route.answers import encode_route
 from trmq.route.master_notices import MasterNotices
 from trmq.route.views import keep_zone
 from trmq.tls.accepting import Accepted
 from trmq.wire.bodies import decode_body, encode_body
-from trmq.wire.bodies.route import WITH_DOWN, WITH_SILENT, BrokerMemberGroup, ClusterInfo, ProxiedClusterInfo, ProxyFacts, TopicList
+from trmq.wire.bodies.route import (
+    WITH_DOWN,
+    WITH_PROXIES,
+    WITH_SILENT,
+    BrokerMemberGroup,
+    ClusterInfo,
+    ProxiedClusterInfo,
+    ProxyFacts,
+    TopicList,
+)
 from trmq.wire.codes import VERSION_STANDARD_JSON, RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.headers.route import TELL_NEW_MASTERS, VIA_PROXY, GetRouteInfo
+from trmq.wire.headers.route import CHECKS_USERS, TELL_NEW_MASTERS, VIA_PROXY, GetRouteInfo
 
 from .routes import Served, any_master, cluster_for_client, members_for_client, route_for_client
+from .signed_requests import SignedRequests
 from .stand_ins import StandIns
 
 READS = (
@@ -70,7 +81,9 @@ class NamePort(Service):
         config: BrokerConfig,
         stand_ins: StandIns,
         is_spread: Callable[[Address], bool],
+        signed: SignedRequests,
     ) -> None:
+        self._signed = signed
         self.notices, self._is_spread = MasterNotices({}), is_spread
         self._connections: dict[Connection, None] = {}
         self._stand_ins, self._passes_tls = stand_ins, not config.remoting_tls_ends_at_proxy
@@ -78,7 +91,6 @@ class NamePort(Service):
         self._body_bytes_max, self._jobs_max = config.request_body_bytes_max, config.requests_in_flight_max
         self._handlers: dict[int, Handler] = {
             **dict.fromkeys(READS, self._ask_one),
-            **dict.fromkeys(CHANGES, self._ask_all),
             RequestCode.GET_ROUTEINFO_BY_TOPIC: self._route,
             RequestCode.GET_BROKER_CLUSTER_INFO: self._cluster,
             RequestCode.GET_BROKER_MEMBER_GROUP: self._members,
@@ -90,14 +102,20 @@ class NamePort(Service):
             raise RemoteProtocolError(OWN_ADDRESS, ResponseCode.NO_PERMISSION)
         if command.code in OF_BROKERS:
             raise RemoteProtocolError(NOT_FOR_BROKERS, ResponseCode.NO_PERMISSION)
-        if (handler := self._handlers.get(command.code)) is None:
+        if command.code == RequestCode.TRMQ_NONCE and self._signed.knows_users:
+            return self._signed.users.tell_nonce(conn, command)
+        if command.code not in self._handlers and command.code not in CHANGES:
             raise RemoteProtocolError(f" request type {command.code} not supported", ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
         if len(command.body) > self._body_bytes_max:
             remark = f"the body has {len(command.body)} bytes, and may have {self._body_bytes_max} (requestBodyBytesMax)"
             raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
         if len(conn.jobs) >= self._jobs_max:  # an application that starts may ask for hundreds of routes, and a name server refuses none
             raise WouldBlock(partial(conn.jobs.fewer_than, self._jobs_max))
-        return Job(partial(handler, conn, command))
+        if command.code in CHANGES:
+            return Job(partial(self._ask_all, self._signed.pool_for(conn, command), command))
+        if command.code in READS and not is_public(command):
+            return Job(partial(self._ask_for_configuration, self._signed.pool_for(conn, command), command))
+        return Job(partial(self._handlers[command.code], conn, command))
 
     async def _route(self, conn: Connection, command: Command) -> bytes:
         header = command.header(GetRouteInfo)
@@ -115,14 +133,17 @@ class NamePort(Service):
         return _ok(command, encode_route(route_for_client(route, served), quoted_keys=standard))
 
     async def _cluster(self, conn: Connection, command: Command) -> bytes:
-        cluster = decode_body((await self._names.ask(command.code, command.ext)).body, ClusterInfo)
+        fields = {name: value for name, value in command.ext.items() if name != WITH_PROXIES}  # that is the poll of a proxy
+        answer = await self._names.ask(command.code, fields)
+        cluster = decode_body(answer.body, ClusterInfo)
         served = await self._served(conn.local, [name for name, group in cluster.broker_addr_table.items() if group.broker_addrs])
         shown = cluster_for_client(cluster, served)
         if WITH_DOWN in command.ext:
             silent = await self._silent_name_servers() if WITH_SILENT in command.ext else {}
             facts = ProxyFacts(_own_addresses(shown, cluster), silent)
             shown = ProxiedClusterInfo(shown.broker_addr_table, shown.cluster_addr_table, facts)
-        return _ok(command, encode_body(shown, quoted_keys=_reads_standard_json(command)))
+        told = {CHECKS_USERS: answer.ext[CHECKS_USERS]} if CHECKS_USERS in answer.ext else None
+        return encode_response(command, ResponseCode.SUCCESS, told, body=encode_body(shown, quoted_keys=_reads_standard_json(command)))
 
     async def _silent_name_servers(self) -> dict[str, str]:
         async def ask(server: Address) -> Command:
@@ -148,9 +169,16 @@ class NamePort(Service):
     async def _ask_one(self, conn: Connection, command: Command) -> bytes:
         return _passed_on(command, await self._names.ask(command.code, command.ext, command.body))
 
-    async def _ask_all(self, conn: Connection, command: Command) -> bytes:
+    async def _ask_for_configuration(self, pool: RemotingClient, command: Command) -> bytes:
         async def ask(server: Address) -> Command:
-            return await call(self._remoting, server, command.code, {**command.ext, VIA_PROXY: "true"}, command.body, API_TIMEOUT)
+            return await call(pool, server, command.code, command.ext, command.body, API_TIMEOUT)
+
+        _, answer = await ask_first(await self._names.present(), ask, head_start=HEAD_START)
+        return _passed_on(command, answer)
+
+    async def _ask_all(self, pool: RemotingClient, command: Command) -> bytes:
+        async def ask(server: Address) -> Command:
+            return await call(pool, server, command.code, {**command.ext, VIA_PROXY: ""}, command.body, API_TIMEOUT)
 
         answers, failures = await ask_each(await self._names.present(), ask)
         for error in failures.values():

@@ -1,4 +1,8 @@
-"""`Numbering`: records the number of each group at the name servers, and reads what other proxies have recorded. See `ports`."""
+"""`Numbering`: records the number of each group at the name servers, and reads what other proxies have recorded. See `ports`.
+
+A name server that checks users takes a record only from a proxy with the brokers' secret. Any other proxy, such as the one beside an
+application, reads those records. Where there is none, it uses a number only if the group's name gives it.
+"""
 
 from __future__ import annotations
 
@@ -11,16 +15,17 @@ import trio
 from trmq.client.core.calls import API_TIMEOUT, SOON, call
 from trmq.client.core.name_servers import NameServers
 from trmq.client.core.parallel import NO_ANSWER, ask_each
-from trmq.errors import RemoteRefused
+from trmq.errors import RemoteRefused, TrmqError
 from trmq.host import Address
 from trmq.remoting import RemotingClient
 from trmq.runtime.signals import Signal
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.roster import PROXY_GROUPS
 
 from .directory import Directory
-from .ports import NAMESPACE, assign, recorded_numbers
+from .ports import assign, numbers_by_name, recorded_numbers
 
 log = logging.getLogger("trmq.relay")
 
@@ -28,6 +33,8 @@ COMPARE_S = 5.0
 """How often the records are read. An operator may have changed one."""
 SETTLE_S = 0.05
 """A new number is used only after it was read back this much later. Another proxy may have given it to another group at the same time."""
+AWAIT_RECORD_S = 0.5
+"""How often the records are read while a group has no number, because this proxy may not record one."""
 
 
 class Numbering:
@@ -39,6 +46,10 @@ class Numbering:
         self._due = Signal()
         self._servers: set[Address] = set()
         self._refusing: set[Address] = set()
+        self._forbidding: set[Address] = set()
+        """The name servers that take no record from this proxy. They are not asked again until they return from an outage."""
+        self._unnumbered: set[str] = set()
+        """The groups that wait for another proxy's record."""
 
     def notice_changes(self) -> None:
         """Compare at once if a group is new, or if a name server has returned: it may have lost its records."""
@@ -46,35 +57,58 @@ class Numbering:
         if not (directory.groups.keys() <= self.numbers.keys() and directory.servers <= self._servers):
             self._due.set()
         self._servers = set(directory.servers)
+        self._forbidding &= self._servers
 
     async def run(self) -> None:
         while True:
-            with trio.move_on_after(COMPARE_S):
+            with trio.move_on_after(AWAIT_RECORD_S if self._unnumbered else COMPARE_S):
                 await self._due.wait()
             if await self._compare():
                 self._due.set()
             await trio.sleep(SETTLE_S)
 
     async def _compare(self) -> bool:
-        """Returns whether a record was written."""
+        """Returns whether to compare again at once."""
         records, _ = await ask_each(await self._names.present(), self._read, patience=SOON)
         recorded = recorded_numbers(records.values())
         wanted = assign(self._directory.groups, recorded, self.numbers)
-        settled = {name: number for name, number in wanted.items() if number in (recorded.get(name), self.numbers.get(name))}
+        only_reads = bool(records) and records.keys() <= self._forbidding
+        by_name = numbers_by_name(self._directory.groups) if only_reads else {}
+        settled = {
+            name: number for name, number in wanted.items() if number in (recorded.get(name), self.numbers.get(name), by_name.get(name))
+        }
         if settled != self.numbers:
             self.numbers = settled
             await self._apply()
+        self._note_unnumbered(wanted.keys() - settled.keys() if only_reads else set())
+        return await self._record({server: record for server, record in records.items() if server not in self._forbidding}, wanted)
+
+    async def _record(self, records: Mapping[Address, Mapping[str, str]], wanted: Mapping[str, int]) -> bool:
+        """Write the numbers that these name servers lack. Returns whether one has taken them, or has forbidden it."""
         behind = {server: record for server, record in records.items() if any(record.get(name) != str(wanted[name]) for name in wanted)}
         written, failures = await ask_each(behind, partial(self._write, behind, wanted))
-        refusals = {server: error for server, error in failures.items() if not isinstance(error, NO_ANSWER)}
+        forbidding = {server for server, error in failures.items() if _is_forbidden(error)}
+        self._forbidding |= forbidding
+        refusals = {server: error for server, error in failures.items() if server not in forbidding and not isinstance(error, NO_ANSWER)}
         for server in refusals.keys() - self._refusing:
             log.warning("name server %s:%d does not record the groups' ports in its KV configuration: %s", *server, refusals[server])
         self._refusing = set(refusals)
-        return bool(written)
+        return bool(written or forbidding)
+
+    def _note_unnumbered(self, groups: set[str]) -> None:
+        for name in sorted(groups - self._unnumbered):
+            log.warning(
+                "broker group %s has no ports at this proxy yet, because the name servers check users: run one proxy with "
+                "innerClientAuthenticationCredentials, or give the group a free number with `mqadmin updateKvConfig -s %s -k %s -v NUMBER`",
+                name,
+                PROXY_GROUPS,
+                name,
+            )
+        self._unnumbered = groups
 
     async def _read(self, server: Address) -> Mapping[str, str]:
         try:
-            answer = await call(self._remoting, server, RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": NAMESPACE}, b"", API_TIMEOUT)
+            answer = await call(self._remoting, server, RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": PROXY_GROUPS}, b"", API_TIMEOUT)
         except RemoteRefused as error:
             if error.code != ResponseCode.QUERY_NOT_FOUND:
                 raise
@@ -84,5 +118,9 @@ class Numbering:
     async def _write(self, records: Mapping[Address, Mapping[str, str]], wanted: Mapping[str, int], server: Address) -> None:
         for name, number in wanted.items():
             if records[server].get(name) != str(number):
-                fields = {"namespace": NAMESPACE, "key": name, "value": str(number)}
+                fields = {"namespace": PROXY_GROUPS, "key": name, "value": str(number)}
                 await call(self._remoting, server, RequestCode.PUT_KV_CONFIG, fields, b"", API_TIMEOUT)
+
+
+def _is_forbidden(error: TrmqError) -> bool:
+    return isinstance(error, RemoteRefused) and error.code == ResponseCode.NO_PERMISSION

@@ -18,8 +18,6 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 from itertools import count
 
-NAMESPACE = "TRMQ_PROXY_GROUPS"
-"""In the key-value configuration: the number of each group, by its name."""
 FIRST_MASTER, GROUP_PORTS, VIP_STEP = 10, 20, 2
 MEMBER_STEPS = (0, 1, 4, 5, 8, 9, 12, 13, 16, 17)
 _NUMBERED_NAME = re.compile(r"(?:.*[-_])?(?:(?P<letter>[a-z])|(?P<digits>[0-9]{1,2}))")
@@ -42,6 +40,18 @@ def _sibling_number(name: str) -> int | None:
     """1 for `a-g2`, the second group of `trmq serve --groups`. These groups appear in the random order of their elections."""
     found = re.fullmatch(r".*-g([1-9][0-9]?)", name)
     return None if found is None else int(found[1]) - 1
+
+
+def numbers_by_name(names: Collection[str]) -> dict[str, int]:
+    """The numbers on which all proxies agree without a record: each follows from its group's name, and from no other of these names."""
+    claims: dict[int, list[str]] = {}
+    for name in names:
+        number = own_number(name)
+        if number is None:
+            number = _sibling_number(name)
+        if number is not None:
+            claims.setdefault(number, []).append(name)
+    return {claimants[0]: number for number, claimants in claims.items() if len(claimants) == 1}
 
 
 def recorded_numbers(records: Iterable[Mapping[str, str]]) -> dict[str, int]:

@@ -32,6 +32,7 @@ from .numbering import Numbering
 from .own_host import EVERYWHERE, OwnHost
 from .peers import Peers, route_addresses
 from .routes import Served
+from .signed_requests import SignedRequests
 from .stand_ins import StandIns
 from .watch import Watch
 
@@ -70,13 +71,14 @@ class Relay:
         budget = self._budget
         await self._own.look_up()
         async with trio.open_nursery() as nursery:
-            self._remoting = remoting = RemotingClient(host, nursery, on_request=self._notified, on_closed=self._name_server_closed)
+            self._remoting, remoting = self._pools(nursery)
             self._names = names = NameServers(host, remoting, [parse_address(one) for one in config.namesrv_addresses], 0, lambda: False)
-            self._watch = Watch(remoting, names, self._directory, self._peers, self._apply)
+            self._watch = Watch(self._remoting, names, self._directory, self._peers, self._apply)
             names.on_generation = self._switched
-            self._numbering = Numbering(remoting, names, self._directory, self._apply)
+            self._numbering = Numbering(self._remoting, names, self._directory, self._apply)
             stand_ins = StandIns(RemotingClient(host, nursery))
-            self._name_port = NamePort(remoting, names, self._served, config, stand_ins, self._is_spread)
+            signed = SignedRequests(host, nursery, config)
+            self._name_port = NamePort(remoting, names, self._served, config, stand_ins, self._is_spread, signed)
             self._address = await nursery.start(self._serve_name_port)
             dialler = Dialler(host, self._dial_failed, self._watch.hurry, self._directory.election_s)
             self.links = links = Links(host, config, budget, self._address[1], dialler, self._refused, stand_ins, self._is_off_route)
@@ -88,6 +90,14 @@ class Relay:
             nursery.start_soon(self._watch.run)
             nursery.start_soon(self._numbering.run)
             task_status.started(self._address)
+
+    def _pools(self, nursery: trio.Nursery) -> tuple[RemotingClient, RemotingClient]:
+        """The connections to the name servers: for the proxy's own requests, and for its clients' lookups, which it must never sign."""
+        user = self._config.inner_credentials
+        own = RemotingClient(self.host, nursery, on_request=self._notified, on_closed=self._name_server_closed, credentials=user)
+        if user is None:
+            return own, own
+        return own, RemotingClient(self.host, nursery, on_request=self._notified, on_closed=lambda at: self._names.disconnected(at))
 
     async def _serve_name_port(self, *, task_status: trio.TaskStatus[Address]) -> None:
         address, limits = (self._config.bind_address, self._config.remoting_listen_port), Limits.of(self._config)

@@ -23,6 +23,7 @@ from trmq.runtime.signals import Signal
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.route import WITH_DOWN, WITH_PROXIES, ClusterAndProxies, ProxyPoll
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command
 from trmq.wire.headers.route import TELL_NEW_MASTERS
 
 from .directory import Directory, Report
@@ -42,6 +43,8 @@ class Notices:
 
     asked: bool = False
     """The name server was asked to announce new masters on it."""
+    refuses_entry: bool = False
+    """It does not accept the user with which this proxy enters itself."""
 
 
 class Watch:
@@ -127,16 +130,27 @@ class Watch:
             fields = {"topic": AUTO_CREATE_TOPIC, TELL_NEW_MASTERS: "true"}
             await conn.request(RequestCode.GET_ROUTEINFO_BY_TOPIC, fields, timeout=API_TIMEOUT)
             notices.asked = True
-        fields, body = {WITH_DOWN: "true"}, b""
-        if self._peers.own is not None:
-            fields[WITH_PROXIES], body = "true", encode_body(ProxyPoll(self._peers.announced))
-        answer = await call(self._remoting, server, RequestCode.GET_BROKER_CLUSTER_INFO, fields, body, API_TIMEOUT)
-        cluster = decode_body(answer.body, ClusterAndProxies)
+        cluster = decode_body((await self._ask_for_cluster(server, notices)).body, ClusterAndProxies)
         self._peers.report(server, cluster.proxies)
         groups = cluster.broker_addr_table
         self._names.note(server, groups.values())
         stale = self._names.generations.stale(groups.values())
         return {name: group.broker_addrs for name, group in groups.items() if name not in stale}
+
+    async def _ask_for_cluster(self, server: Address, notices: Notices) -> Command:
+        """With this request, the proxy also enters itself into the list of proxies."""
+        code = RequestCode.GET_BROKER_CLUSTER_INFO
+        if self._peers.own is not None and not notices.refuses_entry:
+            body = encode_body(ProxyPoll(self._peers.announced))
+            try:
+                return await call(self._remoting, server, code, {WITH_DOWN: "true", WITH_PROXIES: "true"}, body, API_TIMEOUT)
+            except RemoteRefused as error:
+                if error.code != ResponseCode.NO_PERMISSION:
+                    raise
+                # The proxy's file has missed a change of the brokers' secret. Its own clients can still be served.
+                notices.refuses_entry = True
+                log.warning("name server %s:%d does not tell other proxies of this one: %s", *server, error)
+        return await call(self._remoting, server, code, {WITH_DOWN: "true"}, b"", API_TIMEOUT)
 
     def _failed(self, server: Address, error: TrmqError) -> None:
         self.server_lost(server)

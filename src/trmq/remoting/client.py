@@ -49,6 +49,8 @@ class Dialled:
     """As the caller gave it. It may have a host name, unlike `Connection.peer`."""
     broker_name: str | None = None
     """A trmq broker with authentication tells it together with its nonce."""
+    checks_users: bool = False
+    """The server has given a nonce. A pool without credentials asks for none."""
 
 
 class _Peer:
@@ -234,7 +236,7 @@ class RemotingClient:
             await trio.aclose_forcefully(stream)
 
     async def _get_nonce(self, peer: _Peer, conn: Connection) -> None:
-        """Callers get the connection after this. Only a trmq broker with authentication gives a nonce, and its name."""
+        """Callers get the connection after this. Only a trmq server that checks users gives a nonce. A broker adds its name."""
         try:
             told = (await conn.request(RequestCode.TRMQ_NONCE, timeout=self._connect_timeout)).ext
         except TrmqError as error:
@@ -244,6 +246,7 @@ class RemotingClient:
         assert self.credentials is not None
         conn.signer = Signer(self.credentials, told.get(NONCE, ""))
         conn.states[Dialled].broker_name = told.get(BROKER_NAME)
+        conn.states[Dialled].checks_users = bool(told.get(NONCE))
         peer.conn = conn
         peer.settled.set()
 

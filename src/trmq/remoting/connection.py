@@ -85,6 +85,8 @@ class Connection:
     language: str = ""  # of the peer's first frame
     scope: trio.CancelScope = attrs.Factory(trio.CancelScope)  # the reader runs in it
     signer: Signer | None = None
+    needs_user: bool = False
+    """Set this in `Service.opened`. At the limit of connections, a new one may then replace this one until `keep_place` is called."""
     take_run: Callable[[Connection, FrameRun], Any] | None = None
     """Set this together with `decoder.cut_run`. It handles the next frames of the run, and returns their answers: bytes, a list of
     `Deferred`, or None."""
@@ -118,6 +120,15 @@ class Connection:
         if kind not in self.states:
             self.states[kind] = kind()
         return self.states[kind]
+
+    def keep_place(self) -> None:
+        """From now on, no new connection replaces this one."""
+        self._budget.spoke(self)
+
+    async def hold_back(self, seconds: float) -> None:
+        """Let the current request wait, as a penalty. If memory runs short meanwhile, it counts like that of a peer that has stalled."""
+        self._budget.waits_for_peer(self)
+        await trio.sleep(seconds)
 
     # --- writing
 

@@ -126,7 +126,8 @@ class ConnectionReader:
         if not self._spoke:
             self._spoke, first = True, commands[0]
             conn.language = (first.command(0) if type(first) is FrameRun else first).language
-            self._hub.budget.spoke(conn)
+            if not conn.needs_user:
+                conn.keep_place()
         for number, command in enumerate(in_turn(commands), 1):
             if (after_run or size > CHECK_BYTES or not number % CHECK_EVERY) and (size > hub.limits.batch_bytes_max or hub.is_late):
                 ready, deferred = await self._deliver(ready, deferred)

@@ -20,8 +20,8 @@ class ProxyTable:
         self._entries: dict[Hashable, tuple[ProxyEntry, float]] = {}
         """By connection, with the time of its last poll. Each worker of a proxy has one."""
 
-    def poll(self, conn: Hashable, body: Buffer, now: float) -> list[ProxyEntry]:
-        """Take a `ProxyPoll`, and return all proxies. Raises `RemoteProtocolError`."""
+    def enter(self, conn: Hashable, body: Buffer, now: float) -> None:
+        """Take a `ProxyPoll`. Raises `RemoteProtocolError`."""
         entry = decode_body(body, ProxyPoll).entry if len(body) <= POLL_BYTES_MAX else None
         if entry is None:
             self.forget(conn)
@@ -29,6 +29,8 @@ class ProxyTable:
             raise RemoteProtocolError(f"a proxy cannot have the port {entry.port}")
         elif conn in self._entries or len(self._entries) < CONNECTIONS_MAX:
             self._entries[conn] = entry, now
+
+    def alive(self, now: float) -> list[ProxyEntry]:
         alive = {(one.host, one.port): one for one, heard_at in self._entries.values() if now < heard_at + SILENT_S}
         return sorted(alive.values(), key=lambda one: not one.steps)[:PROXIES_MAX]
 

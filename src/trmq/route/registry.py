@@ -335,9 +335,12 @@ class Registry:
 
     def delete_topic(self, topic: str, cluster: str | None = None) -> None:
         """Remove a topic, or its queues in one cluster. A broker that still has the topic will register it again."""
-        names = list(self.queues.topics.get(topic, ())) if cluster is None else list(self._clusters.get(cluster, ()))
-        for name in names:
+        for name in self.groups_with_topic(topic, cluster):
             self.queues.drop(topic, name)
+
+    def groups_with_topic(self, topic: str, cluster: str | None = None) -> list[str]:
+        """The broker groups that have queues of the topic: all, or those of one cluster."""
+        return [name for name in self.queues.topics.get(topic, ()) if cluster is None or name in self._clusters.get(cluster, ())]
 
     # ------------------------------------------------------------------------------------------------------ routes
     def route(self, topic: str) -> TopicRouteData | None:

@@ -5,6 +5,7 @@ are answered in between. Only three things wait: the write of a configuration fi
 liveness watch, which sleeps until the next broker times out.
 
 The name server stops when its disk fails at an operator's change. An invalid request gets an error answer, and its connection stays open.
+With clusterAuthenticationEnabled, `access.py` says which requests need a user.
 
 Source: `DefaultRequestProcessor`, `ClientRequestProcessor` of the name server, 5.4.0; ref:name-server#3 to #7.
 """
@@ -23,6 +24,8 @@ from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import Address, Host
 from trmq.remoting import Answer, Budget, Connection, Deferred, HandlerSteps, Limits, serve_remoting, server_budget
 from trmq.remoting.audit import Change, audited, fields_in, settings_in
+from trmq.remoting.authenticator import checked_user
+from trmq.remoting.configured_users import ConfiguredUsers
 from trmq.remoting.meter import RequestMeter
 from trmq.runtime.pacing import step_clock
 from trmq.tls import server_host
@@ -32,7 +35,9 @@ from trmq.wire.bodies.route import WITH_DOWN, WITH_PROXIES, ClusterAndProxies, T
 from trmq.wire.codes import VERSION_STANDARD_JSON, RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import route as headers
+from trmq.wire.signature import SIGNATURE
 
+from .access import ADVICE, is_public
 from .answers import encode_route
 from .broker_requests import BrokerRequests
 from .config_requests import ConfigRequests
@@ -56,7 +61,7 @@ CHANGES: dict[int, tuple[str, ...]] = {
     RequestCode.DELETE_KV_CONFIG: ("namespace", "key"),
     RequestCode.WIPE_WRITE_PERM_OF_BROKER: ("brokerName",),
     RequestCode.ADD_WRITE_PERM_OF_BROKER: ("brokerName",),
-    RequestCode.DELETE_TOPIC_IN_NAMESRV: ("topic", "clusterName"),
+    RequestCode.DELETE_TOPIC_IN_NAMESRV: ("topic", "clusterName", "trmqBrokerName"),
 }
 """Requests of operators, each with its fields for the audit log. A value of the KV table may be a secret."""
 
@@ -79,6 +84,7 @@ class NameServer:
         self._brokers = BrokerRequests(
             self.registry, self._watch, self._notifier.tell, lambda: self.kv.body(ORDER_TOPICS), self._masters.tell, self._configuration
         )
+        self._users = _accepted_users(host, self.config)
         self._ready_at = -math.inf
         self._handlers = self._table()
         self._disk_error: DiskFailed | None = None
@@ -117,10 +123,26 @@ class NameServer:
 
     # ---------------------------------------------------------------------------------------- the `Service` protocol
     def handle(self, conn: Connection, command: Command) -> Answer:
+        if command.code == RequestCode.TRMQ_NONCE and self._users is not None:
+            return self._users.tell_nonce(conn, command)
         handler = self._handlers.get(command.code)
         if handler is None:
             return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark=f" request type {command.code} not supported")
+        if self._users is not None and not is_public(command):
+            if self._is_deleted_already(command):
+                return _ok(command)
+            self._users.require(conn, command)
         return handler(conn, command) if command.code in AT_ONCE else self._in_steps(handler, conn, command)
+
+    def _is_deleted_already(self, command: Command) -> bool:
+        """Whether a tool deletes a topic that has no route, which changes nothing.
+
+        Any user with the right may delete a topic at the masters, which then remove its route. That user's tool still sends this request,
+        and would report its refusal as a failure. The name server cannot check that user."""
+        if command.code != RequestCode.DELETE_TOPIC_IN_NAMESRV or not command.ext.get(SIGNATURE):
+            return False
+        header = command.header(headers.DeleteTopicFromNamesrv)
+        return not self.registry.groups_with_topic(header.topic, header.cluster_name or None)
 
     def _in_steps(self, handler: Callable[[Connection, Command], Answer], conn: Connection, command: Command) -> HandlerSteps:
         """Handle a request in steps, because a large body or table may make it slow."""
@@ -133,7 +155,7 @@ class NameServer:
         if details is None:
             answer = handler(conn, command)
         else:
-            answer = audited(Change(conn, command, None, details), partial(handler, conn, command))
+            answer = audited(Change(conn, command, checked_user(command), details), partial(handler, conn, command))
         while isinstance(answer, Generator):
             with self._watch.not_listening(conn):
                 answer = yield from answer
@@ -147,7 +169,7 @@ class NameServer:
         self._disk_has_failed.set()
 
     def opened(self, conn: Connection) -> None:
-        pass
+        conn.needs_user = self._users is not None
 
     def closed(self, conn: Connection) -> None:
         self._masters.clients.pop(conn, None)
@@ -182,10 +204,13 @@ class NameServer:
         yield  # thousands of requests may wait here, so copy the table afterwards
         info = self.registry.cluster_info(with_down=command.ext.get(WITH_DOWN) == "true")
         if WITH_PROXIES in command.ext and command.body and not conn.closed:
-            proxies = self._proxies.poll(conn, command.body, trio.current_time())
+            if self._users is None or checked_user(command) is not None:
+                self._proxies.enter(conn, command.body, trio.current_time())
+            proxies = self._proxies.alive(trio.current_time())
             info = ClusterAndProxies(info.broker_addr_table, info.cluster_addr_table, proxies)
         body = yield from encode_in_steps(info, quoted_keys=command.version >= VERSION_STANDARD_JSON)
-        return _ok(command, body)
+        fields = None if self._users is None else {headers.CHECKS_USERS: "true"}
+        return encode_response(command, ResponseCode.SUCCESS, fields, body=body)
 
     def _list(
         self, enabled: Callable[[NamesrvConfig], bool], make: Callable[[Command], TopicList | fastjson.Steps[TopicList]]
@@ -214,7 +239,10 @@ class NameServer:
 
     def _delete_topic(self, conn: Connection, command: Command) -> bytes:
         header = command.header(headers.DeleteTopicFromNamesrv)
-        self.registry.delete_topic(header.topic, header.cluster_name or None)
+        if header.trmq_broker_name:
+            self.registry.queues.drop(header.topic, header.trmq_broker_name)
+        else:
+            self.registry.delete_topic(header.topic, header.cluster_name or None)
         return _ok(command)
 
     def _table(self) -> dict[int, Callable[[Connection, Command], Answer]]:
@@ -254,6 +282,14 @@ class NameServer:
             RequestCode.UPDATE_NAMESRV_CONFIG: self._configuration.update_config,
             RequestCode.GET_NAMESRV_CONFIG: self._configuration.get_config,
         }
+
+
+def _accepted_users(host: Host, config: NamesrvConfig) -> ConfiguredUsers | None:
+    """None if the name server takes changes from everybody. Raises `ConfigError`."""
+    if not config.cluster_authentication_enabled:
+        return None
+    config.require_inner_user("clusterAuthenticationEnabled")
+    return ConfiguredUsers(host, config.configured_users, advice=ADVICE, needs_stamp=config.signature_nonce_required)
 
 
 def _change_details(command: Command) -> dict[str, str] | None:

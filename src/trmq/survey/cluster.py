@@ -11,10 +11,12 @@ from trmq.client import Client
 from trmq.client.admin import BrokerInfo
 from trmq.client.core.master_check import unreached_masters
 from trmq.client.core.proxied import FROM_INSIDE
+from trmq.client.core.roster import known_groups
 from trmq.common.group_counts import GROUP_COUNT_FIELD
 from trmq.real_host import RealHost
 from trmq.wire.bodies.route import BrokerData
 
+from .advice import protection_advice
 from .elections import ask_controllers
 from .replication import describe
 from .reports import BrokerReport, ask_all, members_of
@@ -30,7 +32,8 @@ async def survey(mq: Client, broker: str | None) -> list[dict[str, Any]]:
 
     async with trio.open_nursery() as nursery:  # the brokers and the name servers of a silent site cost one timeout together
         nursery.start_soon(ask_brokers)
-        known, errors = await mq.admin.name_servers.groups()
+        listings, errors = await mq.admin.name_servers.listings()
+    known = known_groups(listings)
     running = {name for name, group in known.items() if (group.broker_addrs or group.trmq_hidden) and broker in (None, name)}
     if running - {info.broker_name for info in members}:  # a group has registered between the two questions
         members = await _members(mq, broker)
@@ -42,6 +45,10 @@ async def survey(mq: Client, broker: str | None) -> list[dict[str, Any]]:
     unreached = await unreached_masters(mq.admin.name_servers, mq.admin._instance.host.wall_ms())
     controllers = await ask_controllers(mq, [report.config for report in reports])
     groups = describe(reports, now_ms(), controllers, unreached, generations_of(known)) + down
+    for group in groups:
+        own_reports = [report for report in reports if report.info.broker_name == group["broker"]]
+        if advice := protection_advice(own_reports, listings, controllers.get(group["broker"])):
+            group["advice"] = advice
     for group in groups if broker is None else ():
         group["problems"] += _unregistered_siblings(group["broker"], reports, known)
     for group in groups if mq.admin._instance.proxied.has_proxy else ():

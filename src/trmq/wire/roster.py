@@ -17,6 +17,10 @@ RETIRED = "TRMQ_RETIRED"
 """The namespace of the groups that were once removed from the roster. It tells a client that remembers one not to wait for it."""
 GENERATIONS = "TRMQ_GENERATIONS"
 """The namespace in which trmq's name server saves the highest generation of each group. It reads it only at its start."""
+PROXY_GROUPS = "TRMQ_PROXY_GROUPS"
+"""The namespace in which proxies record the number of each group, which gives it its ports."""
+UNREACHED = "TRMQ_UNREACHED"
+"""The namespace in which proxies report the masters that they do not reach."""
 TOPICS_MAX, ENTRY_CHARS_MAX = 2_000, 60_000
 """A larger entry has no topics. It travels in a request's header, and a name server rewrites its whole file for each change."""
 

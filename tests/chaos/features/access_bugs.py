@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from support.seeded import Patch, bug
 from trmq.broker.services.access import guard, seal, users
+from trmq.remoting import authenticator
 from trmq.wire import signature
 from trmq.wire.bodies import decode_body, encode_body
 
@@ -11,13 +12,13 @@ from trmq.wire.bodies import decode_body, encode_body
 @bug("P-ACC-1")
 def body_is_not_signed(patch: Patch) -> None:
     original = signature.signature
-    for module in (signature, guard):
+    for module in (signature, authenticator):
         patch.setattr(module, "signature", lambda secret, values, body: original(secret, values, b""))
 
 
 @bug("P-ACC-1")
 def stamp_is_ignored(patch: Patch) -> None:
-    patch.setattr(guard.Guard, "_stamp_problem", lambda *args: None)
+    patch.setattr(signature.Stamps, "take", lambda *args: True)
 
 
 @bug("P-ACC-2")

@@ -9,10 +9,10 @@ from simulated.client.lab import NAMES, ClusterRig
 from simulated.controller.rig import start_controller
 from simulated.failover.group import MODES, Group
 from simulated.relay.rig import BOTH, MASTER_PORT, PORT, SECOND_NAMES, cluster
-from trmq.relay.ports import NAMESPACE
 from trmq.sim.disk import SimDisk
 from trmq.survey.cluster import survey
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.roster import PROXY_GROUPS
 
 
 async def test_a_change_reaches_all_name_servers_and_fails_while_one_is_down(autojump_clock):
@@ -37,7 +37,7 @@ async def test_a_name_server_without_its_disk_gets_the_numbers_back_at_once(auto
         lab.world.hosts["names"].next_disk = SimDisk()
         await lab.start_names()
         await trio.sleep(1)
-        assert lab.name_servers["names"].kv.get(NAMESPACE, "orders") == "0"
+        assert lab.name_servers["names"].kv.get(PROXY_GROUPS, "orders") == "0"
 
 
 async def test_two_proxies_that_start_together_agree_on_groups_that_start_together(autojump_clock, seed):

@@ -69,7 +69,7 @@ async def test_a_client_cannot_announce_a_proxy_through_another(autojump_clock):
         await lab.start_proxy(**ON_MACHINE)
         poll = encode_body(ProxyPoll(ProxyEntry(lab.ip("broker-a"), PORT, {"a": [10]})))
         await answers(await raw(lab, java(RequestCode.GET_BROKER_CLUSTER_INFO, 1, {WITH_PROXIES: "true"}, poll), port=PORT), 1)
-        known = lab.name_servers["names"]._proxies.poll("test", b"{}", trio.current_time())
+        known = lab.name_servers["names"]._proxies.alive(trio.current_time())
         assert [one.host for one in known] == [lab.ip("proxy")]
 
 

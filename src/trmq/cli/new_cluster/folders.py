@@ -42,6 +42,7 @@ class NewCluster:
     extra_names: Sequence[str] = ()
     has_users: bool = True
     has_tls: bool = True
+    has_sync_flush: bool = True
     root: Credentials = attrs.field(factory=lambda: new_user("root"))
     brokers: Credentials = attrs.field(factory=lambda: new_user("brokers"))
     application: Credentials = attrs.field(factory=lambda: new_user("app"))
@@ -71,6 +72,7 @@ class NewCluster:
             f"machineName={host}",
             f"brokerGroups={self.groups}",
             "storePathRootDir=store",
+            f"flushDiskType={'SYNC_FLUSH' if self.has_sync_flush else 'ASYNC_FLUSH'}",
         ]
         if self.has_tls:
             lines += [
@@ -85,6 +87,8 @@ class NewCluster:
                 "",
                 "authenticationEnabled=true",
                 "authorizationEnabled=true",
+                "clusterAuthenticationEnabled=true",
+                "consoleLoginRequired=true",
                 "bindRepliesToUser=true",
                 f"initAuthenticationUser={as_json(self.root, FIRST_USER)}",
                 f"innerClientAuthenticationCredentials={as_json(self.brokers, INNER_USER)}",

@@ -27,7 +27,13 @@ ExtraNames = Annotated[list[str] | None, Parameter(negative="", consume_multiple
 
 
 def init_cluster(
-    *machines: str, folder: Path = FOLDER, groups: int = 1, extra_name: ExtraNames = None, users: Switch = True, tls: Switch = True
+    *machines: str,
+    folder: Path = FOLDER,
+    groups: int = 1,
+    extra_name: ExtraNames = None,
+    users: Switch = True,
+    tls: Switch = True,
+    sync_flush: Switch = True,
 ) -> int:
     """Write a folder for each machine of a new cluster, one for applications, and one for the operator. It overwrites nothing.
 
@@ -44,9 +50,11 @@ def init_cluster(
     extra_name
         A further name or address for all certificates, such as a floating address; may be repeated.
     users
-        Each request needs a user and a password.
+        Brokers and the console need a user and a password. Name servers take changes only from the machines and the operator.
     tls
         All connections use TLS, with certificates of a new CA.
+    sync_flush
+        A send is acknowledged when a majority of the machines has it on the disk. So it outlasts a power cut of all machines.
     """
     if not 1 <= groups <= GROUPS_MAX:
         raise ConfigError(f"--groups {groups}: give a number from 1 to {GROUPS_MAX}")
@@ -54,7 +62,14 @@ def init_cluster(
         raise ConfigError("--extra-name is a name in the certificates, and --no-tls makes none: leave one of the two out")
     if tls:
         check_cryptography()
-    cluster = NewCluster(_machine_hosts(machines), groups, checked_hosts(extra_name or ()), users, tls)
+    cluster = NewCluster(
+        hosts=_machine_hosts(machines),
+        groups=groups,
+        extra_names=checked_hosts(extra_name or ()),
+        has_users=users,
+        has_tls=tls,
+        has_sync_flush=sync_flush,
+    )
     config = load_broker(cluster.machine_file(cluster.hosts[0])).config
     refuse_port_conflicts(config, groups, config.machine_namesrv_port)
     folder = folder.expanduser()
@@ -109,4 +124,6 @@ def _next_steps(cluster: NewCluster, config: BrokerConfig, folder: Path) -> list
         lines += ["", "Without users, anybody who reaches these ports can read and delete all messages."]
     if not cluster.has_tls:
         lines += ["", "Without TLS, anybody on the network can read messages and new passwords."]
+    if not cluster.has_sync_flush:
+        lines += ["", "Without the synchronous flush, a power cut of most machines at once can lose acknowledged messages."]
     return lines

@@ -69,10 +69,11 @@ async def _run_name_server(server: NameServer, port_setting: str, *, task_status
 
 
 def _name_server(config: BrokerConfig, folder: Path, namesrv_port: int) -> NameServer:
-    """A name server with the address and the TLS keys of the broker."""
+    """A name server with the address, the TLS keys and the configured users of the broker."""
     host = RealHost(folder / "namesrv")
     bind = config.resolved(host.name, host.local_ip()).bind_address
     # One of several name servers may be cut off while a topic is deleted.
     catching_up = {"deleteTopicWithBrokerRegistration": True} if config.is_machine else {}
     ns_config = load_namesrv(flags={"listen_port": namesrv_port, "bind_address": bind, **catching_up})
-    return NameServer(host, attrs.evolve(ns_config.config, **config.tls_values), origins=ns_config.origins)
+    with_broker_keys = attrs.evolve(ns_config.config, **config.tls_values, **config.name_server_values)
+    return NameServer(host, with_broker_keys, origins=ns_config.origins)

@@ -77,7 +77,7 @@ async def _serve(config: BrokerConfig, options: Namespace, orphaned: trio.Event,
     if grpc is None and not has_tls_links:  # else other tasks carry messages too
         give_copying_priority()
 
-    check = MasterCheck(configured_host(host, config), config.namesrv_addresses)
+    check = MasterCheck(configured_host(host, config), config.namesrv_addresses, config.inner_credentials)
 
     def problem() -> str:
         # The packaged file has a gRPC port. A proxy without any user that only serves remoting clients must not leave its balancer.

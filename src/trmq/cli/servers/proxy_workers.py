@@ -78,7 +78,7 @@ class Workers:
         host = RealHost(".")
         config = self._config.resolved(host.name, host.local_ip())
         # `server_host` also loads the certificate, whose end the metrics and /readyz report.
-        check = MasterCheck(server_host(host, config), config.namesrv_addresses)
+        check = MasterCheck(server_host(host, config), config.namesrv_addresses, config.inner_credentials)
         self._source = WorkersSource(config.broker_cluster_name, host.name, lambda: check.unreached)
         ports, monitoring = SharedPorts(host, self._count), Monitoring(config)
         nodes = plan_workers(config, self._options, self._count, ports.descriptor)

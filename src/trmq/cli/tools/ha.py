@@ -256,6 +256,8 @@ def show_groups(groups: Sequence[Mapping[str, Any]]) -> None:
             if deleted := member.get("deletions"):
                 last = f"the last {ago(deleted['last_ms'], now_ms())}: {deleted['last']}"
                 print(f"{group['broker']}: member {member['id']} had {deleted['count']} deletions of unexpired or unread data, {last}")
+    for advice in dict.fromkeys(sentence for group in groups for sentence in group.get("advice", ())):
+        print(f"advice: {advice}")
 
 
 def rows(groups: Sequence[Mapping[str, Any]], now: int) -> tuple[list[dict[str, Any]], list[dict[str, Any]], list[dict[str, Any]]]:

@@ -14,6 +14,7 @@ from trmq.client.core.parallel import ask_each
 from trmq.client.core.proxied import FROM_INSIDE
 from trmq.client.core.scopes import open_scope
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
+from trmq.remoting import Dialled
 from trmq.route.controller_client import ASK_S, ControllerClient
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.controller import BrokerReplicasInfo, EpochEntryCache, ReplicasInfo
@@ -36,6 +37,8 @@ class ControllerReport:
     groups: dict[str, ReplicasInfo] = attrs.field(factory=dict)
     error: str = ""
     is_hidden: bool = False
+    open_nodes: tuple[str, ...] = ()
+    """The nodes that answer without checking users. Only a client with a user can tell."""
 
 
 def controller_addresses(config: Mapping[str, str]) -> tuple[str, ...]:
@@ -184,9 +187,14 @@ class Elections:
         code, body = RequestCode.CONTROLLER_GET_SYNC_STATE_DATA, json.dumps(list(groups)).encode()
         try:
             answer = await self._at_controller(addresses, lambda controller: controller.ask(code, None, body))
-            return ControllerReport(nodes, decode_body(answer.body, BrokerReplicasInfo).replicas_info_table)
+            infos = decode_body(answer.body, BrokerReplicasInfo).replicas_info_table
         except TrmqError as error:
             return ControllerReport(nodes, error=str(error))
+        return ControllerReport(nodes, infos, open_nodes=tuple(filter(self._is_open, told)))
+
+    def _is_open(self, address: str) -> bool:
+        conn = self._instance.remoting.connected(address)
+        return conn is not None and conn.signer is not None and not conn.states[Dialled].checks_users
 
     async def forget(self, addresses: Sequence[str], cluster: str, group: str, broker_id: int) -> None:
         """Remove the id of a broker from the controller. It refuses while that broker is alive.

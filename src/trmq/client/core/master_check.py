@@ -14,6 +14,7 @@ from math import inf
 import msgspec
 import trio
 
+from trmq.credentials import Credentials
 from trmq.errors import ConnectionLost, TrmqError
 from trmq.host import Host
 from trmq.remoting import RemotingClient, parse_address
@@ -21,13 +22,13 @@ from trmq.route.views import MASTER_ID
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import ClusterInfo, KVTable
 from trmq.wire.codes import RequestCode
+from trmq.wire.roster import UNREACHED
 
 from .name_servers import NameServers
 from .parallel import ask_each
 
 logger = logging.getLogger("trmq.relay")
 
-NAMESPACE = "TRMQ_UNREACHED"
 CHECK_S, ASK_S = 2.0, 2.0
 HUNG_UP_S = 60.0
 FAILURES = 2
@@ -49,7 +50,7 @@ async def unreached_masters(names: NameServers, now_ms: int) -> dict[str, Unreac
     """The valid reports, by broker group."""
     found: dict[str, Unreached] = {}
     with suppress(TrmqError):  # also if there is none
-        answer = await names.ask(RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": NAMESPACE}, timeout=ASK_S)
+        answer = await names.ask(RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": UNREACHED}, timeout=ASK_S)
         for group, text in decode_body(answer.body, KVTable).table.items():
             with suppress(msgspec.DecodeError, RecursionError):
                 found[group] = msgspec.json.decode(text, type=Unreached)
@@ -57,7 +58,10 @@ async def unreached_masters(names: NameServers, now_ms: int) -> dict[str, Unreac
 
 
 class MasterCheck:
-    def __init__(self, host: Host, name_servers: Sequence[str]) -> None:
+    """A name server that checks users takes the reports only with `credentials`, the brokers' user."""
+
+    def __init__(self, host: Host, name_servers: Sequence[str], credentials: Credentials | None = None) -> None:
+        self._credentials = credentials
         self._host, self._addresses = host, [parse_address(one) for one in name_servers]
         self.unreached: dict[str, Unreached] = {}
         self._failures = Counter[str]()
@@ -69,7 +73,8 @@ class MasterCheck:
         """Check until cancelled. No event reports a link that has fallen silent."""
         async with trio.open_nursery() as nursery:
             self._remoting = RemotingClient(self._host, nursery, connect_timeout=ASK_S)
-            self._names = NameServers(self._host, self._remoting, self._addresses, 0, lambda: False)
+            to_name_servers = RemotingClient(self._host, nursery, connect_timeout=ASK_S, credentials=self._credentials)
+            self._names = NameServers(self._host, to_name_servers, self._addresses, 0, lambda: False)
             while True:
                 await trio.sleep(CHECK_S)
                 with suppress(TrmqError):
@@ -106,7 +111,7 @@ class MasterCheck:
         for group in sorted(self._told_at.keys() - self.unreached.keys()):
             with suppress(TrmqError):
                 if now < self._told_at[group] + VALID_MS / 1000:
-                    await self._names.ask_all(RequestCode.DELETE_KV_CONFIG, {"namespace": NAMESPACE, "key": group})
+                    await self._names.ask_all(RequestCode.DELETE_KV_CONFIG, {"namespace": UNREACHED, "key": group})
                 del self._told_at[group]
         for group, report in self.unreached.items():
             if group not in self._told_at:
@@ -114,4 +119,4 @@ class MasterCheck:
             if now >= self._told_at.get(group, -inf) + RENEW_S:
                 self._told_at[group], value = now, msgspec.json.encode(report).decode()
                 with suppress(TrmqError):
-                    await self._names.ask_all(RequestCode.PUT_KV_CONFIG, {"namespace": NAMESPACE, "key": group, "value": value})
+                    await self._names.ask_all(RequestCode.PUT_KV_CONFIG, {"namespace": UNREACHED, "key": group, "value": value})

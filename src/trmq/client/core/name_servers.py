@@ -22,13 +22,13 @@ from trmq.wire.bodies.route import WITH_DOWN, WITH_SILENT, BrokerData, KVTable, 
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.frame import GRPC_PORT
-from trmq.wire.headers.route import TELL_NEW_MASTERS
+from trmq.wire.headers.route import CHECKS_USERS, TELL_NEW_MASTERS
 from trmq.wire.roster import DRAINED, RETIRED, ROSTER, RosterEntry, retirement
 
 from .calls import API_TIMEOUT, call
 from .generations import Generations
 from .parallel import NO_ANSWER, ask_each, ask_first
-from .roster import Listing, Roster
+from .roster import Listing, Roster, known_groups
 from .routes import without_groups
 from .unsupported import OnlyApacheProxy, is_of_apache_proxy
 
@@ -211,7 +211,7 @@ class NameServers:
             is_only_enrolled = entry == RosterEntry(entry.cluster)
             if is_only_enrolled and not groups[name].broker_addrs and await self._is_drained(address, name):
                 del groups[name]
-        return Listing(address, groups, entries, cluster.proxy)
+        return Listing(address, groups, entries, cluster.proxy, checks_users=CHECKS_USERS in answer.ext)
 
     async def _is_drained(self, address: Address, name: str) -> bool:
         try:
@@ -295,8 +295,7 @@ class NameServers:
         """For monitoring: wait for every name server. Returns the broker groups by name, and the errors by address. A group has no
         addresses if no name server lists a broker of it."""
         listings, errors = await self.listings()
-        listed = [entry for listing in listings for entry in listing.groups.items()]
-        return dict(sorted(listed, key=lambda entry: (entry[1].generation, len(entry[1].broker_addrs)))), errors
+        return known_groups(listings), errors
 
     async def forget(self, group: BrokerData) -> None:
         """Let every name server forget a group that is down. Raises the first failure."""

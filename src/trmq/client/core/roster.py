@@ -19,6 +19,14 @@ class Listing(NamedTuple):
     groups: Mapping[str, BrokerData]
     entries: Mapping[str, RosterEntry]
     proxy: ProxyFacts | None = None
+    checks_users: bool = False
+    """It takes changes only from servers and the operator."""
+
+
+def known_groups(listings: Sequence[Listing]) -> dict[str, BrokerData]:
+    """Each group by its name, as the name server with its latest generation and its most brokers lists it."""
+    listed = [entry for listing in listings for entry in listing.groups.items()]
+    return dict(sorted(listed, key=lambda entry: (entry[1].generation, len(entry[1].broker_addrs))))
 
 
 class Roster:

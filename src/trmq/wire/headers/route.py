@@ -10,7 +10,9 @@ import msgspec
 from .base import Header, Int32, Int64
 
 VIA_PROXY = "trmqViaProxy"
-"""The proxy adds this field to a change that it passes to the name servers."""
+"""The proxy adds this field to a change that it passes to the name servers. Its value is empty, so Apache's signature stays valid."""
+CHECKS_USERS = "trmqChecksUsers"
+"""A field of the answer to 106, if the name server takes changes only from servers and the operator."""
 TELL_NEW_MASTERS = "tellNewMasters"
 """A field of a route request, trmq only: the client wants TRMQ_NEW_MASTERS on this connection."""
 
@@ -190,6 +192,8 @@ class DeleteTopicFromNamesrv(Header):
 
     topic: str
     cluster_name: str | None = None
+    trmq_broker_name: str | None = None
+    """A master that has deleted the topic removes only the queues of its own group."""
 
 
 class RegisterTopic(Header):

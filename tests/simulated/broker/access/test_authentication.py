@@ -60,7 +60,7 @@ async def test_an_altered_request_is_refused(autojump_clock: MockClock) -> None:
         for name in fields:
             assert (await raw.ask(310, fields | {name: fields[name] + "1"}, b"hi")).code == DENIED, name
         assert (await raw.ask(310, fields, b"ho")).code == DENIED
-        assert (await raw.ask(310, fields | {"Signature": "checked by the broker"}, b"hi")).code == DENIED
+        assert (await raw.ask(310, fields | {"Signature": "checked by the server"}, b"hi")).code == DENIED
         assert [(await raw.ask(310, fields, b"hi")).code for _ in range(2)] == [0, 0], "Apache's signature has no nonce"
 
 

@@ -10,7 +10,6 @@ Source: ref:features#5.1, #5.2, #A3. Upholds P-ACC-1, P-ACC-2, P-ACC-5.
 
 from __future__ import annotations
 
-import hmac
 import logging
 import math
 from collections import Counter
@@ -25,9 +24,10 @@ from trmq.config.fields import parse_codes
 from trmq.errors import RemoteProtocolError
 from trmq.host import Host
 from trmq.remoting import Connection
+from trmq.remoting.authenticator import UNKNOWN_USER, Authenticator, Proofs, checked_user
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.command import FIELDS_MAX, Command
-from trmq.wire.signature import ACCESS_KEY, NOT_AUTHENTICATED, SIGNATURE, Stamps, is_stamped, new_nonce, signature, signed_values
+from trmq.wire.command import Command
+from trmq.wire.signature import ACCESS_KEY, NOT_AUTHENTICATED
 
 from .client_ids import ClientIds
 from .policy import SUPER, Need, on_topic
@@ -37,9 +37,6 @@ logger = logging.getLogger("trmq.access")
 
 QUIET_S = 10.0
 """After a log line, further refusals of its kind are only counted for this time."""
-CHECKED = "".join(("checked", " by the broker"))  # an object that no decoder returns
-"""Replaces a valid signature. So a request that had to wait is not taken for a replay, and one that is relayed to a consumer does not give
-the signature away."""
 _OF_MEMBERS = "HEART_BEAT GET_CONSUMER_LIST_BY_GROUP LOCK_BATCH_MQ PULL_MESSAGE LITE_PULL_MESSAGE POP_MESSAGE UPDATE_CONSUMER_OFFSET"
 OF_MEMBERS = frozenset(RequestCode[name] for name in _OF_MEMBERS.split())
 """A consumer that is refused one of these cannot go on."""
@@ -47,18 +44,16 @@ NOT_AUTHORIZING = "policies have no effect, and every user may do everything: se
 
 
 @attrs.define
-class Session(Stamps):
+class Session:
     subscribers: set[str] = attrs.Factory(set)
     """The users that have sent heartbeats or consumed on the connection."""
-    signers: set[tuple[str, bytes]] = attrs.field(factory=set, repr=False)
-    """Each user and password that has signed a request."""
 
 
 class Guard:
     def __init__(self, host: Host, config: BrokerConfig, users: UserTable) -> None:
-        self._host, self._users = host, users
+        self._users = users
+        self._authenticator = Authenticator(host, needs_stamp=config.signature_nonce_required)
         self.authenticates, self.authorizes = config.authentication_enabled, config.authorization_enabled
-        self._needs_stamp = config.signature_nonce_required
         self.unsigned_codes, self.open_codes = parse_codes(config.authentication_whitelist), parse_codes(config.authorization_whitelist)
         self.sessions: dict[Connection, Session] = {}
         self.client_ids = ClientIds()
@@ -76,14 +71,11 @@ class Guard:
     # --- who
 
     def nonce(self, conn: Connection) -> str:
-        session = self.sessions[conn]
-        if not session.nonce:
-            session.nonce = new_nonce(self._host)
-        return session.nonce
+        return self._authenticator.nonce(conn)
 
     def authenticate(self, conn: Connection, command: Command) -> Account:
-        """Raises `RemoteProtocolError`."""
-        found = self.identify(conn, command)
+        """The user who signed the request. Raises `RemoteProtocolError`, and `WouldBlock` to delay a guess."""
+        found = self._authenticator.slow_down_guesses(conn, command, self.identify)
         if isinstance(found, str):
             self._count("Authentication", conn, command, found)
             if command.code in OF_MEMBERS:
@@ -94,39 +86,20 @@ class Guard:
 
     def identify(self, conn: Connection, command: Command) -> Account | str:
         """The user who signed the request, or the reason for the log why there is none. A second call gives the same result."""
-        fields = command.ext
-        name, given = fields.get(ACCESS_KEY, ""), fields.get(SIGNATURE, "")
+        name = command.ext.get(ACCESS_KEY, "")
         account = self._users.account(name)
-        if given is CHECKED:
-            problem = None
-        elif not given or len(fields) > FIELDS_MAX:
-            problem = "it is not signed"
-        else:
-            values = signed_values(fields, command.version)
-            problem = f"the signature of {name} is wrong"
-            secrets = account.secrets if account else (b"",)
-            for secret in secrets if len(secrets) > 1 else secrets * 2:  # a refusal takes as long for an unknown user as for any other
-                if hmac.compare_digest(given.encode(), signature(secret, values, command.body)) and account:
-                    self.sessions[conn].signers.add((name, secret))
-                    problem = self._stamp_problem(conn, command, values)
-                    break
-        if given and account is None:  # the name may be a password in the wrong place
-            sealed = f"{name} was sealed with other innerClientAuthenticationCredentials"
-            problem = sealed if name in self._users.table else "its user is unknown"
-        if account is None or problem:
-            return problem or "it is not signed"
-        fields[SIGNATURE] = CHECKED
+        problem = self._authenticator.problem(conn, command, () if account is None else account.secrets)
+        if problem == UNKNOWN_USER and name in self._users.table:
+            return f"{name} was sealed with other innerClientAuthenticationCredentials"
+        if problem is not None:
+            return problem
+        assert account is not None
         return account if account.user.enabled else f"{name} is disabled"
-
-    def _stamp_problem(self, conn: Connection, command: Command, values: bytes) -> str | None:
-        if not is_stamped(values, command.body):
-            return "it has no nonce (signatureNonceRequired)" if self._needs_stamp else None
-        fresh = self.sessions[conn].take(command.code, command.ext, values)
-        return None if fresh else f"it repeats or alters a request of {command.ext[ACCESS_KEY]}"
 
     def caller(self, command: Command) -> Account | None:
         """The user who signed a request that has passed the gate."""
-        return self._users.account(command.ext[ACCESS_KEY]) if command.ext.get(SIGNATURE) is CHECKED else None
+        name = checked_user(command)
+        return None if name is None else self._users.account(name)
 
     # --- what
 
@@ -192,7 +165,7 @@ class Guard:
 
     def _disconnect(self, name: str, passwords: Set[bytes]) -> None:
         for conn, session in self.sessions.items():
-            if name in session.subscribers and any((name, password) in session.signers for password in passwords):
+            if name in session.subscribers and any((name, password) in conn.state_of(Proofs).signers for password in passwords):
                 conn.close_soon(f"the rights of {name} have changed", logging.DEBUG)
 
     # --- refusals

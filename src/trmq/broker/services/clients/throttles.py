@@ -18,8 +18,8 @@ from typing import NamedTuple, TypeAlias
 
 import trio
 
-from trmq.broker.base.bucket import Bucket
 from trmq.broker.tables.groups import GroupTable
+from trmq.common.bucket import Bucket
 from trmq.host import Address
 from trmq.remoting import Connection
 from trmq.wire.limits import NO_LIMIT, TURN_S, TURN_WAIT_S, GroupLimit

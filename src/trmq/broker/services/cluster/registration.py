@@ -6,6 +6,9 @@ Each name server has its own task, so a slow or dead one does not delay the othe
 s. In between, it sends changed topics at once. After a failure it retries with growing pauses. After a lost connection it registers
 everything again, because the name server then forgets the broker. A clean stop unregisters the broker everywhere.
 
+The tool that deletes a topic also removes its route. But a name server that checks users knows only the operator, so there the master
+removes the route itself.
+
 Source: ref:name-server#2; `BrokerOuterAPI#registerBrokerAll`, `BrokerController#registerBrokerAll`.
 """
 
@@ -14,7 +17,7 @@ from __future__ import annotations
 import logging
 import math
 import zlib
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -26,7 +29,7 @@ from trmq.common.record import CRC_MASK
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError, TrmqError
 from trmq.host import Address, Host
-from trmq.remoting import Answer, Connection, RemotingClient, parse_address
+from trmq.remoting import Answer, Connection, Dialled, RemotingClient, parse_address
 from trmq.remoting.lookup import ServerNames, has_names
 from trmq.replica.standing.identity import last_led_group
 from trmq.runtime.signals import Signal
@@ -35,7 +38,7 @@ from trmq.wire.bodies import body_pieces, decode_body
 from trmq.wire.bodies.route import DataVersion, KVTable, RegisterBrokerBody, TopicConfigSerializeWrapper
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.headers.route import RegisterBroker, RegisterBrokerResponse, UnregisterBroker
+from trmq.wire.headers.route import DeleteTopicFromNamesrv, RegisterBroker, RegisterBrokerResponse, UnregisterBroker
 
 logger = logging.getLogger("trmq.broker")
 
@@ -74,6 +77,8 @@ class Link:
         self.generation = 0
         """The group's highest, by the latest answer."""
         self._pending: dict[str, None] = {}
+        self._deleted: dict[str, None] = {}
+        """The topics whose routes the name server still has to remove."""
         self._all_at = -math.inf
         """When everything is registered next."""
         self._due = Signal()
@@ -88,6 +93,16 @@ class Link:
         self._pending.update(dict.fromkeys(topics))
         self._changes += 1
         self._due.set()
+
+    def tell_deleted(self, topics: Iterable[str]) -> None:
+        self._deleted.update(dict.fromkeys(topics))
+        self.tell(())
+
+    @property
+    def checks_users(self) -> bool:
+        """Whether the name server is connected, and takes changes only from servers and the operator."""
+        conn = self.owner.client.connected(self.address) if self.registered else None
+        return conn is not None and conn.states[Dialled].checks_users
 
     async def told(self) -> None:
         """Wait at most 3 s until the name server has all changes passed to `tell`. Returns at once if the broker is not registered."""
@@ -138,6 +153,7 @@ class Link:
         self.waits_since = min(self.waits_since, trio.current_time())
         try:
             await self._send(await self._collect(topics))
+            await self._remove_routes()
         except (TrmqError, OSError) as error:
             if str(error) != self.last_error:
                 logger.warning("not registered at name server %s, trying again: %s", self.address, error)
@@ -151,6 +167,16 @@ class Link:
         self.waits_since, self.accepted_at = math.inf, trio.current_time()
         self.last_error = None
         return True
+
+    async def _remove_routes(self) -> None:
+        """Remove this group's queues from the routes of its deleted topics."""
+        owner = self.owner
+        for topic in list(self._deleted):
+            # The topic may have been created again meanwhile, here or at the next master.
+            if topic not in owner.topics.table and not owner.config.is_slave and self.checks_users:
+                header = DeleteTopicFromNamesrv(topic, trmq_broker_name=owner.config.broker_name)
+                await owner.client.request(self.address, RequestCode.DELETE_TOPIC_IN_NAMESRV, header, timeout=owner.timeout_s)
+            del self._deleted[topic]
 
     async def _collect(self, topics: list[str] | None) -> TopicConfigSerializeWrapper:
         owner = self.owner
@@ -356,6 +382,14 @@ class Registration:
         names = list(topics)
         for link in self.links:
             link.tell(names)
+
+    async def topics_deleted(self, topics: Sequence[str]) -> None:
+        """Remove the routes of these topics at the name servers that check users. Waits like `told`."""
+        links = [link for link in self.links if link.checks_users]
+        for link in links:
+            link.tell_deleted(topics)
+        if links:
+            await self.told()
 
     async def told(self) -> None:
         """Wait until every reachable name server has routes for the topics passed to `topics_changed`."""

@@ -11,10 +11,10 @@ import math
 import attrs
 import trio
 
-from trmq.broker.base.bucket import Bucket
 from trmq.broker.services.access.guard import Guard
 from trmq.broker.services.access.users import UserTable
 from trmq.broker.tables.topics import TopicTable
+from trmq.common.bucket import Bucket
 from trmq.errors import RemoteProtocolError
 from trmq.message import RETRY_PREFIX, TRACE_TOPIC
 from trmq.wire.codes import RequestCode, ResponseCode

@@ -15,6 +15,7 @@ from trmq.broker.services.write.send_limits import SendLimits
 from trmq.config import BrokerConfig
 from trmq.config.fields import parse_codes
 from trmq.remoting import Answer, Connection, Deferred, HandlerSteps, Service
+from trmq.remoting.authenticator import has_proved_user
 from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -69,6 +70,8 @@ class Gate:
 
     def opened(self, conn: Connection) -> None:
         self._guard.sessions[conn] = Session()
+        # With a white list, a client without a user may be a real one.
+        conn.needs_user = self._guard.authenticates and not self._guard.unsigned_codes
         self._port.opened(conn)
         if not RUN_CODES.isdisjoint(self._elsewhere):
             conn.decoder.cut_run = None
@@ -106,6 +109,8 @@ class Gate:
         guard, code = self._guard, command.code
         if code in self._unsigned:
             return True
+        if not has_proved_user(conn, command):  # `handle` slows down a guess
+            return False
         account = guard.identify(conn, command)
         if isinstance(account, str):
             return False

@@ -13,6 +13,7 @@ from trmq.broker.base.turns import finished
 from trmq.broker.features.retention.service import TopicRetention
 from trmq.broker.services.changes.base import Changes
 from trmq.broker.services.clients.holds import HoldDriver
+from trmq.broker.services.cluster.registration import Registration
 from trmq.broker.services.stats import BrokerStats
 from trmq.broker.tables import offsets
 from trmq.broker.tables.deletion import PATH, DeletedTopics
@@ -40,6 +41,7 @@ class TopicRemover(Protocol):
     metadata: Metadata
     nursery: trio.Nursery
     offsets: OffsetTable
+    registration: Registration
     stats: BrokerStats
     store: Store
     topics: TopicTable
@@ -48,14 +50,16 @@ class TopicRemover(Protocol):
 async def delete_topics(broker: TopicRemover, names: Iterable[str], *, unused: bool = False) -> None:
     """Delete topics with their queues and offsets, durably, here and on the slaves. `unused` keeps topics that are created again meanwhile.
     Raises `RemoteProtocolError`, and deletes nothing, if the offset file cannot be written."""
+    topics = list(names)
     if broker.changes.commits_first and not unused:
         await broker.changes.check()
-        await _delete_committed(broker, list(names))
+        await _delete_committed(broker, topics)
     else:
         async with broker.deleted.turn:
-            await _delete_all(broker, list(names), unused)
+            await _delete_all(broker, topics, unused)
     with trio.CancelScope(shield=True):
         await broker.changes.shared(PATH)
+    await broker.registration.topics_deleted(topics)
 
 
 async def _delete_committed(broker: TopicRemover, names: list[str]) -> None:

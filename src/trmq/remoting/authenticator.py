@@ -1,0 +1,146 @@
+"""`Authenticator`: checks the signatures of requests, for every kind of server. `wire/signature.py` describes them.
+
+The caller knows the users: a broker has a table of them, and the other servers have those of their configuration.
+
+Upholds P-ACC-1.
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TypeVar
+
+import attrs
+import trio
+
+from trmq.common.guesses import Guesses
+from trmq.host import Host, WouldBlock
+from trmq.remoting.connection import Connection
+from trmq.wire.command import FIELDS_MAX, Command
+from trmq.wire.signature import ACCESS_KEY, SIGNATURE, Stamps, is_stamped, new_nonce, signature, signed_values
+
+User = TypeVar("User")
+
+CHECKED = "".join(("checked", " by the server"))  # an object that no decoder returns
+"""Replaces a valid signature. So a request that had to wait is not taken for a replay, and one that is relayed to a consumer does not give
+the signature away."""
+NOT_SIGNED = "it is not signed"
+UNKNOWN_USER = "its user is unknown"
+
+
+@attrs.define
+class Proofs(Stamps):
+    """What one connection has proved, and where its current request stands."""
+
+    signers: set[tuple[str, bytes]] = attrs.field(factory=set, repr=False)
+    """Each user and password that has signed a request."""
+    password: bytes = attrs.field(default=b"", repr=False)
+    """The one that has signed the latest valid request."""
+    users: set[str] = attrs.Factory(set)
+    """The users whose latest request was accepted."""
+    has_failed: bool = False
+    has_waited_for_check: bool = False
+    delayed_refusal: str | None = None
+    """The reason for refusing the current request, while that waits."""
+
+
+class Authenticator:
+    """With `needs_stamp`, it refuses the signatures that can be replayed."""
+
+    def __init__(self, host: Host, *, needs_stamp: bool = False) -> None:
+        self._host = host
+        self._needs_stamp = needs_stamp
+        self._guesses = Guesses()
+
+    def nonce(self, conn: Connection) -> str:
+        proofs = conn.state_of(Proofs)
+        if not proofs.nonce:
+            proofs.nonce = new_nonce(self._host)
+        return proofs.nonce
+
+    def problem(self, conn: Connection, command: Command, passwords: Sequence[bytes]) -> str | None:
+        """Check the request against its user's passwords. Returns the reason for the log if it is not valid.
+
+        An unknown user has no passwords. A second call gives the same result."""
+        fields = command.ext
+        given = fields.get(SIGNATURE, "")
+        if given is CHECKED:
+            return None if passwords else UNKNOWN_USER
+        if not given or len(fields) > FIELDS_MAX:
+            return NOT_SIGNED
+        values = signed_values(fields, command.version)
+        password = _matching_password(given, values, command, passwords)
+        if not passwords:  # the reason has no name, because that may be a password in the wrong place
+            return UNKNOWN_USER
+        name = fields.get(ACCESS_KEY, "")
+        if password is None:
+            return f"the signature of {name} is wrong"
+        proofs = conn.state_of(Proofs)
+        proofs.signers.add((name, password))
+        proofs.password = password
+        if is_stamped(values, command.body):
+            if not proofs.take(command.code, fields, values):
+                return f"it repeats or alters a request of {name}"
+        elif self._needs_stamp:
+            return "it has no nonce (signatureNonceRequired)"
+        fields[SIGNATURE] = CHECKED
+        return None
+
+    def slow_down_guesses(self, conn: Connection, command: Command, identify: Callable[[Connection, Command], User | str]) -> User | str:
+        """The result of `identify`: the request's user, or the reason why it has none. `common/guesses.py` explains the delays.
+
+        Raises `WouldBlock` for a delay. The reader then handles the same request again, and no other one of its connection before."""
+        proofs = conn.state_of(Proofs)
+        if proofs.delayed_refusal is not None:
+            reason = proofs.delayed_refusal
+            proofs.delayed_refusal = None
+            return reason
+        if not command.ext.get(SIGNATURE):  # it guesses nothing
+            return identify(conn, command)
+        name = command.ext.get(ACCESS_KEY, "")
+        is_new_user = name not in proofs.users
+        if is_new_user:
+            self._wait_for_check(conn, proofs)
+        found = identify(conn, command)
+        if isinstance(found, str):
+            proofs.users.discard(name)
+            self._wait_for_refusal(conn, proofs, found)
+        elif is_new_user:
+            proofs.users.add(name)
+            conn.keep_place()
+        return found
+
+    def _wait_for_check(self, conn: Connection, proofs: Proofs) -> None:
+        if proofs.has_waited_for_check:
+            proofs.has_waited_for_check = False
+        elif delay_s := self._guesses.delay_of_check(conn.peer[0], trio.current_time()):
+            proofs.has_waited_for_check = True
+            raise WouldBlock(partial(conn.hold_back, delay_s))
+
+    def _wait_for_refusal(self, conn: Connection, proofs: Proofs, reason: str) -> None:
+        delay_s = self._guesses.failed(conn.peer[0], trio.current_time(), is_first_of_connection=not proofs.has_failed)
+        proofs.has_failed = True
+        if delay_s:
+            proofs.delayed_refusal = reason
+            raise WouldBlock(partial(conn.hold_back, delay_s))
+
+
+def has_proved_user(conn: Connection, command: Command) -> bool:
+    """Whether the connection's latest request of this user was accepted. Only then may a check bypass `slow_down_guesses`."""
+    return command.ext.get(ACCESS_KEY) in conn.state_of(Proofs).users
+
+
+def checked_user(command: Command) -> str | None:
+    """The name of the user whose signature was found valid. None if the server has not checked one."""
+    return command.ext.get(ACCESS_KEY) if command.ext.get(SIGNATURE) is CHECKED else None
+
+
+def _matching_password(given: str, values: bytes, command: Command, passwords: Sequence[bytes]) -> bytes | None:
+    """A refusal always takes two digests. So its time does not tell whether the user exists, or is changing its password."""
+    candidates = passwords if len(passwords) > 1 else [*(passwords or [b""])] * 2
+    for password in candidates:
+        if hmac.compare_digest(given.encode(), signature(password, values, command.body)) and passwords:
+            return password
+    return None
