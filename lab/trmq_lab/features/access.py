@@ -23,9 +23,9 @@ from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
 from trmq.wire.headers.send import SendMessageV2
 from trmq.wire.signature import NONCE, Signer
 from trmq_lab.features.play import Feature, Run
-from trmq_lab.taps.network_tap import PORT
+from trmq_lab.taps.network_tap import NAMES, PORT
 from trmq_specs.features import access
-from trmq_specs.features.access import Consumed, Inspected, RightChanging, RightConfirmed, SendBegan, SendEnded
+from trmq_specs.features.access import ChangeAsked, Consumed, Inspected, RightChanging, RightConfirmed, SendBegan, SendEnded
 
 TOPIC, SECRET = "Vault", "-secret"
 SEND = SendMessageV2("p", TOPIC, "TBW102", 1, 0, 0, 0, 0, "")
@@ -33,11 +33,19 @@ ROOT = Credentials("root", f"root{SECRET}")
 CONFIG = {
     "authentication_enabled": True,
     "authorization_enabled": True,
+    "cluster_authentication_enabled": True,
     "inner_client_authentication_credentials": f'{{"accessKey":"root","secretKey":"root{SECRET}"}}',
 }
 ACTIONS = {"writer": "Pub", "reader": "Sub"}
 UNSIGNED = ("grpc_pop", "grpc_transactions", "order", "proxy", "retries", "moving")
 """The clients of these stories have no credentials, and a new broker group would lack the users."""
+FALSE_BROKER = {"clusterName": "c", "brokerName": "a", "brokerId": "0", "brokerAddr": "false:10911", "haServerAddr": "false:10912"}
+CHANGES = {
+    RequestCode.WIPE_WRITE_PERM_OF_BROKER: {"brokerName": "a"},
+    RequestCode.REGISTER_BROKER: FALSE_BROKER,
+    RequestCode.DELETE_TOPIC_IN_NAMESRV: {"topic": TOPIC},
+    RequestCode.PUT_KV_CONFIG: {"namespace": "ORDER_TOPIC_CONFIG", "key": TOPIC, "value": "a:1"},
+}
 ASK_S, HOLD_MS = 8.0, 5_000
 
 
@@ -116,6 +124,17 @@ class Story:
             fields = signer.sign(RequestCode.SEND_MESSAGE_V2, fields_of(SEND), b"original" if kind == "altered" else body)
             await self.ask("", RequestCode.SEND_MESSAGE_V2, SEND if kind == "unsigned" else fields, body)
 
+    async def change_routes(self) -> None:
+        """A stranger, and a user of the brokers, ask the name server for changes."""
+        while True:
+            await self.pause(2.0)
+            code = self.rng.choice(list(CHANGES))
+            # A user may repeat the deletion of a topic that has no route, as after the name server's restart.
+            sender = "" if code == RequestCode.DELETE_TOPIC_IN_NAMESRV else self.rng.choice(("", "writer"))
+            with suppress(TrmqError):
+                answer = await self._pools[sender].request((NAMES, 9876), code, CHANGES[code], timeout=ASK_S)
+                self.run.note(ChangeAsked(code.name, sender, refused=answer.code == ResponseCode.NO_PERMISSION))
+
     async def read(self, user: str, hold_ms: int) -> None:
         """Without `hold_ms` it returns at the queue's end."""
         offset, flags = 0, PULL_SUBSCRIPTION | (PULL_SUSPEND if hold_ms else 0)
@@ -159,6 +178,7 @@ async def story(run: Run) -> None:
         for user in ("writer", "root"):
             nursery.start_soon(told.write, user)
         nursery.start_soon(told.forge)
+        nursery.start_soon(told.change_routes)
         nursery.start_soon(told.read, "reader", HOLD_MS)
         await run.strike()
         await trio.sleep(10)

@@ -11,6 +11,7 @@ from typing import Any
 import trio
 
 from trmq.config import BrokerConfig, ControllerConfig, NamesrvConfig
+from trmq.config.access import OF_NAME_SERVER
 from trmq.controller.service import Controller
 from trmq.relay import Relay
 from trmq.route import NameServer
@@ -35,6 +36,8 @@ class Testbed(Supervisor):
         self.groups: dict[str, Servers] = {}
         self.retired: dict[str, Servers] = {}
         self._config = config
+        self._protection = {key: value for key, value in config.items() if key in OF_NAME_SERVER}
+        """The brokers' keys that name servers and controllers have too."""
         self._homes: dict[str, Servers] = {}
         self._names: NameServer | None = None
         self._proxy: Relay | None = None
@@ -107,7 +110,7 @@ class Testbed(Supervisor):
             return self._homes[node].new_broker(host)
         if node in self.controllers:
             peers = self.peers(self.controllers, CONTROLLER_PORT)
-            controller = Controller(host, ControllerConfig(controller_peers=peers, controller_self_id=f"n{node[1:]}"))
+            controller = Controller(host, ControllerConfig(controller_peers=peers, controller_self_id=f"n{node[1:]}", **self._protection))
             vars(controller.state)["apply"] = partial(self._apply, host, controller, controller.state.apply)
             return controller
         if node == "proxy":
@@ -115,7 +118,7 @@ class Testbed(Supervisor):
             return self._proxy
         if self.observer:
             self.note(NameServerStarted(node, trio.current_time()))
-        self._names = NameServer(host, NamesrvConfig(bind_address=NAMES))
+        self._names = NameServer(host, NamesrvConfig(bind_address=NAMES, **self._protection))
         return self._names
 
     async def stop_proxy(self, down_s: float) -> None:

@@ -4,6 +4,8 @@ A broker with `authenticationEnabled` and `authorizationEnabled` serves a reques
 allow it. An operator changes a user at the master. The change is *confirmed* when the master has answered it with success and without a
 warning. Until then, a request may meet the old rights or the new ones.
 
+With `clusterAuthenticationEnabled`, a name server takes a change only from the brokers' user and from the operator.
+
 Sources: ref:features#5.1, #5.2.
 
 **Not promised**:
@@ -11,7 +13,7 @@ Sources: ref:features#5.1, #5.2.
 - That a signature of Apache's clients is valid only once. It has no nonce.
 - That traffic is secret, or that answers are genuine. That needs TLS.
 - That a slave or a former master which is cut off from its group knows a change.
-- Any protection of name servers.
+- That routes, the names of topics and the addresses of brokers are secret. A name server tells them to everybody.
 """
 
 from __future__ import annotations
@@ -62,6 +64,15 @@ class SendEnded(FeatureEvent):
 class Consumed(FeatureEvent):
     id: str
     user: str
+
+
+@dataclass(frozen=True)
+class ChangeAsked(FeatureEvent):
+    """A name server has answered the `request` for a change, from a `sender` that is neither a server nor the operator."""
+
+    request: str
+    sender: str
+    refused: bool
 
 
 @dataclass(frozen=True)
@@ -185,3 +196,17 @@ def nothing_after_revocation(history: History) -> Witnesses:
     for event, rights in steps(history):
         if isinstance(event, Consumed):
             yield event, event.id not in rights.hidden[event.user]
+
+
+@clause(
+    "P-ACC-6",
+    "A name server with clusterAuthenticationEnabled refuses to close a broker group, to register a broker, to remove a route and to "
+    "write its key-value configuration, unless the brokers' user or the operator has signed the request.",
+    source=SIGNATURES,
+    mutants=("name_server_checks_no_change",),
+    upstream="a name server checks no users",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def routes_stay_protected(history: History) -> Witnesses:
+    return ((event, event.refused) for event in history.events if isinstance(event, ChangeAsked))

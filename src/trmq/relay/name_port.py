@@ -112,9 +112,9 @@ class NamePort(Service):
         if len(conn.jobs) >= self._jobs_max:  # an application that starts may ask for hundreds of routes, and a name server refuses none
             raise WouldBlock(partial(conn.jobs.fewer_than, self._jobs_max))
         if command.code in CHANGES:
-            return Job(partial(self._ask_all, self._signed.pool_for(conn, command), command))
+            return self._signed.job(conn, command, self._ask_all)
         if command.code in READS and not is_public(command):
-            return Job(partial(self._ask_for_configuration, self._signed.pool_for(conn, command), command))
+            return self._signed.job(conn, command, self._ask_for_configuration)
         return Job(partial(self._handlers[command.code], conn, command))
 
     async def _route(self, conn: Connection, command: Command) -> bytes:

@@ -11,15 +11,23 @@ Neither kind shares a connection with the lookups of routes. A name server delay
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from functools import partial
+
 import trio
 
 from trmq.config import BrokerConfig
 from trmq.credentials import Credentials
+from trmq.errors import RemoteRefused
 from trmq.host import Host
-from trmq.remoting import Connection, RemotingClient
+from trmq.remoting import Connection, Job, RemotingClient
 from trmq.remoting.configured_users import ConfiguredUsers
+from trmq.route.access import ADVICE
 from trmq.wire.command import Command
-from trmq.wire.signature import ACCESS_KEY
+from trmq.wire.signature import ACCESS_KEY, NOT_AUTHENTICATED, STAMP
+
+NOT_THROUGH_THIS_PROXY = "this proxy does not know your user, so as the operator give the command the addresses of the name servers"
+Ask = Callable[[RemotingClient, Command], Awaitable[bytes]]
 
 
 class SignedRequests:
@@ -30,10 +38,19 @@ class SignedRequests:
         self._unchanged = RemotingClient(host, nursery)
         self._signing: dict[Credentials, RemotingClient] = {user: RemotingClient(host, nursery, credentials=user) for user in known}
 
-    def pool_for(self, conn: Connection, command: Command) -> RemotingClient:
-        """Raises `WouldBlock` to delay a guess."""
+    def job(self, conn: Connection, command: Command, ask: Ask) -> Job:
+        """The job that calls `ask` with the right connections. Raises `WouldBlock` to delay a guess."""
         if command.ext.get(ACCESS_KEY, "") not in self.users:
-            return self._unchanged
+            return Job(partial(self._for_unknown_user, command, ask))
         signer = self.users.signer(conn, command)
         # With a wrong password, a name server that checks no users still serves the request, and any other refuses it.
-        return self._unchanged if isinstance(signer, str) else self._signing[signer]
+        return Job(partial(ask, self._unchanged if isinstance(signer, str) else self._signing[signer], command))
+
+    async def _for_unknown_user(self, command: Command, ask: Ask) -> bytes:
+        try:
+            return await ask(self._unchanged, command)
+        except RemoteRefused as error:
+            # The operator runs `trmq ha retire` through the proxy of an application, and would look for a mistake in the password.
+            if STAMP in command.ext and NOT_AUTHENTICATED in (error.remark or ""):
+                raise RemoteRefused(error.code, f"{ADVICE}; {NOT_THROUGH_THIS_PROXY}") from None
+            raise

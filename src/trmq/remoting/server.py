@@ -74,9 +74,7 @@ class Admission:
 
         when_proxied(stream, take_ends)
         for silent in budget.enter(conn):
-            silent.close_soon(
-                f"there are {budget.connections_max} connections, the limit, and it has sent no request yet, or none of a user"
-            )
+            silent.close_soon(f"there are {budget.connections_max} connections, the limit, and it has sent no request or shown no user")
         return conn
 
 

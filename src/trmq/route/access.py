@@ -2,6 +2,8 @@
 
 A name server does not know the users of applications, and some clients do not sign their lookups. So whatever a client needs to find its
 brokers is public: routes, the names of topics, and the addresses of brokers.
+
+Upholds P-ACC-6.
 """
 
 from __future__ import annotations

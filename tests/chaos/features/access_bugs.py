@@ -5,6 +5,7 @@ from __future__ import annotations
 from support.seeded import Patch, bug
 from trmq.broker.services.access import guard, seal, users
 from trmq.remoting import authenticator
+from trmq.route import service
 from trmq.wire import signature
 from trmq.wire.bodies import decode_body, encode_body
 
@@ -58,3 +59,8 @@ def password_is_not_sealed(patch: Patch) -> None:
 @bug("P-ACC-5")
 def held_pull_outlives_its_right(patch: Patch) -> None:
     patch.setattr(guard.Guard, "_disconnect", lambda *args: None)
+
+
+@bug("P-ACC-6")
+def name_server_checks_no_change(patch: Patch) -> None:
+    patch.setattr(service, "is_public", lambda command: True)

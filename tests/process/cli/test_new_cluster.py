@@ -62,6 +62,24 @@ def test_each_secret_is_only_where_it_is_needed_and_only_its_owner_reads_it():
         assert {(path.stat().st_mode & 0o777, path.parent.stat().st_mode & 0o777) for path in found} == {(0o600, 0o700)}
 
 
+@pytest.mark.parametrize(
+    ("flags", "expected"),
+    [("", (True, True, "SYNC_FLUSH")), ("--no-sync-flush", (True, True, "ASYNC_FLUSH")), ("--no-users", (False, False, "SYNC_FLUSH"))],
+)
+def test_each_protection_is_on_unless_a_flag_declines_it(flags, expected):
+    init(f"mq1 mq2 mq3 {flags}")
+    config = loaded("mq2").config
+    assert (config.cluster_authentication_enabled, config.console_login_required, config.flush_disk_type) == expected
+
+
+def test_a_machines_file_without_the_protections_keeps_its_meaning():
+    init()
+    file = TOP / "mq1/trmq.conf"
+    file.write_text(re.sub(r"(?m)^(clusterAuthenticationEnabled|consoleLoginRequired|flushDiskType)=.*", "", file.read_text()))
+    config = loaded("mq1").config
+    assert (config.cluster_authentication_enabled, config.console_login_required, config.flush_disk_type) == (False, False, "ASYNC_FLUSH")
+
+
 def test_a_second_init_changes_nothing():
     init()
     before = files()

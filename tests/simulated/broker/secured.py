@@ -10,21 +10,28 @@ from trmq.credentials import Credentials
 from trmq.remoting import RemotingClient
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.access import AclInfo, PolicyEntryInfo, PolicyInfo, UserInfo
-from trmq.wire.codes import RequestCode
+from trmq.wire.codes import VERSION, RequestCode
 from trmq.wire.command import Command
+from trmq.wire.signature import signature, signed_values
 
 ROOT, INNER = Credentials("root", "root-secret"), Credentials("inner", "inner-secret")
-SECURED: dict[str, Any] = {
-    "authentication_enabled": True,
-    "authorization_enabled": True,
+USERS: dict[str, Any] = {
     "init_authentication_user": '{"username":"root","password":"root-secret"}',
     "inner_client_authentication_credentials": '{"accessKey":"inner","secretKey":"inner-secret"}',
 }
+SECURED = USERS | {"authentication_enabled": True, "authorization_enabled": True}
+PROTECTED = USERS | {"cluster_authentication_enabled": True}
+"""For name servers."""
 DENIED = 16
 
 
 def user(name: str) -> Credentials:
     return Credentials(name, f"{name}-secret")
+
+
+def as_apache(fields: dict[str, str], body: bytes = b"", who: Credentials = ROOT) -> dict[str, str]:
+    fields = fields | {"AccessKey": who.access_key}
+    return fields | {"Signature": signature(who.secret_key.encode(), signed_values(fields, VERSION), body).decode()}
 
 
 async def signing(lab: BrokerRig | ClusterRig, credentials: Credentials | None, broker: str = "a", port: int = 10911) -> Client:

@@ -149,6 +149,23 @@ async def test_the_secret_changes_while_the_controller_checks_none(autojump_cloc
         await until(lambda: not made[made.others(master)[0]].is_slave, 30)
 
 
-def test_a_controller_cannot_authenticate_without_the_secret():
+@pytest.mark.parametrize("key", ["controller_authentication_enabled", "cluster_authentication_enabled"])
+def test_a_controller_cannot_authenticate_without_the_secret(key):
     with pytest.raises(ConfigError, match="needs innerClientAuthenticationCredentials"):
-        Controller(object(), ControllerConfig(controller_authentication_enabled=True))
+        Controller(object(), ControllerConfig(**{key: True}))
+
+
+@pytest.mark.parametrize(
+    ("key", "serves_operator"), [("cluster_authentication_enabled", True), ("controller_authentication_enabled", False)]
+)
+async def test_only_the_key_for_the_whole_cluster_lets_the_operator_use_a_controller(autojump_clock, key, serves_operator):
+    """One file may serve all servers. With the older key, its initAuthenticationUser was meant only for the brokers."""
+    operator = {"init_authentication_user": '{"username":"boss","password":"boss-secret"}'}
+    async with group("vote", start=False) as empty:
+        lab = empty.lab
+        address = await start_controller(lab.world, lab.nursery, **SECRET, **operator, **{key: True})
+        served = []
+        for user in None, Credentials("boss", "guess"), Credentials("boss", "boss-secret"), USER:
+            pool = RemotingClient(lab.world.host("admin"), lab.nursery, credentials=user)
+            served.append((await pool.request(address, RequestCode.GET_CONTROLLER_CONFIG)).code == ResponseCode.SUCCESS)
+        assert served == [False, False, serves_operator, True]

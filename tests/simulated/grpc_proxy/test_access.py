@@ -1,6 +1,7 @@
 """Signatures and policies."""
 
 from functools import partial
+from itertools import count
 
 import pytest
 import trio
@@ -11,8 +12,9 @@ from trmq import Credentials
 from trmq.broker.serving.server.refusals import refuse_leaving
 from trmq.cli.servers.proxy import proxy_settings
 from trmq.config import load_broker
-from trmq.errors import ConnectionLost
+from trmq.errors import ConnectionLost, RequestTimeout
 from trmq.grpc import schema as pb
+from trmq.grpc.http2 import framed
 from trmq.grpc.service import SUB, TABLE
 from trmq.wire.codes import RequestCode
 from trmq.wire.signature import is_grpc_signature
@@ -137,3 +139,42 @@ async def test_another_broker_checks_the_user_while_one_changes_its_role(autojum
             usual, broker.handlers = broker.handlers, {**broker.handlers, RequestCode.AUTH_GET_USER: refuse_leaving}
             await client.call("Heartbeat")
             broker.handlers = usual
+
+
+async def keep_guessing(client, refusals, numbers):
+    """Each call has another signature, like those of Rust's client."""
+    for number in numbers:
+        client.sign(Credentials("ann", f"guess-{number}"))
+        with refused("UNAUTHORIZED"):
+            await client.call("Heartbeat")
+        refusals.append(number)
+
+
+@pytest.mark.parametrize("clients", [1, 20])
+async def test_guesses_are_slow_and_hinder_no_client_at_their_address(autojump_clock, seed, clients):
+    """One client has twenty calls open, or twenty clients have one each."""
+    refusals, numbers = [], count()
+    async with guarded(seed) as (rig, _), trio.open_nursery() as nursery:
+        for number in range(20):
+            nursery.start_soon(keep_guessing, rig.client(f"guesser-{number % clients}", alive=False), refusals, numbers)
+        for second in range(10):
+            await trio.sleep(1)
+            correct = rig.client(f"correct-{second}", alive=False)
+            correct.sign(ANN, f"20260101T00000{second}Z")
+            with trio.fail_after(0.1):
+                await correct.call("Heartbeat")
+        nursery.cancel_scope.cancel()
+    assert 50 < len(refusals) < 150
+
+
+async def test_a_right_guess_waits_behind_the_wrong_ones_of_its_client(autojump_clock, seed):
+    async with guarded(seed) as (rig, _):
+        guesser = rig.client("guesser", alive=False)
+        for number in range(100):
+            guesser.sign(Credentials("ann", f"guess-{number}"))
+            (await guesser.open("Heartbeat")).write(framed(pb.GroupRequest()), end=True)  # it does not wait for the refusal
+        guesser.sign(ANN, "20260101T000001Z")
+        with pytest.raises(RequestTimeout):
+            await guesser.call("Heartbeat")
+        await trio.sleep(10)
+        await guesser.call("Heartbeat")

@@ -9,21 +9,16 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker.harness import running, send_header
-from simulated.broker.secured import DENIED, ROOT, SECURED, create, member, signing, user
+from simulated.broker.secured import DENIED, ROOT, SECURED, as_apache, create, member, signing, user
 from trmq.config import load_broker
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError
-from trmq.wire.codes import VERSION, RequestCode
+from trmq.wire.codes import RequestCode
 from trmq.wire.command import fields_of
-from trmq.wire.signature import NONCE, STAMP, Signer, signature, signed_values
+from trmq.wire.signature import NONCE, STAMP, Signer, signed_values
 
 GET_TOPIC, DELETE_TOPIC = RequestCode.GET_TOPIC_CONFIG, RequestCode.DELETE_TOPIC_IN_BROKER
 INNER = 'innerClientAuthenticationCredentials={"accessKey":"a","secretKey":"hush"}\n'
-
-
-def as_apache(fields: dict[str, str], body: bytes = b"", who: Credentials = ROOT) -> dict[str, str]:
-    fields = fields | {"AccessKey": who.access_key}
-    return fields | {"Signature": signature(who.secret_key.encode(), signed_values(fields, VERSION), body).decode()}
 
 
 def test_signatures_equal_those_of_apache() -> None:

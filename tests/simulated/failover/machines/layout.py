@@ -7,13 +7,14 @@ from contextlib import asynccontextmanager
 import trio
 
 import trmq
-from simulated.broker.secured import ROOT, SECURED, user
+from simulated.broker.secured import PROTECTED, ROOT, SECURED, user
 from simulated.client.lab import SMALL, ClusterRig
 from simulated.failover.group import until
 from trmq.broker.service import Broker
 from trmq.broker.serving.switching.hand_over import drain
 from trmq.cli.servers.group_keys import name_of
 from trmq.config import BrokerConfig, NamesrvConfig
+from trmq.config.access import OF_NAME_SERVER
 from trmq.route import NameServer
 from trmq.sim.world import World
 from trmq.survey.cluster import survey
@@ -27,7 +28,7 @@ class Machines:
 
     def __init__(self, lab, groups, authority):
         self.lab, self.world, self.groups = lab, lab.world, groups
-        self.keys = dict(SECURED) if authority else {}
+        self.keys = SECURED | PROTECTED if authority else {}
         self.brokers = {machine: {} for machine in MACHINES}
         self._hosts = {machine: [] for machine in MACHINES}
         self._hardware = dict.fromkeys(MACHINES, 0)
@@ -40,7 +41,8 @@ class Machines:
         return await self.lab.nodes.serve(host.name, make)
 
     async def start(self, machine):
-        names = NamesrvConfig(bind_address="0.0.0.0", delete_topic_with_broker_registration=True, **self._tls)
+        users = {key: value for key, value in self.keys.items() if key in OF_NAME_SERVER}
+        names = NamesrvConfig(bind_address="0.0.0.0", delete_topic_with_broker_registration=True, **self._tls, **users)
         await self._serve(machine, "names", lambda host: NameServer(host, names))
         for number in range(1, self.groups + 1):
             await self._start_voter(machine, number)

@@ -1,0 +1,147 @@
+"""The proxy before name servers with clusterAuthenticationEnabled. It lends no user, and needs none for its clients' routes."""
+
+from __future__ import annotations
+
+import logging
+
+import pytest
+import trio
+
+from simulated.broker.secured import DENIED, PROTECTED, ROOT, SECURED, USERS, as_apache, user
+from simulated.relay.rig import BOTH, MASTER_PORT, PORT, SECOND_NAMES, cluster
+from trmq.credentials import Credentials
+from trmq.relay.signed_requests import NOT_THROUGH_THIS_PROXY
+from trmq.remoting import RemotingClient
+from trmq.wire.bodies.route import WITH_PROXIES
+from trmq.wire.codes import RequestCode
+from trmq.wire.roster import PROXY_GROUPS
+
+PUT = RequestCode.PUT_KV_CONFIG
+ENTRY = {"namespace": "n", "key": "k", "value": "v"}
+ON_A_MACHINE = SECURED
+BESIDE_AN_APPLICATION = {"access_key": "app", "secret_key": user("app").secret_key}
+
+
+def pool(lab, credentials=None):
+    return RemotingClient(lab.world.host("client"), lab.nursery, credentials=credentials)
+
+
+async def ask(lab, credentials, code, fields=None):
+    return (await pool(lab, credentials).request((lab.ip("proxy"), PORT), code, fields)).code
+
+
+def values(lab):
+    return [server.kv.get("n", "k") for server in lab.name_servers.values()]
+
+
+@pytest.mark.parametrize("keys", [ON_A_MACHINE, BESIDE_AN_APPLICATION, {}])
+async def test_only_the_operators_password_changes_the_name_servers(autojump_clock, keys):
+    async with cluster(**PROTECTED) as lab:
+        await lab.start_names("second", SECOND_NAMES, **PROTECTED)
+        await lab.start_proxy(**BOTH, **keys)
+        for sender in None, user("app"), Credentials("root", "guess"):
+            assert await ask(lab, sender, PUT, ENTRY) == DENIED
+            assert await ask(lab, sender, RequestCode.GET_NAMESRV_CONFIG) == DENIED
+        assert values(lab) == [None, None]
+        assert await ask(lab, None, PUT, as_apache(ENTRY)) == 0, "as mqadmin signs"
+        assert values(lab) == ["v", "v"]
+        assert await ask(lab, None, RequestCode.GET_KV_CONFIG, ENTRY) == DENIED
+        assert await ask(lab, None, RequestCode.GET_KV_CONFIG, as_apache(ENTRY)) == 0
+
+
+@pytest.mark.parametrize("keys", [ON_A_MACHINE, {"access_key": ROOT.access_key, "secret_key": ROOT.secret_key}])
+async def test_trmqs_client_passes_a_proxy_that_knows_its_user(autojump_clock, keys):
+    async with cluster(**PROTECTED) as lab:
+        await lab.start_names("second", SECOND_NAMES, **PROTECTED)
+        await lab.start_proxy(**BOTH, **keys)
+        assert await ask(lab, ROOT, PUT, ENTRY) == 0
+        assert values(lab) == ["v", "v"]
+
+
+async def test_the_operator_is_told_to_go_round_a_proxy_that_does_not_know_that_user(autojump_clock):
+    async with cluster(**PROTECTED) as lab:
+        await lab.start_proxy(**BESIDE_AN_APPLICATION)
+        answer = await pool(lab, ROOT).request((lab.ip("proxy"), PORT), PUT, ENTRY)
+        assert (answer.code, NOT_THROUGH_THIS_PROXY in answer.remark) == (DENIED, True)
+
+
+async def test_name_servers_without_the_key_take_changes_through_a_proxy_with_users_as_before(autojump_clock):
+    async with cluster() as lab:
+        await lab.start_proxy(**ON_A_MACHINE)
+        for sender in None, user("ann"), Credentials("root", "former"), ROOT:
+            assert await ask(lab, sender, PUT, ENTRY) == 0
+
+
+@pytest.mark.parametrize("keys", [ON_A_MACHINE, {}])
+@pytest.mark.parametrize(
+    ("code", "fields"), [(PUT, ENTRY), (RequestCode.GET_KV_CONFIG, ENTRY), (RequestCode.GET_BROKER_CLUSTER_INFO, {WITH_PROXIES: "true"})]
+)
+async def test_a_guesser_delays_no_lookup_of_another_client(autojump_clock, keys, code, fields):
+    async with cluster(**PROTECTED) as lab:
+        await lab.start_broker("a", **SECURED)
+        await lab.start_proxy(**keys)
+        guesser = await lab.client(PORT)
+        for number in range(60):
+            guesser.conn.oneway(code, as_apache(fields, who=Credentials("root", f"guess-{number}")))
+        for _ in range(10):
+            await trio.sleep(0.2)
+            with trio.fail_after(0.05):
+                assert await lab.ports() == {("a", 0): MASTER_PORT}
+
+
+async def test_guessing_at_the_proxy_is_slow(autojump_clock):
+    async with cluster(**PROTECTED) as lab:
+        await lab.start_proxy(**ON_A_MACHINE)
+        guesser, began = await lab.client(PORT), trio.current_time()
+        for number in range(200):
+            guesser.conn.oneway(PUT, as_apache(ENTRY, who=Credentials("root", f"guess-{number}")))
+        assert (await guesser.ask(PUT, as_apache(ENTRY))).code == 0
+        assert trio.current_time() - began > 15
+
+
+async def test_a_proxy_without_the_secret_uses_the_numbers_that_names_give_and_waits_for_the_others(autojump_clock, caplog):
+    """Another proxy could give "orders" another number, and "shop-c" claims that of "c". A client would then reach the wrong group."""
+    async with cluster(**PROTECTED) as lab:
+        for name in "a", "a-g2", "c", "shop-c", "orders":
+            await lab.start_broker(name, **SECURED)
+        await lab.start_proxy(**BESIDE_AN_APPLICATION)
+        assert await lab.ports() == {("a", 0): MASTER_PORT, ("a-g2", 0): MASTER_PORT + 20}
+        await trio.sleep(60)
+        warnings = [record for record in caplog.records if record.levelno >= logging.WARNING]
+        assert len([one for one in warnings if one.name == "trmq.access"]) == 1, "it asks only once"
+        assert [one.args[0] for one in warnings if PROXY_GROUPS in one.message] == ["c", "orders", "shop-c"]
+        await lab.start_proxy("other", **ON_A_MACHINE)
+        assert len(await lab.ports()) == 5
+        assert await lab.ports() == await lab.ports("other")
+
+
+@pytest.mark.parametrize(("secret", "is_listed"), [("inner-secret", True), ("former", False)])
+async def test_a_proxy_with_a_former_secret_still_serves_its_clients(autojump_clock, secret, is_listed):
+    inner = USERS["inner_client_authentication_credentials"].replace("inner-secret", secret)
+    async with cluster(**PROTECTED) as lab:
+        await lab.start_broker("a", **SECURED)
+        await lab.start_proxy(bind_address=lab.ip("proxy"), inner_client_authentication_credentials=inner)
+        async with lab.connect(credentials=ROOT) as mq, mq.producer() as producer:
+            assert (await producer.send("T", b"x")).status.name == "SEND_OK"
+        assert bool(lab.name_servers["names"]._proxies.alive(trio.current_time())) == is_listed
+
+
+async def test_a_misconfigured_client_hinders_no_other_client_of_the_proxy(autojump_clock):
+    """The broker sees both at the proxy's address."""
+
+    async def keep_failing():
+        wrong = pool(lab, Credentials("root", "former"))
+        while True:
+            assert (await wrong.request((lab.ip("proxy"), MASTER_PORT), RequestCode.SEND_MESSAGE_V2, timeout=30)).code == DENIED
+
+    async with cluster(**PROTECTED) as lab, trio.open_nursery() as nursery:
+        await lab.start_broker("a", **SECURED)
+        await lab.start_proxy(**ON_A_MACHINE)
+        for _ in range(30):
+            nursery.start_soon(keep_failing)
+        for _ in range(20):
+            await trio.sleep(1)
+            with trio.fail_after(0.1):
+                async with lab.connect(credentials=ROOT) as mq, mq.producer() as producer:
+                    assert (await producer.send("T", b"x")).status.name == "SEND_OK"
+        nursery.cancel_scope.cancel()
