@@ -40,19 +40,19 @@ ROUTE_POLL_S, PATIENCE_S, LOOK_S = 30, 150, 0.5
 
 
 class Shop(Application):
-    """One client that connects in one way."""
+    """One client that connects in one way. `prefix` are words before its command."""
 
-    def __init__(self, cluster: WholeMachines, client: str, way: str, *, has_tls: bool) -> None:
+    def __init__(self, cluster: WholeMachines, client: str, way: str, *, has_tls: bool, prefix: Sequence[str] = ()) -> None:
         self.client, self.way, self.subject = client, way, "Steady" if client == "java" else "EveryWay"
         machines = [one.ip if client in ("go", "grpc") else one.name for one in cluster]  # these two take no list of host names
         port = 8081 if client == "grpc" else 9876 if way == "names" else 9900
         address = ";".join(f"{host}:{port}" for host in {"beside": ["127.0.0.1"], "floating": [FLOATING]}.get(way, machines))
         file, ca_file = load_client(cluster.applications_file, {}).config, cluster.folder / "applications/ca.pem"
         ways = ("sync", "selector") if client == "java" else ("sync",)
-        arguments, prefix = [str(PAUSE_MS), ",".join(ways), file.access_key, file.secret_key], []
+        arguments = [str(PAUSE_MS), ",".join(ways), file.access_key, file.secret_key]
         if has_tls and way != "beside":
             keys = "enable=true", "test.mode.enable=false", "client.authServer=true", f"client.trustCertPath={ca_file}"
-            prefix = ["env", f"JAVA_TOOL_OPTIONS={' '.join(f'-Dtls.{key}' for key in keys)}"]
+            prefix = [*prefix, "env", f"JAVA_TOOL_OPTIONS={' '.join(f'-Dtls.{key}' for key in keys)}"]
             arguments.append(str(ca_file))
         super().__init__(client, f"{client}-{way}", address, cluster.home / f"{client}-{way}", *arguments, prefix=prefix)
         self.ways = ways

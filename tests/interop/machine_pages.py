@@ -13,7 +13,6 @@ import socket
 import ssl
 import subprocess
 import sys
-import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -27,7 +26,7 @@ from support.waiting import wait_until
 from trmq.config.client_file import load_client
 
 from . import jvm, network
-from .whole_machines import READY, STATE, Machine, WholeMachines
+from .whole_machines import READY, STATE, Machine, WholeMachines, play
 
 DOCS = Path(__file__).parents[2] / "docs"
 FIRST, LATER = "tasks/three-machines.md", "tasks/maintain-machines.md"
@@ -233,8 +232,8 @@ def under_load(cluster: WholeMachines) -> Iterator[Applications]:
     print(f"{len(applications.acked)} sends: none failed, and all arrived")
 
 
-def later(cluster: WholeMachines, *commands: str) -> None:
-    cluster.type("".join([*blocks(LATER, "Maintain the machines"), *commands]))
+def later(cluster: WholeMachines, *commands: str) -> str:
+    return cluster.type("".join([*blocks(LATER, "Maintain the machines"), *commands]))
 
 
 def growth(cluster: WholeMachines) -> None:
@@ -246,8 +245,7 @@ def growth(cluster: WholeMachines) -> None:
             later(cluster, begin)
         restarted.enter_context(applications.sending())
         later(cluster, end)
-        with trmq.sync.connect(config=cluster.operator_file) as mq:
-            (master,) = (one.address.partition(":")[0] for one in mq.admin.cluster() if one.broker_id == 0)
+        master = cluster.master_of("a")
         cluster.replace(master)
         later(cluster, blocks(LATER, "Replace a machine")[0].replace("mq2", master))
         later(cluster, *blocks(LATER, "Add a broker group"))
@@ -305,10 +303,4 @@ def java_beside_its_proxy(cluster: WholeMachines) -> None:
 STORIES = first_message, deaths, mistakes, five_without_protection, growth, secrets, java_with_tls, java_beside_its_proxy
 
 if __name__ == "__main__":
-    network.enter("--mount")
-    story = {one.__name__: one for one in STORIES}[sys.argv[1]]
-    names = [f"mq{number + 1}" for number in range(5 if story is five_without_protection else 3)]
-    home = Path(tempfile.mkdtemp())
-    with WholeMachines(home, names) as machines:
-        story(machines)
-    shutil.rmtree(home, ignore_errors=True)  # a file of hosts may be mounted; a failed story leaves its logs
+    play(STORIES, {five_without_protection: 5})

@@ -159,7 +159,7 @@ def kill_with_children(servers: list[Server]) -> None:
     running = [server for server in servers if server.running]
     for server in running:
         server.pause()
-    children = list(_children_of({server.pid for server in running}))
+    children = list(children_of({server.pid for server in running}))
     for pid in children:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
@@ -168,7 +168,7 @@ def kill_with_children(servers: list[Server]) -> None:
     wait_until(lambda: all(map(has_ended, children)), "the killed children have ended")
 
 
-def _children_of(parents: set[int]) -> Iterator[int]:
+def children_of(parents: set[int]) -> Iterator[int]:
     for pid in filter(str.isdecimal, os.listdir("/proc")):
         with suppress(OSError):  # it has ended meanwhile
             _state, parent, *_ = Path("/proc", pid, "stat").read_bytes().rpartition(b")")[2].split()

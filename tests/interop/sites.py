@@ -63,10 +63,10 @@ def option(words: Sequence[str], name: str) -> str:
 
 
 class Server(Command):
-    """It runs in the folder with the page's files, and ends with this process."""
+    """It runs in the folder with the page's files, and ends with this process. `source` is the folder `src` of another release."""
 
-    def __init__(self, home: Path, name: str, words: Sequence[str], env: Mapping[str, str]) -> None:
-        own = {"HOME": str(home), "PYTHONPATH": os.pathsep.join(sys.path)}
+    def __init__(self, home: Path, name: str, words: Sequence[str], env: Mapping[str, str], source: Path | None = None) -> None:
+        own = {"HOME": str(home), "PYTHONPATH": str(source or os.pathsep.join(sys.path))}
         super().__init__(home / "logs" / name, *words, "--end-with", "stdin", env={**env, **own})
         self.home, self.name = home, name
 

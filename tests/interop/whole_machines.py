@@ -16,18 +16,24 @@ import os
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 from typing import Self
 
-from process.server import SMALL_STORE_ENV, trmq
+import pytest
+
+from process.server import CLEAN_ENV, SMALL_STORE_ENV, trmq
 from support.waiting import COMMAND_PAUSE_S, wait_until
+from trmq.sync import connect
 
 from . import network
-from .machines import kill_with_children
+from .machines import children_of, kill_with_children
 from .network import ip
 from .sites import Server
 
@@ -52,6 +58,8 @@ class Machine:
         self.there = ["nsenter", f"--target={self._holder.pid}", "--net"]
         ip(f"link add name {self._link} up type veth peer name eth0 netns {self._holder.pid}", f"link set {self._link} master {BRIDGE}")
         ip("link set lo up", f"address add {self.ip}/24 dev eth0", "link set eth0 up", prefix=self.there)
+        self.source: Path | None = None
+        """The folder `src` of another release, which runs from the next start on."""
         self.server = self._server([])
 
     def path(self, text: str) -> Path:
@@ -64,7 +72,7 @@ class Machine:
         self.there += ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', str(hosts)]
 
     def _server(self, words: Sequence[str]) -> Server:
-        server = Server(self.root, "trmq", words, SMALL_STORE_ENV)
+        server = Server(self.root, "trmq", words, SMALL_STORE_ENV, self.source)
         server.command[:0] = [*self.there, *FEW_FILES]
         return server
 
@@ -91,6 +99,23 @@ class Machine:
         """The same, but no packet tells of it. Unlike a real machine, it keeps what its disk had not synced."""
         ip(f"link set {self._link} nomaster")
         self.kill()
+
+    @contextmanager
+    def cut_off(self) -> Iterator[None]:
+        """It runs on, but no packet passes."""
+        ip(f"link set {self._link} nomaster")
+        yield
+        ip(f"link set {self._link} master {BRIDGE}")
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """All its processes stand still, as in a paused virtual machine. Unlike there, its system still acknowledges packets."""
+        pids = [self.server.pid, *children_of({self.server.pid})]
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        yield
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
 
     def pid_of(self, part: str, start: int = 1) -> int:
         """Wait until a broker group's process, or "machine's proxy", is up for the `start`th time."""
@@ -165,9 +190,9 @@ class WholeMachines:
         self._name_them()
         return self[name]
 
-    def start_proxy(self, command: str = "trmq proxy -c trmq-cluster/applications/trmq.conf") -> Server:
+    def start_proxy(self, command: str = "trmq proxy -c trmq-cluster/applications/trmq.conf", source: Path | None = None) -> Server:
         """The proxy beside the applications."""
-        self._proxies.append(proxy := Server(self.home, "proxy", shlex.split(command)[1:], SMALL_STORE_ENV))
+        self._proxies.append(proxy := Server(self.home, "proxy", shlex.split(command)[1:], SMALL_STORE_ENV, source))
         proxy.command[:0] = FEW_FILES
         proxy.launch()
         proxy.line("remoting proxy boot success")
@@ -180,6 +205,12 @@ class WholeMachines:
             return True
 
         wait_until(is_healthy, "the cluster is healthy", 120, COMMAND_PAUSE_S, despite=(AssertionError,))
+
+    def master_of(self, group: str) -> str:
+        """The name of its machine."""
+        with connect(config=self.operator_file) as mq:
+            (address,) = (one.address for one in mq.admin.masters() if one.broker_name == group)
+        return address.partition(":")[0]
 
     # --- the operator's terminal
 
@@ -210,3 +241,25 @@ class WholeMachines:
                 self[name].wait_until_started()
             case _:
                 raise AssertionError(f"the rig cannot do {words}")
+
+
+Story = Callable[[WholeMachines], None]
+
+
+def play(stories: Sequence[Story], counts: Mapping[Story, int] | None = None) -> None:
+    """Play the story that the command line names, on three new machines or on as many as `counts` says."""
+    network.enter("--mount")
+    story = {one.__name__: one for one in stories}[sys.argv[1]]
+    names = [f"mq{number + 1}" for number in range((counts or {}).get(story, 3))]
+    home = Path(tempfile.mkdtemp())
+    with WholeMachines(home, names) as machines:
+        story(machines)
+    shutil.rmtree(home, ignore_errors=True)  # a file of hosts may be mounted; a failed story leaves its logs
+
+
+def play_in_a_process(module: str, story: str, folder: Path) -> None:
+    """For a test. Each story runs in a process of its own, because it needs a network namespace."""
+    if not network.available():
+        pytest.skip(network.MISSING)
+    environment = CLEAN_ENV | {"PYTHONPATH": os.pathsep.join(sys.path), "TMPDIR": str(folder)}
+    assert subprocess.call([sys.executable, "-m", module, story], env=environment) == 0

@@ -58,6 +58,9 @@ SLOW_PARTS = {
         "interop/servers/test_healing.py",
         "interop/servers/test_remoting_proxy.py",
         "interop/servers/test_readme.py",
+        # each request at each port of a new cluster
+        "interop/servers/test_protected_machines.py::test_each_request_code_has_a_row",
+        "interop/servers/test_protected_machines.py::test_each_port_serves_each_request_only_to_those_in_its_row",
         # Apache as the oracle
         "interop/oracle/test_few_programs.py",
     ),
@@ -76,6 +79,7 @@ SLOW_PARTS = {
     "servers": ("interop/servers",),
     "drills": (
         "interop/servers/test_three_machines.py",
+        "interop/servers/test_protected_machines.py",
         "interop/servers/test_machines.py",
         "interop/servers/test_lost_machine.py",
         "interop/servers/test_moving.py",

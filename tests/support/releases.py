@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import shutil
 import subprocess
 import tarfile
@@ -25,3 +26,10 @@ def unpack(commit: str, folder: Path, *paths: str) -> Path:
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
         archive.extractall(folder, filter="data")
     return folder
+
+
+def source_of(commit: str, folder: Path) -> Path:
+    """The folder `src` of a release, which is written below `folder`."""
+    if commit == LAST_RELEASE and (checkout := os.environ.get("TRMQTEST_LAST_RELEASE")):
+        return Path(checkout, "src").resolve(strict=True)  # unlike git's archive, a checkout can have its kernel
+    return unpack(commit, folder / "old", "src") / "src"

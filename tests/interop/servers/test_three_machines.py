@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
-
 import pytest
 
-from interop import network
 from interop.machine_pages import STORIES, java_beside_its_proxy
-from process.server import CLEAN_ENV
+from interop.whole_machines import play_in_a_process
 
 RUNS = [pytest.param(story.__name__, marks=[pytest.mark.long] if story is java_beside_its_proxy else []) for story in STORIES]
 
@@ -18,8 +13,4 @@ RUNS = [pytest.param(story.__name__, marks=[pytest.mark.long] if story is java_b
 @pytest.mark.usefixtures("java_home")
 @pytest.mark.parametrize("story", RUNS)
 def test_the_machines_do_what_their_pages_say(story, tmp_path):
-    """Each story runs in a process of its own, because it needs a network namespace."""
-    if not network.available():
-        pytest.skip(network.MISSING)
-    environment = CLEAN_ENV | {"PYTHONPATH": os.pathsep.join(sys.path), "TMPDIR": str(tmp_path)}
-    assert subprocess.call([sys.executable, "-m", "interop.machine_pages", story], env=environment) == 0
+    play_in_a_process("interop.machine_pages", story, tmp_path)

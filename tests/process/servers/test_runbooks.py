@@ -3,27 +3,19 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 from collections import Counter
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
 import trmq
 from process.runbook import BusyShop, Shop, Site
-from support.releases import COMMITS, LAST_RELEASE, unpack
+from support.releases import COMMITS, source_of
 from trmq import kernel
 from trmq.common.installation import VERSION
 
 FIRST_OF_FORMAT_2 = "d9cb8449"
-
-
-def source_of(release, tmp_path):
-    if release == LAST_RELEASE and (checkout := os.environ.get("TRMQTEST_LAST_RELEASE")):
-        return Path(checkout, "src").resolve(strict=True)  # unlike git's archive, a checkout can have its kernel
-    return unpack(release, tmp_path / "old", "src") / "src"
 
 
 def test_three_voters_are_upgraded_under_load(tmp_path):

@@ -1,0 +1,192 @@
+"""The protections of `trmq cluster init` on whole machines: `python -m interop.protected_machines STORY`."""
+
+from __future__ import annotations
+
+import random
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from itertools import cycle, islice
+from pathlib import Path
+
+from process.server import CLEAN_ENV
+from support.releases import COMMITS, source_of
+from support.waiting import now_ms, wait_until
+from trmq.wire.codes import RequestCode, ResponseCode
+
+from .applications import program
+from .each_request import FIELDS, NAME_SERVER, PROXY_NAMES, Peer, each_request, harmful_request
+from .lost_machine import LOOK_S, PATIENCE_S, QUEUES, Shop
+from .lost_machine_judge import Seen, seen_by
+from .machine_pages import LATER, blocks, later
+from .whole_machines import READY, Machine, WholeMachines, play
+
+UNPROTECTED_RELEASE = COMMITS["0.4.0"]
+PROTECT = "Protect an older cluster"
+ATTACKS = (
+    RequestCode.WIPE_WRITE_PERM_OF_BROKER,
+    RequestCode.REGISTER_BROKER,
+    RequestCode.UNREGISTER_BROKER,
+    RequestCode.DELETE_TOPIC_IN_NAMESRV,
+    RequestCode.UPDATE_NAMESRV_CONFIG,
+)
+ATTACK_EVERY_S = 0.2
+ROUNDS = 20
+
+
+def open_shop(cluster: WholeMachines, stack: ExitStack, client: str, way: str, prefix: Sequence[str] = ()) -> Shop:
+    later(cluster, f"for kind in plain ordered; do trmq topic create {client}-{way}-$kind --queues {QUEUES}; done")
+    shop = stack.enter_context(closing(Shop(cluster, client, way, has_tls=True, prefix=prefix)))
+    wait_until_working([shop])
+    return shop
+
+
+def wait_until_working(shops: Sequence[Shop]) -> None:
+    since = now_ms()
+    for shop in shops:
+        wait_until(lambda shop=shop: shop.works(since), f"{shop.name} sends and consumes", PATIENCE_S, LOOK_S)
+
+
+def seen_since(shops: Sequence[Shop], since: int) -> dict[str, Seen]:
+    """What each sender has seen, as soon as each of its acknowledged messages has been delivered."""
+    wait_until_working(shops)
+    until = now_ms()
+
+    def without_loss() -> dict[str, Seen]:
+        seen = {f"{shop.name} {way}": seen_by(shop.read(), way, since, until) for shop in shops for way in shop.ways}
+        assert not any(one.lost for one in seen.values()), seen
+        return seen
+
+    seen = wait_until(without_loss, "each acknowledged message is delivered", PATIENCE_S, LOOK_S, despite=(AssertionError,))
+    for sender, one in seen.items():
+        print(f"{sender}: {one.sent} sends, {one.failed} failed, none lost, {one.repeated} delivered again", flush=True)
+    return seen
+
+
+def takes_a_strangers_change(cluster: WholeMachines) -> list[bool]:
+    stranger = Peer(cluster, None)
+    answers = [stranger.ask(machine.name, NAME_SERVER, RequestCode.PUT_KV_CONFIG, FIELDS) for machine in cluster]
+    return [answer.code == ResponseCode.SUCCESS for answer in answers]
+
+
+def upgrade(cluster: WholeMachines) -> None:
+    """A cluster of release 0.4 is upgraded, and then protected. The applications' proxy and one Python program stay on that release."""
+    old = source_of(UNPROTECTED_RELEASE, cluster.home)
+    init = [sys.executable, "-m", "trmq", "cluster", "init", *(machine.name for machine in cluster)]
+    subprocess.run(init, cwd=cluster.home, env=CLEAN_ENV | {"PYTHONPATH": str(old)}, check=True, stdout=subprocess.DEVNULL)
+    for machine in cluster:
+        machine.source = old
+        cluster.give_folder(machine)
+        machine.start()
+    cluster["mq1"].server.line(READY)
+    cluster.wait_until_healthy()
+    cluster.start_proxy(source=old)
+    with ExitStack() as stack:
+        shops = [open_shop(cluster, stack, *shop) for shop in (("java", "beside"), ("java", "names"), ("python", "beside"))]
+        shops.append(open_shop(cluster, stack, "python", "names", prefix=["env", f"PYTHONPATH={old}"]))
+        began = now_ms()
+        assert "clusterAuthenticationEnabled=true" in later(cluster, "trmq ha status --strict")
+        for machine in cluster:
+            machine.source = None
+        later(cluster, "roll")
+        assert takes_a_strangers_change(cluster) == [True] * 3, "the files keep their meaning"
+        assert "clusterAuthenticationEnabled=true" in later(cluster, "trmq ha status --strict")
+        later(cluster, *blocks(LATER, PROTECT))
+        assert takes_a_strangers_change(cluster) == [False] * 3
+        assert "advice" not in later(cluster, "trmq ha status --strict")
+        slave = next(machine.name for machine in cluster if machine.name != cluster.master_of("a"))
+        cluster.replace(slave)
+        later(cluster, blocks(LATER, "Replace a machine")[0].replace("mq2", slave))
+        assert not any(one.failed for one in seen_since(shops, began).values())
+        force_a_switch(cluster)
+        seen_since(shops, began)
+
+
+def force_a_switch(cluster: WholeMachines) -> None:
+    """As docs/tasks/lost-voters.md says. The survivor is the master, which has each acknowledged message."""
+    survivor = cluster.master_of("a")
+    names = [machine.name for machine in cluster]
+    replaced = [cluster.replace(name) for name in names if name != survivor]
+    later(cluster, f"trmq ha switch n{names.index(survivor)} -b a --force --yes")
+    cluster.type(f"echo alone | trmq produce orders -c {cluster.applications_file}")
+    for machine in replaced:
+        cluster.give_folder(machine)
+        machine.start()
+    later(cluster, "until trmq ha switch n0,n1,n2 -b a; do sleep 2; done; healthy a")
+
+
+@contextmanager
+def under_attack(cluster: WholeMachines) -> Iterator[None]:
+    """A stranger keeps asking each name server and each proxy for changes."""
+
+    def attack() -> None:
+        for code in cycle(ATTACKS):
+            for name in "mq1", "mq2", "mq3":
+                if ended.wait(ATTACK_EVERY_S):
+                    return
+                with suppress(OSError):  # that machine is down
+                    answer = stranger.ask(name, rng.choice((NAME_SERVER, PROXY_NAMES)), code, *harmful_request(code))
+                    codes.extend([answer.code] if answer else [])
+
+    stranger, rng, ended, codes = Peer(cluster, None, timeout_s=2), random.Random(0), threading.Event(), []
+    thread = threading.Thread(target=attack)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
+    assert ResponseCode.NO_PERMISSION in codes
+    assert ResponseCode.SUCCESS not in codes
+    print(f"none of the stranger's {len(codes)} requests was served")
+
+
+def strike(cluster: WholeMachines, fault: str, victim: Machine, shops: Sequence[Shop]) -> None:
+    """The fault lasts until the applications work again."""
+    if fault == "power-off of all":
+        for machine in cluster:
+            machine.power_off()
+        for machine in cluster:
+            machine.start()
+    elif fault in ("pause", "cut"):
+        with victim.paused() if fault == "pause" else victim.cut_off():
+            wait_until_working(shops)
+    else:
+        {"kill": victim.kill, "power-off": victim.power_off, "stop": victim.stop, "replace": victim.power_off}[fault]()
+        wait_until_working(shops)
+        if fault == "replace":
+            victim = cluster.replace(victim.name)
+            cluster.give_folder(victim)
+        victim.start()
+
+
+def faults(cluster: WholeMachines) -> None:
+    """Each fault strikes the machine of the master. No acknowledged message may be lost."""
+    cluster.set_up()
+    cluster.start_proxy()
+    plan = cycle(("kill", "power-off", "pause", "cut", "replace", "stop", "power-off of all"))
+    with ExitStack() as stack:
+        ways = ("java", "beside"), ("go", "beside"), ("grpc", "beside"), ("python", "names")
+        shops = [open_shop(cluster, stack, *shop) for shop in ways]
+        stack.enter_context(under_attack(cluster))
+        began = now_ms()
+        for number, fault in enumerate(islice(plan, ROUNDS), 1):
+            victim, struck = cluster[cluster.master_of("a")], now_ms()
+            print(f"{number}. {fault}: {victim.name}", flush=True)
+            strike(cluster, fault, victim, shops)
+            cluster.wait_until_healthy()
+            seen_since(shops, struck)
+        print("All rounds:")
+        seen_since(shops, began)
+    for log in Path(cluster.home).glob("*/logs/trmq/*"):
+        assert "Traceback" not in log.read_text(errors="replace"), log
+
+
+STORIES = each_request, upgrade, faults
+
+if __name__ == "__main__":
+    for client in {"upgrade": ["java"], "faults": ["java", "go", "grpc"]}.get(sys.argv[1], ()):
+        program(client)  # it needs the machine's network
+    play(STORIES)
