@@ -13,10 +13,26 @@ antiAffinity: required
 # With `required`, a pod waits if its zone is full or the nodes have no zone. A disk stays in its zone, so choose it only at the installation.
 zoneSpread: preferred
 
+# Protects a release whose brokers have users (authenticationEnabled=true):
+#   * The name servers take changes only from the servers and the operator. They get the brokers' users, and the proxy the brokers' secret.
+#   * The brokers get flushDiskType=SYNC_FLUSH and consoleLoginRequired=true.
+# Your own keys in `config`, `env` and `envSecret` win over these.
+#
+# `auto` protects a new release as soon as an installation or an upgrade finds users. A release that was installed without this value, or
+# with `off`, stays as it is until you set `on`.
+# `helm template` and Argo CD cannot read the cluster, so there `auto` means `off`: set `on`.
+#
+# The chart finds the users in broker.envSecret, broker.env and broker.config, but not in a file such as that of tls.config.file.
+# Create the Secret first, or set `on`. Spell its variables with underscores, as below: another spelling needs Helm to read the Secret.
+#   TRMQ_AUTHENTICATION_ENABLED, TRMQ_SIGNATURE_NONCE_REQUIRED
+#   TRMQ_INIT_AUTHENTICATION_USER, TRMQ_SECOND_INIT_AUTHENTICATION_USER
+#   TRMQ_INNER_CLIENT_AUTHENTICATION_CREDENTIALS, TRMQ_SECOND_INNER_CLIENT_AUTHENTICATION_CREDENTIALS
+protection: auto
+
 broker:
   groups: [a]  # one StatefulSet for each brokerName
   voters: 3  # 3 or 5 in each group. Run `trmq ha voters` once for each voter: after you raise this, or before you lower it.
-  config: {}  # keys of broker.conf, such as {flushDiskType: SYNC_FLUSH}
+  config: {}  # keys of broker.conf, such as {flushDiskType: ASYNC_FLUSH}; they become arguments, so put passwords into envSecret
   envSecret: ""  # a Secret with variables, such as TRMQ_INIT_AUTHENTICATION_USER
   filesSecret: ""  # a Secret whose files appear in /etc/trmq, such as certificates
   storage: {size: 50Gi, className: ""}  # fixed at the installation; to grow a disk, patch its PersistentVolumeClaim

@@ -23,7 +23,7 @@ import pytest
 
 from interop import network
 from process.rig.processes import ServerProcess
-from process.server import SMALL_STORE_ENV, trmq
+from process.server import CLEAN_ENV, SMALL_STORE_ENV, trmq
 from support.programs import need
 from support.source_tree import ROOT
 from support.waiting import COMMAND_PAUSE_S, wait_until
@@ -55,6 +55,16 @@ class Node:
     """Another program has no probe: its `metrics_port` is any port that opens when it has started."""
 
 
+@dataclass
+class Visitor:
+    """What the clients of `deploy` do beyond sending and consuming."""
+
+    environment: dict[str, str] = field(default_factory=dict)
+    """The variables of the commands that check the cluster, send and consume, such as their user."""
+    commands: dict[str, tuple[list[str], dict[str, str]]] = field(default_factory=dict)
+    """Further commands by a name, each with its own variables. They run once, when the cluster is healthy."""
+
+
 def output(*command: object) -> str:
     done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=PATIENCE_S)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -65,18 +75,18 @@ def haproxy() -> str:
     return need("haproxy", "/usr/sbin/haproxy")
 
 
-def deploy(nodes: list[Node], namesrv: str, folder: Path, *entrances: str) -> dict:
+def deploy(nodes: list[Node], namesrv: str, folder: Path, *entrances: str, visitor: Visitor | None = None) -> dict:
     """Start the nodes, send messages, restart the master, and consume them. The clients take each of the `entrances` for their name
     server, or else `namesrv`. In a group of several brokers they also send while the former master is down.
 
     Returns the brokers' `announced` addresses, the `born_at` ips of the messages, and for each node the `ports` of its network that other
-    hosts can reach.
+    hosts can reach. `finished` has the exit code and the output of each of the visitor's commands.
     """
     if not network.available():
         pytest.skip(network.MISSING)
     command = ["unshare", "--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc", sys.executable, "-m", "process.deploy.rig"]
     plan, environment = json.dumps([asdict(node) for node in nodes]), os.environ | {"PYTHONPATH": str(ROOT / "tests")}
-    command += [plan, namesrv, *(entrances or [namesrv])]
+    command += [plan, json.dumps(asdict(visitor or Visitor())), namesrv, *(entrances or [namesrv])]
     done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=5 * PATIENCE_S)
     assert done.returncode == 0, done.stderr + "".join(
         f"\n{log.parent.name}:\n{log.read_text()[-2000:]}" for log in folder.glob("logs/*/output")
@@ -110,16 +120,16 @@ class Running(ServerProcess):
         return [int(port, 16) for port in re.findall(r": 0{8}:(\w{4}) \S+ 0A ", sockets)]
 
 
-def healthy_brokers(namesrv: str) -> list[dict]:
-    done = trmq("ha", "status", "--check", "-n", namesrv, "-o", "json")
+def healthy_brokers(namesrv: str, visitor: Visitor) -> list[dict]:
+    done = trmq("ha", "status", "--check", "-n", namesrv, "-o", "json", env=visitor.environment)
     print(done.err, file=sys.stderr, end="")
     return [] if done.code else [member for group in json.loads(done.out) for member in group["members"]]
 
 
-def settled(servers: list[Running], namesrv: str) -> list[dict]:
+def settled(servers: list[Running], namesrv: str, visitor: Visitor) -> list[dict]:
     for server in servers:
         server.wait_until(server.ready, f"{server.node.name} is ready", PATIENCE_S)
-    return wait_until(lambda: healthy_brokers(namesrv), "the cluster is healthy", PATIENCE_S, pause=COMMAND_PAUSE_S)
+    return wait_until(lambda: healthy_brokers(namesrv, visitor), "the cluster is healthy", PATIENCE_S, pause=COMMAND_PAUSE_S)
 
 
 def serve_names(port: socket.socket, ips: dict[str, str]) -> None:
@@ -132,16 +142,22 @@ def serve_names(port: socket.socket, ips: dict[str, str]) -> None:
         port.sendto(query[:2] + bytes([0x81, 0x80, 0, 1, 0, bool(ip), 0, 0, 0, 0]) + query[12 : end + 5] + record, peer)
 
 
-def send(entrances: tuple[str, ...], text: str) -> set[str]:
+def send(entrances: tuple[str, ...], text: str, visitor: Visitor) -> set[str]:
     for entrance in entrances:
         body = f"{text} {entrance}\n".encode()
-        produce = partial(trmq, "produce", "orders", "-n", entrance, stdin=body)
+        produce = partial(trmq, "produce", "orders", "-n", entrance, stdin=body, env=visitor.environment)
         wait_until(lambda produce=produce: produce().code == 0, f"{body} is sent", PATIENCE_S, COMMAND_PAUSE_S)
     return {f"{text} {entrance}" for entrance in entrances}
 
 
-def main(plan: str, namesrv: str, *entrances: str) -> None:
+def run(command: list[str], environment: dict[str, str]) -> tuple[int, str]:
+    done = subprocess.run(command, env=CLEAN_ENV | environment, capture_output=True, text=True, timeout=PATIENCE_S)
+    return done.returncode, done.stdout + done.stderr
+
+
+def main(plan: str, visit: str, namesrv: str, *entrances: str) -> None:
     network.enter("--mount")
+    visitor = Visitor(**json.loads(visit))
     nodes = [Node(**node) for node in json.loads(plan)]
     hosts = network.Network(node for node in nodes if node.host)
     Path("hosts").write_text("".join(f"{node.ip} {node.host or 'localhost'}\n" for node in nodes))
@@ -151,23 +167,24 @@ def main(plan: str, namesrv: str, *entrances: str) -> None:
     (dns := socket.socket(socket.AF_INET, socket.SOCK_DGRAM)).bind(("127.0.0.1", 53))
     threading.Thread(target=serve_names, args=(dns, {node.host: node.ip for node in nodes}), daemon=True).start()
     servers = [Running(node).start() for node in nodes]
-    brokers = settled(servers, namesrv)
+    brokers = settled(servers, namesrv, visitor)
     for server in servers:
         assert not server.node.notifies or b"READY=1" in server.manager.recv(4096)
-    sent = send(entrances, "before")
+    sent = send(entrances, "before", visitor)
     found = {"announced": [broker["address"] for broker in brokers], "ports": {server.node.name: server.ports() for server in servers}}
+    found["finished"] = {name: run(*command) for name, command in visitor.commands.items()}
 
     address = next(broker["address"] for broker in brokers if broker["id"] == 0)
     (master,) = [server for server in servers if f", {address}] boot success" in server.output()]
     assert master.end(seconds=PATIENCE_S) == 0
     assert list(Path(master.node.name, "trmq").glob("**/store/commitlog/*")), "the log is in the volume"
     if len(brokers) > 1:
-        sent |= send(entrances, "after")
+        sent |= send(entrances, "after", visitor)
     master.start()
-    settled(servers, namesrv)
+    settled(servers, namesrv, visitor)
     for number, entrance in enumerate(entrances):
         options = f"-n {entrance} --group g{number} --from first --count {len(sent)} -o json"
-        read = trmq("consume", "orders", *options.split(), seconds=PATIENCE_S)
+        read = trmq("consume", "orders", *options.split(), seconds=PATIENCE_S, env=visitor.environment)
         messages = [json.loads(line) for line in read.out.splitlines()]
         assert {message["body"] for message in messages} == sent, read
     found["born_at"] = sorted({message["born_host"].rpartition(":")[0] for message in messages})

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from process.deploy.chart import KUBERNETES, pods_of, ports_of, rendered
 from process.deploy.rig import CHART, DEPLOY, HAPROXY_FILE, IMAGE_ENV, PATIENCE_S, STOP_S, Node, deploy, haproxy, output
 from process.metrics.scraping import get
 from process.rig.ports import free_ports
@@ -23,34 +24,7 @@ from trmq.cli.servers.server_options import parse_options
 from trmq.config import load_broker, load_namesrv
 from trmq.relay.ports import assign, port_step
 
-KUBERNETES = "--kube-version=1.28.0"
 GRPC_DRAIN_S = 8
-
-
-def rendered(values: dict, folder: Path) -> dict[str, list[dict]]:
-    """The chart's objects by their kind."""
-    (file := folder / "values.json").write_text(json.dumps(values))
-    output(need("helm"), "lint", "--strict", CHART, KUBERNETES, "-f", file)
-    found: dict[str, list[dict]] = {}
-    for each in filter(None, yaml.safe_load_all(output(need("helm"), "template", "mq", CHART, KUBERNETES, "-n", "shop", "-f", file))):
-        found.setdefault(each["kind"], []).append(each)
-    return found
-
-
-def pods_of(servers: dict) -> list[Node]:
-    """What Kubernetes makes of a StatefulSet."""
-    (container,), pods = servers["spec"]["template"]["spec"]["containers"], []
-    for index in range(servers["spec"]["replicas"]):
-        fields = {"metadata.labels['apps.kubernetes.io/pod-index']": str(index)}
-        own = {each["name"]: each.get("value") or fields[each["valueFrom"]["fieldRef"]["fieldPath"]] for each in container["env"]}
-        words = [re.sub(r"\$\$|\$\((\w+)\)", lambda at, own=own: own[at[1]] if at[1] else "$", word) for word in container["args"]]
-        name, port = f"{servers['metadata']['name']}-{index}", ports_of(servers)[container["readinessProbe"]["httpGet"]["port"]]
-        pods.append(Node(name, words, IMAGE_ENV | own, port, f"{name}.{servers['spec']['serviceName']}.shop.svc.cluster.local"))
-    return pods
-
-
-def ports_of(servers: dict) -> dict[str, int]:
-    return {port["name"]: port["containerPort"] for port in servers["spec"]["template"]["spec"]["containers"][0]["ports"]}
 
 
 @pytest.mark.slow
@@ -117,7 +91,7 @@ def test_the_values_of_the_chart_reach_the_servers_unchanged(tmp_path: Path) -> 
     keys = {"maxMessageSize": 8_000_000, "traceOn": False, "regionId": 'a "$$b'}
     broker = {"voters": 5, "config": keys, "envSecret": "users", "filesSecret": "tls", "storage": {"className": "fast"}}
     values = {"broker": broker, "namesrv": {"config": {"connectionsMax": 99}}, "grpc": {"enabled": False}, "antiAffinity": "preferred"}
-    voter, names = (pods_of(servers)[-1] for servers in rendered(values, tmp_path)["StatefulSet"])
+    voter, names = (pods_of(servers, {"users": {}})[-1] for servers in rendered(values, tmp_path)["StatefulSet"])
     config = load_broker(environment=voter.environment, flags=parse_options("serve", voter.arguments[1:]).flags).config
     assert [config.max_message_size, config.trace_on, config.region_id, config.grpc_server_port] == [*keys.values(), -1]
     assert config.dleger_peers.endswith(f";n4-{voter.host}:40911")
@@ -134,6 +108,10 @@ def test_the_values_of_the_chart_reach_the_servers_unchanged(tmp_path: Path) -> 
         ("brokers.voters=5", "brokers"),
         ("broker.storage.class=fast", "class"),
         ("backup.enabled=true", "ReadWriteMany"),
+        ("protection=yes", "protection"),
+        ("protection=on", "authenticationEnabled=true"),
+        ("protection=on,broker.envSecret=users,broker.config.authenticationEnabled=false", "authenticationEnabled=true"),
+        ("protection=on,broker.config.authenticationEnabled=true", "TRMQ_INNER_CLIENT_AUTHENTICATION_CREDENTIALS"),
         ("proxy.enabled=true,proxy.serviceType=LoadBalancer", "proxy.advertise"),
         ("haproxy.enabled=true,haproxy.serviceType=LoadBalancer", "haproxy.advertise"),
         ("prometheusRule.enabled=true", "podMonitor"),

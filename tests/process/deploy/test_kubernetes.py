@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import ssl
+from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPSConnection
@@ -11,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from process.deploy.chart import BROKERS, PROTECTED, UNPROTECTED, USERS, Configs, configs_of
 from process.deploy.rig import CHART, PATIENCE_S, output
 from process.rig.ports import free_ports
 from process.rig.processes import ServerProcess
@@ -22,6 +24,8 @@ pytestmark = pytest.mark.slow
 
 RELEASE = "8965d7f2"
 """The commit of the first chart."""
+BEFORE_PROTECTION = "46bb36f2"
+"""The commit of the last chart without the value `protection`."""
 TOKEN = "only-for-this-test"
 ZONE = "topology.kubernetes.io/zone"
 
@@ -105,13 +109,27 @@ class Kubernetes:
         self.create("/api/v1/namespaces", name, {"pod-security.kubernetes.io/enforce": "restricted"})
         self.create(f"/api/v1/namespaces/{name}/serviceaccounts", "default")
 
-    def helm(self, namespace: str, *words: object, values: dict | None = None) -> None:
+    def helm(self, namespace: str, *words: object, values: dict | None = None) -> str:
         (file := self.folder / "values.json").write_text(json.dumps(values or {}))
         command = [need("helm"), f"--kubeconfig={self.folder}/config", "-n", namespace, *words, *(["-f", file] if values else [])]
-        output("env", "-i", f"HOME={self.folder}", *command)  # a variable such as HELM_KUBEAPISERVER would name another cluster
+        return output("env", "-i", f"HOME={self.folder}", *command)  # a variable such as HELM_KUBEAPISERVER would name another cluster
 
     def sets(self, namespace: str) -> dict[str, dict]:
         return {name: each["spec"] for name, each in self.all(namespace, "statefulsets", "apis/apps/v1").items()}
+
+    def secret(self, namespace: str, name: str, data: dict[str, str]) -> None:
+        self.create(f"/api/v1/namespaces/{namespace}/secrets", name, stringData=data)
+
+    def workloads(self, namespace: str) -> dict[str, dict]:
+        return self.all(namespace, "statefulsets", "apis/apps/v1") | self.all(namespace, "deployments", "apis/apps/v1")
+
+    def configs(self, namespace: str, changed_secrets: dict[str, dict[str, str]] | None = None) -> Configs:
+        """What the servers would load if they started now, or after a change of these Secrets."""
+        secrets = {
+            name: {key: b64decode(text).decode() for key, text in each["data"].items()}
+            for name, each in self.all(namespace, "secrets").items()
+        }
+        return configs_of(list(self.workloads(namespace).values()), secrets | (changed_secrets or {}))
 
     def place(self, namespace: str, name: str) -> list[str]:
         """Makes the pods of a StatefulSet, as its controller would, and returns their nodes."""
@@ -274,3 +292,88 @@ def test_the_voters_get_a_zone_each_although_one_zone_has_more_room(kubernetes: 
     assert sorted(node[0] for node in kubernetes.place(spread, "mq-broker-a")) == ["a", "b", "c"]
     (rule,) = kubernetes.sets(spread)["mq-broker-a"]["template"]["spec"]["topologySpreadConstraints"]
     assert (rule["whenUnsatisfiable"] == "DoNotSchedule") == (spread == "required")
+
+
+# --- the value `protection`
+
+WITH_PROXY = {"proxy": {"enabled": True}}
+WITH_USERS = WITH_PROXY | {"broker": {"envSecret": "users"}}
+
+
+def test_an_earlier_release_keeps_its_pods_until_one_value_protects_it(kubernetes: Kubernetes, tmp_path: Path) -> None:
+    def specs() -> dict[str, dict]:
+        return {name: each["spec"] for name, each in kubernetes.workloads("earlier").items()}
+
+    def without_variables(found: dict[str, dict]) -> dict[str, dict]:
+        for spec in found.values():
+            del spec["template"]["spec"]["containers"][0]["env"]
+        return found
+
+    kubernetes.namespace("earlier")
+    kubernetes.secret("earlier", "users", USERS)
+    chart = unpack(BEFORE_PROTECTION, tmp_path, "deploy/helm/trmq") / "deploy/helm/trmq"
+    kubernetes.helm("earlier", "install", "mq", chart, values=WITH_USERS)
+    before = specs()
+    assert "protection=on" in kubernetes.helm("earlier", "upgrade", "mq", CHART, "--reuse-values")
+    assert specs() == before
+    assert "protection=on" in kubernetes.helm("earlier", "upgrade", "mq", CHART, values=WITH_USERS)
+    assert specs() == before, "the first upgrade has not marked it as a new release"
+
+    assert "protection=on" not in kubernetes.helm("earlier", "upgrade", "mq", CHART, "--reuse-values", "--set=protection=on")
+    assert kubernetes.configs("earlier").protection == PROTECTED
+    assert without_variables(specs()) == without_variables(before), "it is a rolling update"
+    kubernetes.helm("earlier", "upgrade", "mq", CHART, values=WITH_USERS)
+    assert kubernetes.configs("earlier").protection == PROTECTED
+
+
+def test_a_new_release_with_users_stays_protected_until_it_is_switched_off(kubernetes: Kubernetes) -> None:
+    kubernetes.namespace("protected")
+    kubernetes.secret("protected", "users", USERS)
+    kubernetes.helm("protected", "install", "mq", CHART, values=WITH_USERS)
+    assert kubernetes.configs("protected").protection == PROTECTED
+    assert BROKERS.secret_key not in kubernetes.helm("protected", "get", "all", "mq")
+    for options, values, expected in [
+        (["--reuse-values"], None, PROTECTED),
+        ([], WITH_USERS, PROTECTED),
+        (["--set=protection=off"], WITH_USERS, UNPROTECTED),
+        ([], WITH_USERS, UNPROTECTED),
+    ]:
+        kubernetes.helm("protected", "upgrade", "mq", CHART, *options, values=values)
+        assert kubernetes.configs("protected").protection == expected, options
+
+
+def test_the_protection_of_a_new_release_comes_and_goes_with_its_users(kubernetes: Kubernetes) -> None:
+    """The first Secret is that of a cluster that stores users, but does not check them yet."""
+    kubernetes.namespace("later")
+    kubernetes.secret("later", "unchecked", {key: text for key, text in USERS.items() if "INNER" in key})
+    kubernetes.secret("later", "users", USERS)
+    for secret, expected in ("unchecked", UNPROTECTED), ("users", PROTECTED), ("", UNPROTECTED):
+        kubernetes.helm("later", "upgrade", "--install", "mq", CHART, values=WITH_PROXY | {"broker": {"envSecret": secret}})
+        assert kubernetes.configs("later").protection == expected, secret
+
+
+def test_the_chart_reads_any_spelling_in_a_secret_and_lets_the_second_value_go(kubernetes: Kubernetes) -> None:
+    users = {key.lower(): text for key, text in USERS.items()}
+    more = {"TRMQ_secondInitAuthenticationUser": '{"username":"root","password":"old"}', "TRMQ_FLUSHDISKTYPE": "ASYNC_FLUSH"}
+    kubernetes.namespace("spelling")
+    kubernetes.secret("spelling", "users", users | more)
+    kubernetes.helm("spelling", "install", "mq", CHART, values=WITH_USERS)
+    found = kubernetes.configs("spelling")
+    assert found.namesrv.configured_users == found.broker.configured_users
+    assert found.broker.flush_disk_type == "ASYNC_FLUSH"
+    assert kubernetes.configs("spelling", {"users": users}).namesrv.configured_users == PROTECTED[1]
+
+
+def test_a_new_release_whose_secret_is_missing_must_be_told_whether_it_has_users(kubernetes: Kubernetes) -> None:
+    kubernetes.namespace("unknown")
+    with pytest.raises(AssertionError, match="protection=on"):
+        kubernetes.helm("unknown", "install", "mq", CHART, values=WITH_USERS)
+    kubernetes.helm("unknown", "install", "mq", CHART, "--set=protection=on", values=WITH_USERS)
+    kubernetes.helm("unknown", "upgrade", "mq", CHART, values=WITH_USERS)
+    assert kubernetes.configs("unknown", {"users": USERS}).protection == PROTECTED
+
+
+def test_a_release_in_a_new_namespace_counts_as_new(kubernetes: Kubernetes) -> None:
+    variables = [{"name": name, "value": text.replace("$", "$$")} for name, text in USERS.items()]
+    kubernetes.helm("created", "install", "mq", CHART, "--create-namespace", values=WITH_PROXY | {"broker": {"env": variables}})
+    assert kubernetes.configs("created").protection == PROTECTED

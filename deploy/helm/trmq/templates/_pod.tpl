@@ -55,9 +55,13 @@ securityContext:
 {{- $config := deepCopy (.own.config | default dict) }}
 {{- $release := printf "trmq_release:%s" (include "trmq.release" .root) }}
 {{- range $key, $value := set $config "metricsLabelExtra" $release }}
-{{- /* Without toJson, Helm writes a large number as 1e+06. */}}
-- {{ printf "--set=%s=%s" $key (kindIs "string" $value | ternary $value (toJson $value)) | replace "$" "$$" | quote }}
+- {{ printf "--set=%s=%s" $key (include "trmq.configValue" $value) | quote }}
 {{- end }}
+{{- end }}
+
+{{/* Returns a value of `config` as the text of an argument or a variable. Without toJson, Helm writes a large number as 1e+06. */}}
+{{- define "trmq.configValue" -}}
+{{ kindIs "string" . | ternary . (toJson .) | replace "$" "$$" }}
 {{- end }}
 
 {{- define "trmq.probes" -}}
@@ -72,9 +76,15 @@ readinessProbe:
   timeoutSeconds: 5
 {{- end }}
 
+{{/* The variables of a container. `protection` holds its arguments for "trmq.protectingVariables", if it has any. */}}
 {{- define "trmq.env" -}}
 - name: NAMESRV_ADDR
   value: {{ include "trmq.nameServers" .root | quote }}
+{{- with .protection }}
+{{- range include "trmq.protectingVariables" (set (set (deepCopy .) "root" $.root) "own" $.own) | fromJsonArray }}
+- {{ toJson . }}
+{{- end }}
+{{- end }}
 {{- range .own.env }}
 - {{ toJson . }}
 {{- end }}

@@ -12,6 +12,9 @@ kind: Service
 metadata:
   name: {{ .name }}
   labels: {{ $labels }}
+  {{- with .serviceAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true  # the servers need each other to become ready
@@ -44,7 +47,7 @@ spec:
   selector:
     matchLabels: {{ $labels }}
   template:
-    {{- $pod := dict "root" .root "own" .own "labels" (fromJson $labels) }}
+    {{- $pod := dict "root" .root "own" .own "labels" (fromJson $labels) "protection" .protection }}
     metadata:
       {{- include "trmq.podMetadata" $pod | nindent 6 }}
     spec:

@@ -2,6 +2,18 @@
 {{- if (.Values.haproxy).enabled }}
 {{- $args = append $args (printf "--set=balancerAddresses=%s" (include "trmq.balancers" .)) }}
 {{- end }}
+{{- $protection := dict
+  "prefix" "TRMQ_NAMESRV_"
+  "defaults" (dict "CLUSTER_AUTHENTICATION_ENABLED" "true")
+  "required" (list "INNER_CLIENT_AUTHENTICATION_CREDENTIALS")
+  "optional" (list
+    "SECOND_INNER_CLIENT_AUTHENTICATION_CREDENTIALS"
+    "INIT_AUTHENTICATION_USER"
+    "SECOND_INIT_AUTHENTICATION_USER"
+    "SIGNATURE_NONCE_REQUIRED"
+  )
+}}
+{{- $state := include "trmq.protection" . }}
 {{- include "trmq.servers" (dict
   "root" .
   "own" .Values.namesrv
@@ -11,4 +23,6 @@
   "replicas" .Values.namesrv.replicas
   "args" $args
   "ports" (dict "namesrv" 9876)
+  "protection" $protection
+  "serviceAnnotations" (eq $state "off" | ternary dict (dict "trmq/protection" $state))
 ) }}

@@ -41,7 +41,9 @@ volumeMounts:
 {{- $_ := set $ports (printf "broker-%d" $port) $port }}
 {{- end }}
 {{- end }}
-{{- $pod := dict "root" . "own" $own }}
+{{- /* The proxy signs its records of these numbers. It does not get the operator's password. */}}
+{{- $protection := dict "prefix" "TRMQ_" "required" (list "INNER_CLIENT_AUTHENTICATION_CREDENTIALS") }}
+{{- $pod := dict "root" . "own" $own "protection" $protection }}
 {{- include "trmq.entrance" (merge (dict
   "component" "proxy"
   "ports" $ports
