@@ -84,7 +84,7 @@ ARROWS |= {room: ARROWS[room] | {"tls"} for room in ("replica", "controller", "r
 ARROWS["grpc"] = VALUES | WAITING | {"wire", "remoting", "tls", "client", "broker"}  # of the broker only the policies
 ARROWS |= {room: ARROWS[room] | {"grpc"} for room in ("cli", "testing")}
 ARROWS["survey"] = VALUES | {"signals", "wire", "client", "real_host", "plain_text"}
-ARROWS["console"] = VALUES | WAITING | {"client", "survey", "plain_text"}
+ARROWS["console"] = VALUES | WAITING | {"wire", "client", "survey", "plain_text"}
 ARROWS["cli"] |= {"survey", "console"}
 ARROWS["relay"] = VALUES | WAITING | {"wire", "remoting", "tls", "route", "client"}
 ARROWS["cli"] |= {"relay", "raft", "replica"}
@@ -182,6 +182,7 @@ MACHINE_ALLOWED = {
     "testing": {"os", "socket", "threading"},  # it reserves ports, and gives the nodes a thread
     "console/port.py": {"socket"},  # Hypercorn serves real sockets
     "console/logins.py": {"secrets"},
+    "console/password_check.py": {"secrets"},
     "cli": {"os", "subprocess", "shutil", "tempfile"},
 }
 LAB_ALLOWED = {

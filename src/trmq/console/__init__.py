@@ -1,6 +1,7 @@
 """The web console, for trmq's clusters and Apache's.
 
 browser (static/) ─ guard ─ api ─┬─ watcher: samples the cluster as the console's own user, however many browsers are open
+                                 ├─ logins ─ password_check: asks the brokers about a visitor's password
                                  └─ messages, browse, whereabouts, actions: run as the visitor, so the brokers decide what is allowed
 """
 

@@ -1,4 +1,7 @@
-"""`Api`: the routes below /api/, the user that each runs as, and errors as JSON."""
+"""`Api`: the routes below /api/, the user that each runs as, and errors as JSON.
+
+If the console requires a login, `routes` protects every route that is not in `PUBLIC`. So a new route needs no step of its own.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from functools import partial
-from typing import TypeVar
+from typing import Annotated, TypeVar
 
 import msgspec
 import trio
@@ -23,10 +26,10 @@ from trmq.survey.reports import is_denial
 
 from . import actions, messages, views, whereabouts
 from .browse import Browse, browse
-from .fields import Text
-from .logins import Connect, Logins, is_accepted
+from .logins import Logins
+from .password_check import Connect, PasswordCheck
 from .switches import Switches
-from .watcher import Watcher
+from .watcher import NO_BROKER_YET, Watcher
 
 logger = logging.getLogger("trmq.console")
 audit = logging.getLogger("trmq.audit")
@@ -34,22 +37,33 @@ audit = logging.getLogger("trmq.audit")
 REQUEST_BYTES_MAX = 1 << 20
 REQUEST_S = 30.0
 CLIENTS_MAX = 8
+PUBLIC = frozenset({"session", "login"})
+"""The routes that the login form needs."""
+NO_USERS = "nobody can log in, because the brokers have no users: turn on access control, or start the console without --require-login"
 T = TypeVar("T")
 A = TypeVar("A", bound=actions.Action)
 Handler = Callable[[Request], Awaitable[object]]
+FilledText = Annotated[str, msgspec.Meta(min_length=1, max_length=1024)]
 
 
 class Login(msgspec.Struct):
-    user: Text
-    password: Text
+    user: FilledText
+    password: FilledText
+
+
+class LoginRequired(Exception):
+    """The console requires a login, and the request has no valid one."""
 
 
 class Api:
-    """`connect(credentials=...)` opens a client."""
+    """`connect(credentials=...)` opens a client. With `require_login`, the pages need a login whatever the brokers say."""
 
-    def __init__(self, watcher: Watcher, connect: Connect, switches: Switches) -> None:
-        self._watcher, self._connect, self._switches = watcher, connect, switches
-        self._logins = Logins()
+    def __init__(self, watcher: Watcher, connect: Connect, switches: Switches, *, require_login: bool) -> None:
+        self._watcher = watcher
+        self._connect = connect
+        self._switches = switches
+        self._always_requires_login = require_login
+        self._logins = Logins(PasswordCheck(watcher, connect))
         self._clients = trio.CapacityLimiter(CLIENTS_MAX)
         self._resending = trio.Lock()
         """A resend looks for an earlier copy, and then sends. Two at once would both find none."""
@@ -62,8 +76,8 @@ class Api:
             "topics": partial(self._sampled, views.topics),
             "topic-names": partial(self._sampled, views.topic_names),
             "groups": partial(self._sampled, views.groups),
-            "topic": lambda request: views.topic(self._watcher, _name(request)),
-            "group": lambda request: views.group(self._watcher, _name(request)),
+            "topic": partial(self._fetched, views.topic),
+            "group": partial(self._fetched, views.group),
         }
         posts: dict[str, Handler] = {
             "login": self._login,
@@ -82,11 +96,42 @@ class Api:
             "set-group": partial(self._changing, actions.set_group, actions.SetGroup),
             "transfer": partial(self._changing, actions.transfer, actions.Transfer),
         }
-        tables = {"GET": gets, "POST": posts}.items()
-        return [Route(f"/api/{name}", partial(_answer, one), methods=[method]) for method, table in tables for name, one in table.items()]
+        tables = {"GET": gets, "POST": posts}
+        return [self._route(method, name, handler) for method, table in tables.items() for name, handler in table.items()]
+
+    def _route(self, method: str, name: str, handler: Handler) -> Route:
+        if name not in PUBLIC:
+            handler = partial(self._protected, handler)
+        return Route(f"/api/{name}", partial(_answer, handler), methods=[method])
+
+    @property
+    def _requires_login(self) -> bool:
+        return self._always_requires_login or self._watcher.picture.requires_login
+
+    async def _is_locked_out(self, request: Request) -> bool:
+        """Whether the console requires a login, and the request has no valid one."""
+        return self._requires_login and await self._logins.rechecked_user(_token(request)) is None
+
+    async def _protected(self, handler: Handler, request: Request) -> object:
+        if await self._is_locked_out(request):
+            raise LoginRequired
+        return await handler(request)
+
+    async def warn_if_nobody_can_log_in(self) -> None:
+        """Wait for the first answer of a broker, and log a warning if the required login is impossible."""
+        await self._watcher.broker_answered.wait()
+        if self._requires_login and not self._watcher.picture.guarded:
+            logger.warning(NO_USERS)
 
     async def _sampled(self, view: Callable[[Watcher], object], request: Request) -> object:
         return view(self._watcher)
+
+    async def _fetched(self, view: Callable[[Watcher, str], Awaitable[object]], request: Request) -> object:
+        """A view for which the console's own user asks the brokers."""
+        name = _name(request)
+        if not self._watcher.broker_answered.is_set():  # a broker that has just started may require a login
+            raise HTTPException(503, NO_BROKER_YET)
+        return await view(self._watcher, name)
 
     async def _as_visitor(
         self, work: Callable[[Client, T], Awaitable[object]], kind: type[T], request: Request, lock: trio.Lock | None = None
@@ -133,22 +178,22 @@ class Api:
         return self._watcher.picture.guarded
 
     async def _session(self, request: Request) -> object:
+        if await self._is_locked_out(request):
+            return {"login_required": True, "user": None}
         user = self._logins.user(_token(request))
         picture, switches = self._watcher.picture, self._switches
         rights = {"read_only": switches.read_only, "may_change": switches.refusal_to_change(picture.all_guarded) is None}
-        return {"guarded": bool(picture.guarded), "user": user and user.access_key, **rights}
+        return {"login_required": self._requires_login, "guarded": bool(picture.guarded), "user": user and user.access_key, **rights}
 
     async def _login(self, request: Request) -> object:
         asked = await _read(request, Login)
-        if not (brokers := self._guarded()):
+        picture = self._watcher.picture
+        if not picture.is_blank and not picture.guarded:
+            if self._requires_login:
+                raise HTTPException(409, NO_USERS)
             raise HTTPException(400, "no known broker has access control, so no login is needed")
-        user = Credentials(asked.user, asked.password)
-        async with self._clients:
-            accepted = await is_accepted(self._connect, user, brokers)
-        if not accepted:
-            raise HTTPException(401, "the brokers do not accept this user and password")
-        logger.info("%r has logged in", asked.user)
-        return {"token": self._logins.begin(user)}
+        ip = request.client.host if request.client else ""
+        return {"token": await self._logins.log_in(Credentials(asked.user, asked.password), ip)}
 
     async def _logout(self, request: Request) -> object:
         self._logins.end(_token(request))
@@ -184,6 +229,8 @@ async def _answer(handler: Handler, request: Request) -> Response:
         with trio.move_on_after(REQUEST_S):
             return _json(await handler(request))
         raise HTTPException(504, f"the request did not finish within {REQUEST_S:g} s; a send or a change may have happened")
+    except LoginRequired:
+        return _json({"error": "this console requires a login: log in as a user of the brokers", "login_required": True}, 401)
     except HTTPException as error:
         return _json({"error": error.detail}, error.status_code)
     except TrmqError as error:

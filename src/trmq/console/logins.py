@@ -1,74 +1,117 @@
-"""`Logins`: the users that are logged in, in memory.
+"""`Logins`: lets users log in, slows down guesses, and keeps the logins in memory.
 
 A page sends its token in a header. A cookie would also go to every other port of the same host.
 """
 
 from __future__ import annotations
 
+import logging
 import secrets
-from collections.abc import Callable, Collection
-from contextlib import AbstractAsyncContextManager
 
+import attrs
 import trio
+from starlette.exceptions import HTTPException
 
-from trmq.client import Client
-from trmq.client.core.parallel import ask_each
+from trmq.common.guesses import Guesses
 from trmq.credentials import Credentials
-from trmq.errors import ConfigError
-from trmq.survey.reports import is_denial
+
+from .password_check import PasswordCheck, Verdict
+
+logger = logging.getLogger("trmq.console")
 
 LOGIN_S = 8 * 3600
 LOGINS_MAX = 1000
-Connect = Callable[..., AbstractAsyncContextManager[Client]]
+RECHECK_S = 30.0
+"""Pages come from the console's memory, where no broker sees the visitor. So a login is checked again after this time."""
+ATTEMPTS_MAX = 128
+"""Attempts to log in that run at once, including those that wait for their refusal. Each holds up to two file descriptors."""
+RECHECKS_MAX = 16
+"""Checks of existing logins that run at once. Attempts cannot take these places."""
+
+
+@attrs.define
+class _Login:
+    user: Credentials
+    ends_at: float
+    recheck_at: float
+    accepted_by: str | None
+    """The address of the broker that has accepted it last."""
+    checking: trio.Lock = attrs.Factory(trio.Lock)
 
 
 class Logins:
-    def __init__(self) -> None:
-        self._users: dict[str, tuple[Credentials, float]] = {}
+    def __init__(self, check: PasswordCheck) -> None:
+        self._check = check
+        self._logins: dict[str, _Login] = {}
+        """By token, the oldest first."""
+        self._guesses = Guesses()
+        self._attempts = trio.CapacityLimiter(ATTEMPTS_MAX)
+        self._rechecks = trio.CapacityLimiter(RECHECKS_MAX)
 
-    def begin(self, user: Credentials) -> str:
-        """Returns the token."""
-        if len(self._users) >= LOGINS_MAX:
-            self.end(next(iter(self._users)))
+    async def log_in(self, user: Credentials, ip: str) -> str:
+        """Check the password of a browser at `ip`, and return the token of its new login.
+
+        Raises `HTTPException`. Anybody can read that, so it names no broker."""
+        try:
+            self._attempts.acquire_nowait()
+        except trio.WouldBlock:
+            raise HTTPException(429, "too many logins are being checked: try again in a moment") from None
+        try:
+            return await self._attempt(user, ip)
+        finally:
+            self._attempts.release()
+
+    async def _attempt(self, user: Credentials, ip: str) -> str:
+        await trio.sleep(self._guesses.delay_of_check(ip, trio.current_time()))
+        result = await self._check.run(user)
+        if result.verdict is Verdict.REFUSED:
+            await trio.sleep(self._guesses.failed(ip, trio.current_time(), is_first_of_connection=True))
+            raise HTTPException(401, "the brokers do not accept this user and password")
+        if result.verdict is Verdict.UNCHECKED:
+            raise HTTPException(
+                400, "the brokers accept any password from the console: take its address, or request 26, off their white list"
+            )
+        if result.verdict is Verdict.NO_ANSWER:
+            raise HTTPException(503, "no broker can check the password now: try again when one is up")
+        logger.info("%r has logged in", user.access_key)
+        return self.begin(user, result.accepted_by)
+
+    def begin(self, user: Credentials, accepted_by: str | None) -> str:
+        """Add the login of a user whose password is checked. Returns its token."""
+        if len(self._logins) >= LOGINS_MAX:
+            self.end(next(iter(self._logins)))
         token = secrets.token_urlsafe()
-        self._users[token] = user, trio.current_time() + LOGIN_S
+        now = trio.current_time()
+        self._logins[token] = _Login(user, ends_at=now + LOGIN_S, recheck_at=now + RECHECK_S, accepted_by=accepted_by)
         return token
 
     def end(self, token: str) -> None:
-        self._users.pop(token, None)
+        self._logins.pop(token, None)
 
     def user(self, token: str) -> Credentials | None:
-        while (oldest := next(iter(self._users), None)) and self._users[oldest][1] <= trio.current_time():
+        """The user of a login that has not ended."""
+        while (oldest := next(iter(self._logins), None)) and self._logins[oldest].ends_at <= trio.current_time():
             self.end(oldest)
-        return self._users[token][0] if token in self._users else None
+        return self._logins[token].user if token in self._logins else None
 
+    async def rechecked_user(self, token: str) -> Credentials | None:
+        """As `user`, but it first asks the brokers again if the login's last check is old."""
+        if self.user(token) is None:
+            return None
+        login = self._logins[token]
+        async with login.checking:
+            # The check that held the lock may have renewed the login, or ended it.
+            if token in self._logins and login.recheck_at <= trio.current_time():
+                await self._recheck(token, login)
+        return self.user(token)
 
-async def is_accepted(connect: Connect, user: Credentials, brokers: Collection[str]) -> bool:
-    """Whether one of these brokers accepts the password, and refuses a wrong one. Raises `TrmqError` if none can tell."""
-    verdicts = await _verdicts(connect, user, brokers)
-    if accepting := [address for address, accepts in verdicts.items() if accepts]:
-        wrong = Credentials(user.access_key, secrets.token_hex())
-        if not all((await _verdicts(connect, wrong, accepting)).values()):
-            return True
-    if all(verdicts.values()):
-        raise ConfigError("the brokers accept any password from the console: take its address, or request 26, off their white list")
-    return False
-
-
-async def _verdicts(connect: Connect, user: Credentials, brokers: Collection[str]) -> dict[str, bool]:
-    """Address -> whether it accepts the password. Raises `TrmqError` if no broker tells.
-
-    The protocol has no login. But a broker, trmq's or Apache's, speaks of a missing right only after it has checked the signature.
-    """
-    async with connect(credentials=user) as mq:
-        answers, failures = await ask_each(brokers, mq.admin.broker_config)
-    lacks_right = f"User:{user.access_key} has no permission"
-    refusals = {address: lacks_right in str(error) for address, error in failures.items() if _is_of_access_control(error)}
-    if failures and not answers and not refusals:
-        raise next(iter(failures.values()))
-    return dict.fromkeys(answers, True) | refusals
-
-
-def _is_of_access_control(error: Exception) -> bool:
-    """Apache's older access control refuses with the code of any other error. A busy broker's refusal says nothing about a password."""
-    return is_denial(error) or "AclException" in str(error)
+    async def _recheck(self, token: str, login: _Login) -> None:
+        """End the login if the brokers refuse it. It stays if none can tell, so that an operator can watch an outage."""
+        async with self._rechecks:
+            result = await self._check.run(login.user, login.accepted_by)
+        login.recheck_at = trio.current_time() + RECHECK_S
+        if result.verdict is Verdict.ACCEPTED:
+            login.accepted_by = result.accepted_by
+        elif result.verdict is Verdict.REFUSED:
+            logger.info("the login of %r has ended, because the brokers no longer accept it", login.user.access_key)
+            self.end(token)

@@ -16,6 +16,10 @@ LOST_MS = 3_600_000
 class Picture:
     def __init__(self) -> None:
         self.groups: list[dict[str, Any]] = []
+        self.answering: list[list[BrokerReport]] = []
+        """For each broker group, the brokers that have answered the last sample: its master first, and no fenced one."""
+        self.requires_login = False
+        """A broker has had consoleLoginRequired. It never lapses, so no outage opens the pages."""
         self._seen: dict[str, tuple[BrokerReport, int]] = {}
 
     @property
@@ -26,11 +30,7 @@ class Picture:
     @property
     def guarded(self) -> list[str]:
         """The addresses of the brokers with access control."""
-        return [
-            address
-            for address, (report, _) in self._seen.items()
-            if report.denied or "true" in (report.config.get("authenticationEnabled"), report.config.get("aclEnable"))
-        ]
+        return [address for address, (report, _) in self._seen.items() if has_access_control(report)]
 
     @property
     def all_guarded(self) -> bool:
@@ -45,9 +45,12 @@ class Picture:
         self._seen = {address: seen for address, seen in self._seen.items() if seen[0].info.broker_name not in retired}
 
     def take(self, now: int, surveyed: Sequence[Mapping[str, Any]], reports: Sequence[BrokerReport]) -> None:
+        if any(report.config.get("consoleLoginRequired") == "true" for report in reports):
+            self.requires_login = True
         present = {report.info.address: report for report in reports}
+        answered = {address: report for address, report in present.items() if report.denied or not report.error}
         self._seen = {address: seen for address, seen in self._seen.items() if seen[1] > now - LOST_MS}
-        self._seen |= {address: (report, now) for address, report in present.items() if report.denied or not report.error}
+        self._seen |= {address: (report, now) for address, report in answered.items()}
         groups = {
             group["broker"]: {**group, "members": [one | _extras(present[one["address"]]) for one in group["members"]]}
             for group in surveyed
@@ -61,6 +64,17 @@ class Picture:
             is_standby = "sites" in group and member_id(self._seen[address][0]) not in group["sites"]["voters"]
             group["members"].append(describe_member(lost, None, now) | _extras(lost) | ({"standby": True} if is_standby else {}))
         self.groups = [_with_master(groups[name]) for name in sorted(groups)]
+        self.answering = [_answering(group, answered) for group in self.groups]
+
+
+def has_access_control(report: BrokerReport) -> bool:
+    return report.denied or "true" in (report.config.get("authenticationEnabled"), report.config.get("aclEnable"))
+
+
+def _answering(group: Mapping[str, Any], answered: Mapping[str, BrokerReport]) -> list[BrokerReport]:
+    members = [member for member in group["members"] if member["address"] in answered and "fenced" not in member]
+    members.sort(key=lambda member: (member["address"] != group["master"], "standby" in member))
+    return [answered[member["address"]] for member in members]
 
 
 def _extras(report: BrokerReport) -> dict[str, Any]:

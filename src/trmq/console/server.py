@@ -33,15 +33,22 @@ async def serve_console(
     host_names: Collection[str],
     switches: Switches,
     *,
+    require_login: bool,
     task_status: trio.TaskStatus[None],
 ) -> None:
     """Only the watcher gets the `credentials`."""
     async with connect(namesrv, host=host, credentials=credentials) as mq, trio.open_nursery() as nursery:
         watcher = Watcher(mq, host.wall_ms)
         nursery.start_soon(watcher.run)
-        api = Api(watcher, partial(connect, namesrv, host=host), switches)
+        api = Api(watcher, partial(connect, namesrv, host=host), switches, require_login=require_login)
+        nursery.start_soon(api.warn_if_nobody_can_log_in)
         task_status.started()
-        await serve_http(Guard(Starlette(routes=[*api.routes(), *_files()]), host_names), listener)
+        await serve_http(Guard(application(api), host_names), listener)
+
+
+def application(api: Api) -> Starlette:
+    """All routes of the console. The static files hold no data, so they need no login."""
+    return Starlette(routes=[*api.routes(), *_files()])
 
 
 def _files() -> list[Route]:

@@ -30,6 +30,7 @@ logger = logging.getLogger("trmq.console")
 BROKERS_S, TABLES_S, PAUSE_MAX_S = 2.0, 5.0, 60.0
 REST = 10
 """After reading a table, the watcher rests this many times as long. So a large cluster is asked less often."""
+NO_BROKER_YET = "no broker has answered the console yet"
 HISTORIES_MAX = 2000
 """The stuck groups and those with the highest lag have a history."""
 
@@ -53,6 +54,8 @@ class Watcher:
         self.lags: dict[str, Series] = {}
         self.totals = {name: Series() for name in ("in_per_s", "out_per_s", "lag")}
         self.sampled = {name: Sampled() for name in ("brokers", "topics", "groups")}
+        self.broker_answered = trio.Event()
+        """Until then it is unknown whether the pages need a login. So no topic and no consumer group is read."""
         self._brokers: list[BrokerInfo] = []
         self._down: set[str] = set()
         self._tried = {name: trio.Event() for name in self.sampled}
@@ -60,8 +63,12 @@ class Watcher:
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._repeat, "brokers", self._sample_brokers, BROKERS_S, 0)
-            nursery.start_soon(self._repeat, "topics", self._sample_topics, TABLES_S, REST)
             await self._tried["brokers"].wait()
+            if not self.broker_answered.is_set():
+                self.sampled["topics"].error = NO_BROKER_YET
+                self.sampled["groups"].error = NO_BROKER_YET
+                await self.broker_answered.wait()
+            nursery.start_soon(self._repeat, "topics", self._sample_topics, TABLES_S, REST)
             nursery.start_soon(self._repeat, "groups", self._sample_groups, TABLES_S, REST)
 
     async def _repeat(self, name: str, sample: Callable[[], Awaitable[str | None]], pause: float, rest: int) -> None:
@@ -100,6 +107,8 @@ class Watcher:
             self.picture.forget(self._down - known.keys())
             self._down = {name for name, group in known.items() if not group.broker_addrs}
         self.picture.take(now, down_groups(known, None) + groups, reports)
+        if not self.picture.is_blank:
+            self.broker_answered.set()
         self.timeline.take(now, self.picture.groups, {address: not error for address, error in name_servers.items()})
         if members := [member for group in self.picture.groups for member in group["members"] if member["alive"]]:
             self.totals["in_per_s"].add(now, sum(member["in_per_s"] for member in members if member["role"] != "SLAVE"))

@@ -9,7 +9,7 @@ import pytest
 
 import trmq.sync
 import trmq.testing
-from host.console.rig import ACCESS, AS_ROOT, PATIENCE_S, ROOT, console_of, make_dead_letters
+from host.console.rig import PATIENCE_S, ROOT, console_of, make_dead_letters
 from support.waiting import wait_until
 from trmq.console.fields import BODY_CHARACTERS_MAX, PAGE
 from trmq.remoting import parse_address
@@ -153,13 +153,6 @@ def test_a_search_by_id_needs_a_right_only_on_its_topic(guarded):
     assert found["message_id"] == row["message_id"]
     assert guarded.ok("search", token, by="id", topic="orders", text="unknown") == []
     assert guarded.ask("search", token, by="id", topic="salaries", text="unknown")[0] == 403
-
-
-def test_a_broker_that_accepts_any_password_gives_no_login():
-    settings = ACCESS | {"authenticationWhitelist": "26", "authorizationWhitelist": "26"}
-    with trmq.testing.broker(**settings) as broker, console_of(broker.namesrv, **AS_ROOT) as console:
-        console.brokers_up(1)
-        assert "white list" in console.ask("login", user="root", password="wrong")[1]["error"]
 
 
 def test_nothing_is_sent_before_a_broker_has_answered():

@@ -1,13 +1,15 @@
 """An operator's tasks in Chromium."""
 
 import re
+import socket
 
 import pytest
 from playwright.sync_api import expect
 
 import trmq.sync
 import trmq.testing
-from host.console.rig import PATIENCE_S, click, console_of, make_dead_letters, with_backlog
+from host.console.rig import AS_ROOT, PATIENCE_S, click, console_of, make_dead_letters, with_backlog
+from support.waiting import wait_until
 from trmq.console.fields import PAGE
 
 pytestmark = pytest.mark.slow
@@ -116,6 +118,47 @@ def test_log_in_and_out_in_chinese(page, guarded):
         expect(page.locator(".notice")).to_contain_text(outcome)
     click(page, "退出登录")
     expect(page.locator(".account")).to_have_text("登录")
+
+
+def log_in(page, user, password):
+    page.get_by_label("User").fill(user)
+    page.get_by_label("Password").fill(password)
+    click(page, "Log in")
+
+
+@pytest.mark.parametrize("address", ["topics", "messages?topic=orders"], ids=["page that refreshes", "page that does not"])
+def test_a_required_login_comes_before_the_page_and_its_end_removes_the_page(page, guarded_broker, address):
+    with console_of(guarded_broker.namesrv, "--require-login", **AS_ROOT) as console:
+        wait_until(lambda: console.ask("login", user="root", password="root-secret")[0] == 200, "a broker answers", PATIENCE_S)
+        token = console.ok("login", user="root", password="root-secret")["token"]
+        console.ok("send", token, topic="orders", body="one of the orders")
+        page.goto(f"{console.url}/#{address}")
+        log_in(page, "root", "wrong")
+        expect(page.get_by_role("alert")).to_contain_text("do not accept")
+        log_in(page, "root", "root-secret")
+        expect(page.locator("tbody")).to_contain_text("orders")
+
+        console.ok("logout", page.evaluate("sessionStorage.getItem('login')"), now=True)
+        expect(page.get_by_role("status")).to_contain_text("Your login has ended")
+        assert "orders" not in page.content()
+        log_in(page, "root", "root-secret")
+        expect(page.locator("tbody")).to_contain_text("orders")
+
+        click(page, "Log out")
+        expect(page.locator("h1")).to_have_text("Log in")
+        expect(page.get_by_role("status")).to_have_count(0)
+
+
+def test_the_form_says_in_chinese_that_no_broker_can_check_the_password(page):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        with console_of(f"127.0.0.1:{closed.getsockname()[1]}", "--require-login") as console:
+            page.goto(console.url)
+            click(page, "中文")
+            page.get_by_label("用户名").fill("shop")
+            page.get_by_label("密码").fill("s3cret")
+            click(page, "登录")
+            expect(page.get_by_role("alert")).to_contain_text("没有 Broker 能验证密码")
 
 
 def test_the_oldest_dead_letter_is_on_the_next_page(page, console, mq):

@@ -11,6 +11,8 @@ from host.console.rig import ACCESS, PATIENCE_S, command
 from process.rig.ports import base_port
 from process.server import trmq
 from support.waiting import wait_until
+from trmq.cli.servers.console_process import console_node
+from trmq.config import load_broker
 from trmq.remoting import parse_address
 
 pytestmark = pytest.mark.slow
@@ -64,6 +66,23 @@ def test_its_flags_reach_the_console(verb, flag, rights, tmp_path):
     with command(*words, tmp_path, flag) as console:
         session = console.ok("session")
     assert (session["read_only"], session["may_change"]) == rights
+
+
+@pytest.mark.parametrize("source", ["flag", "file"])
+def test_a_login_is_required_before_a_broker_has_answered(source, tmp_path):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        namesrv = f"127.0.0.1:{closed.getsockname()[1]}"
+        keys = ACCESS | {"namesrvAddr": namesrv, "consoleLoginRequired": "true"}
+        (tmp_path / "broker.conf").write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
+        words = ("-n", namesrv, "--require-login") if source == "flag" else ("-c", tmp_path / "broker.conf")
+        with command("console", *words, "--end-with", "stdin") as console:
+            assert console.ask("overview")[0] == 401
+
+
+def test_a_broker_tells_its_own_console_at_the_start_that_a_login_is_required():
+    config = load_broker(flags=ACCESS | {"consoleLoginRequired": "true"}).config
+    assert "--require-login" in console_node(8080, config, "127.0.0.1:9876").arguments
 
 
 def test_the_brokers_log_names_the_browser_that_confirmed_a_change(tmp_path, capfd):

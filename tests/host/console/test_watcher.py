@@ -7,11 +7,9 @@ import pytest
 import trio
 
 import trmq.testing
-from host.console.rig import ROOT
 from trmq.cli.tools.ha_cluster import forget_group
 from trmq.client.admin import Admin
 from trmq.client.core.instance import Instance
-from trmq.console.logins import LOGIN_S, LOGINS_MAX, Logins
 from trmq.console.picture import LOST_MS
 from trmq.console.series import POINTS_MAX, Series
 from trmq.console.watcher import REST, Watcher
@@ -77,6 +75,7 @@ async def test_the_lag_is_partial_until_a_lost_broker_group_is_retired(autojump_
         await admin.create_topic("%DLQ%billing", queues=1)
         await admin.topic_stats("orders")
         await trio.sleep(SETTLED_S)
+        await trio.sleep(1)  # between two samples: one that waits for a silent broker is followed by a long rest
         await cluster.kill("b-0")
         points = watcher.totals["lag"].points()
         await trio.sleep(SETTLED_S)
@@ -124,11 +123,3 @@ def test_a_series_keeps_only_its_newest_points():
     for ms in range(POINTS_MAX + 5):
         series.add(ms, 2 * ms)
     assert series.points(2 * POINTS_MAX) == [(ms, 2 * ms) for ms in range(5, POINTS_MAX + 5)]
-
-
-async def test_logins_are_limited_in_number_and_in_time(mock_clock):
-    logins = Logins()
-    tokens = [logins.begin(ROOT) for _ in range(LOGINS_MAX + 1)]
-    assert [logins.user(token) for token in tokens[:2]] == [None, ROOT]
-    mock_clock.jump(LOGIN_S)
-    assert logins.user(tokens[-1]) is None

@@ -33,15 +33,17 @@ _FILE: ContextVar[BrokerConfig | None] = ContextVar("trmq.config_file", default=
 
 
 @contextmanager
-def config_file(option: str | Path | None, *, has_name_servers: bool = False) -> Iterator[None]:
-    """In the block, the file of `-c` or TRMQ_CONFIG gives the defaults of name servers, user and TLS. Raises `ConfigError`."""
+def config_file(option: str | Path | None, *, has_name_servers: bool = False) -> Iterator[BrokerConfig | None]:
+    """In the block, the file of `-c` or TRMQ_CONFIG gives the defaults of name servers, user and TLS.
+
+    Yields the file's keys, or None without a file. Raises `ConfigError`."""
     path = option or (None if has_name_servers else file_in_variable(os.environ))
     loaded = None if path is None else load_client(path, os.environ)
     for warning in () if loaded is None else loaded.warnings:
         print(f"trmq: {warning}", file=sys.stderr)
     before = _FILE.set(None if loaded is None else loaded.config)
     try:
-        yield
+        yield _FILE.get()
     finally:
         _FILE.reset(before)
 

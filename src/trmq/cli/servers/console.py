@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from argparse import Namespace
+from functools import partial
 
 import trio
 
@@ -22,8 +23,9 @@ def console(options: Namespace) -> int:
     from trmq.console.server import serve_console
 
     switches = Switches(options.read_only, options.allow_changes)
-    with config_file(options.config, has_name_servers=bool(options.namesrv)):
+    with config_file(options.config, has_name_servers=bool(options.namesrv)) as config:
         host, namesrv, credentials = client_machine(), addresses(options.namesrv), client_user()
+    require_login = options.require_login or (config is not None and config.console_login_required)
     if options.namesrv_certificate_name:
         expect_name(host, parse_address(namesrv), options.namesrv_certificate_name)
     names = (options.allow_host or "").replace(",", " ").split()
@@ -31,7 +33,7 @@ def console(options: Namespace) -> int:
     async def run(stop: trio.Event) -> None:
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(port))
         async with trio.open_nursery() as nursery:
-            await nursery.start(serve_console, listener, host, namesrv, credentials, names, switches)
+            await nursery.start(partial(serve_console, require_login=require_login), listener, host, namesrv, credentials, names, switches)
             print(f"The console boot success. address http://{address_text(*port.getsockname()[:2])}", flush=True)
             await stop.wait()
             nursery.cancel_scope.cancel()

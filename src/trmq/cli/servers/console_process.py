@@ -25,6 +25,8 @@ AFTER_ALL_BROKERS = 3
 def console_node(port: int, config: BrokerConfig, namesrv: str, *more: str) -> NodePlan:
     """A console that connects as the broker with this configuration does."""
     arguments = ("console", "--namesrv", namesrv, "--port", str(port), "--end-with", "stdin", *more)
+    if config.console_login_required:  # the console would learn it only from the first answer of a broker
+        arguments = (*arguments, "--require-login")
     return NodePlan("console", "web console", port, AFTER_ALL_BROKERS, arguments, environment=_environment(config))
 
 

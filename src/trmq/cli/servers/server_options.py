@@ -152,6 +152,7 @@ SERVERS = {
             "--allow-changes", "Let visitors change topics, groups, offsets and masters, although the brokers have no users.", type=bool
         ),
         Option("--read-only", "Refuse every change, also sending and resending.", type=bool),
+        Option("--require-login", "Show no page without a login. Default: only if a broker has consoleLoginRequired.", type=bool),
         BIND._replace(key=""),
         *COMMON,
     ),

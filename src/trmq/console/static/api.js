@@ -11,8 +11,16 @@ async function request(path, { signal, ...options }) {
     throw new Error(t("The console does not answer. Check that it still runs."));
   });
   if (response.ok) return response.json();
-  const { error } = await response.json().catch(() => ({ error: `HTTP ${response.status}` }));
-  throw Object.assign(new Error(error), { needsLogin: response.status === 401 });
+  const { error, login_required } = await response.json().catch(() => ({ error: `HTTP ${response.status}` }));
+  if (login_required) return startAgain();
+  throw Object.assign(new Error(error), { status: response.status, needsLogin: response.status === 401 });
+}
+
+/** Loads the page again, which drops all data and leads to the login form. The result never settles, so no caller draws meanwhile. */
+export function startAgain() {
+  document.body.hidden = true;
+  location.reload();
+  return new Promise(() => {});
 }
 
 export const get = (path, signal) => request(path, { signal });

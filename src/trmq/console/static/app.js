@@ -1,7 +1,7 @@
 // The menu, and the page that the address names: #page?name=value. A page is a function (query, signal) => elements.
 
 import { fill, h, svg } from "./dom.js";
-import { account, showAccount } from "./login.js";
+import { account, loginIfRequired, showAccount } from "./login.js";
 import { deadLetters } from "./pages/dead_letters.js";
 import { group, groups } from "./pages/groups.js";
 import { messages } from "./pages/messages.js";
@@ -44,5 +44,6 @@ function show() {
 
 document.documentElement.lang = language;
 fill(document.querySelector("footer"), account, h("button", { click: switchLanguage }, language === "en" ? "中文" : "English"));
+await loginIfRequired();
 addEventListener("hashchange", show);
 show();
