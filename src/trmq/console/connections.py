@@ -18,6 +18,14 @@ from trmq.runtime.nursery import first_cause
 logger = logging.getLogger("trmq.console")
 
 
+class _Connection(TCPServer):
+    """Ends when the browser has closed it. Hypercorn would hold the file descriptor for its whole keep-alive time."""
+
+    async def _read_data(self) -> None:
+        await super()._read_data()
+        await self.idle_task.stop()
+
+
 async def serve_http(app: ASGIApp, listener: trio.SocketListener) -> None:
     config, context, wrapped = Config(), WorkerContext(None), ASGIWrapper(cast(ASGIFramework, app))
     config.errorlog, config.include_server_header = logger, False
@@ -26,7 +34,7 @@ async def serve_http(app: ASGIApp, listener: trio.SocketListener) -> None:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_close_at_the_end, stream)
-                await TCPServer(wrapped, config, context, {}, stream).run()
+                await _Connection(wrapped, config, context, {}, stream).run()
                 nursery.cancel_scope.cancel()
         except* Exception as errors:
             logger.debug("a connection has failed: %r", first_cause(errors))

@@ -1,16 +1,22 @@
 """The console's server: other sites, bad input, searches, and the rights of a visitor."""
 
 import json
+import math
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import trio
+import trio.testing
+from hypercorn.config import Config
+from starlette.responses import Response
 
 import trmq.sync
 import trmq.testing
 from host.console.rig import PATIENCE_S, ROOT, console_of, make_dead_letters
 from support.waiting import wait_until
+from trmq.console.connections import serve_http
 from trmq.console.fields import BODY_CHARACTERS_MAX, PAGE
 from trmq.remoting import parse_address
 
@@ -68,6 +74,18 @@ def test_a_malformed_request_ends_only_its_connection(console, data):
         while peer.recv(4096):
             pass
     console.ok("session")
+
+
+async def test_a_connection_that_the_browser_has_closed_is_not_kept_alive(monkeypatch):
+    monkeypatch.setattr(Config, "keep_alive_timeout", math.inf)
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(serve_http, Response(), listener)
+        async with await trio.testing.open_stream_to_socket_listener(listener) as peer:
+            await peer.send_eof()
+            with trio.fail_after(PATIENCE_S):
+                assert await peer.receive_some() == b""
+        nursery.cancel_scope.cancel()
 
 
 def test_an_id_does_not_make_the_console_dial_its_address(console):
