@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import secrets
+from collections import Counter
 
 import attrs
 import trio
@@ -23,8 +24,10 @@ LOGIN_S = 8 * 3600
 LOGINS_MAX = 1000
 RECHECK_S = 30.0
 """Pages come from the console's memory, where no broker sees the visitor. So a login is checked again after this time."""
-ATTEMPTS_MAX = 128
+ATTEMPTS_MAX = 192
 """Attempts to log in that run at once, including those that wait for their refusal. Each holds up to two file descriptors."""
+ADDRESS_ATTEMPTS_MAX = 128
+"""So a flood from one address leaves places for the others."""
 RECHECKS_MAX = 16
 """Checks of existing logins that run at once. Attempts cannot take these places."""
 
@@ -45,21 +48,23 @@ class Logins:
         self._logins: dict[str, _Login] = {}
         """By token, the oldest first."""
         self._guesses = Guesses()
-        self._attempts = trio.CapacityLimiter(ATTEMPTS_MAX)
+        self._attempts = Counter[str]()
+        """Those that run, by IP address."""
         self._rechecks = trio.CapacityLimiter(RECHECKS_MAX)
 
     async def log_in(self, user: Credentials, ip: str) -> str:
         """Check the password of a browser at `ip`, and return the token of its new login.
 
         Raises `HTTPException`. Anybody can read that, so it names no broker."""
-        try:
-            self._attempts.acquire_nowait()
-        except trio.WouldBlock:
-            raise HTTPException(429, "too many logins are being checked: try again in a moment") from None
+        if self._attempts[ip] >= ADDRESS_ATTEMPTS_MAX or self._attempts.total() >= ATTEMPTS_MAX:
+            raise HTTPException(429, "too many logins are being checked: try again in a moment")
+        self._attempts[ip] += 1
         try:
             return await self._attempt(user, ip)
         finally:
-            self._attempts.release()
+            self._attempts[ip] -= 1
+            if not self._attempts[ip]:
+                del self._attempts[ip]
 
     async def _attempt(self, user: Credentials, ip: str) -> str:
         await trio.sleep(self._guesses.delay_of_check(ip, trio.current_time()))

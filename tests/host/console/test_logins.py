@@ -19,7 +19,7 @@ from trmq.broker.service import Broker
 from trmq.common.guesses import CHECK_DELAY_S, REFUSAL_DELAY_MAX_S
 from trmq.config import load_broker
 from trmq.console.api import NO_USERS, Api
-from trmq.console.logins import ATTEMPTS_MAX, LOGIN_S, LOGINS_MAX, RECHECK_S, Logins
+from trmq.console.logins import ADDRESS_ATTEMPTS_MAX, ATTEMPTS_MAX, LOGIN_S, LOGINS_MAX, RECHECK_S, Logins
 from trmq.console.password_check import PasswordCheck, Result, Verdict
 from trmq.console.picture import LOST_MS
 from trmq.console.server import application
@@ -305,7 +305,7 @@ async def test_a_flood_of_guesses_is_bounded_and_does_not_hinder_a_user_who_is_l
     async with running() as console, trio.open_nursery() as nursery:
         token = await console.log_in(ROOT.access_key, ROOT.secret_key)
         await trio.sleep(RECHECK_S)
-        for _ in range(ATTEMPTS_MAX + 20):
+        for _ in range(ADDRESS_ATTEMPTS_MAX + 20):
             nursery.start_soon(guess, console, statuses)
         await trio.sleep(1)
         with trio.fail_after(CHECK_DELAY_S + 0.2):  # the broker delays the login's new check
@@ -333,9 +333,30 @@ async def test_the_console_itself_delays_only_the_address_that_guesses(autojump_
     logins = Logins(PromptRefusals())
     wrong = trmq.Credentials("root", "wrong")
     async with trio.open_nursery() as nursery:
-        for _ in range(ATTEMPTS_MAX - 8):
+        for _ in range(ADDRESS_ATTEMPTS_MAX - 8):
             nursery.start_soon(seconds_of, wrong, "127.0.0.9")
         await trio.testing.wait_all_tasks_blocked()
         assert await seconds_of(wrong, "127.0.0.8") == 0
         assert await seconds_of(ROOT, "127.0.0.9") == pytest.approx(CHECK_DELAY_S)
         assert await seconds_of(wrong, "127.0.0.9") > REFUSAL_DELAY_MAX_S / 2
+
+
+async def test_a_flood_from_one_address_leaves_places_for_others_and_all_floods_are_bounded(autojump_clock):
+    class SilentBrokers:
+        async def run(self, user):
+            checked[user.access_key] += 1
+            await trio.sleep_forever()
+
+    async def attempt(ip):
+        with suppress(HTTPException):
+            await logins.log_in(trmq.Credentials(ip, "wrong"), ip)
+
+    checked = Counter()
+    logins = Logins(SilentBrokers())
+    async with trio.open_nursery() as nursery:
+        for ip in "127.0.0.8", "127.0.0.9":
+            for _ in range(ATTEMPTS_MAX):
+                nursery.start_soon(attempt, ip)
+            await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    assert checked == {"127.0.0.8": ADDRESS_ATTEMPTS_MAX, "127.0.0.9": ATTEMPTS_MAX - ADDRESS_ATTEMPTS_MAX}
