@@ -23,7 +23,8 @@ from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
 from trmq.wire.headers.send import SendMessageV2
 from trmq.wire.signature import NONCE, Signer
 from trmq_lab.features.play import Feature, Run
-from trmq_lab.taps.network_tap import NAMES, PORT
+from trmq_lab.taps.network_tap import PORT
+from trmq_lab.testbed.settings import NAMES
 from trmq_specs.features import access
 from trmq_specs.features.access import ChangeAsked, Consumed, Inspected, RightChanging, RightConfirmed, SendBegan, SendEnded
 

@@ -8,7 +8,7 @@ nobody is locked out, and there are two delays:
   that, **each of its new connections waits before its first check**, whether its password is right or not. A misconfigured client waits
   for its refusals, so it does not fail often enough to cause this.
 
-Rejected: a fixed number of checks for each address. With that, a stranger behind a proxy could keep all of the proxy's clients out.
+Rejected: a fixed number of checks for each address. With that, a guesser behind a proxy could keep all of the proxy's clients out.
 """
 
 from __future__ import annotations

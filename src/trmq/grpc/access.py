@@ -71,7 +71,7 @@ class Access:
         self._listing = trio.Lock()
         self._listed_until = -math.inf
         self._moves_seen = 0
-        self._authenticates = config.authentication_enabled or self.application is not None
+        self.authenticates = config.authentication_enabled or self.application is not None
 
     @property
     def application(self) -> Credentials | None:
@@ -94,22 +94,26 @@ class Access:
 
     def known_user(self, call: Call) -> User | None:
         """None unless the call's signature was found valid a moment ago."""
-        if not self._authenticates:
+        if not self.authenticates:
             return ANYONE
         if (now := trio.current_time()) > self._known_until:
             self._known, self._known_until = {}, now + KEPT_S
-        return self._known.get(_signed(call))
+        user = self._known.get(_signed(call))
+        if user is not None and call.channel.needs_user:
+            call.channel.keep_place()
+        return user
 
     def user_of(self, call: Call) -> Flow[User]:
         if (user := self.known_user(call)) is not None:
             return user
         if (key := _signed(call)) not in self._known and (found := _HEADER.fullmatch(key[0])) is not None:
             fetch = partial(self._fetch, found[1], key[1], found[2])
-            check = partial(self._checks.run, call.channel.peer[0], call.text(b"x-mq-client-id"), found[1], fetch)
+            check = partial(self._checks.run, call.channel, found[1], fetch)
             user = self._known[key] = yield from self._tasks.wait(check, ("user", key))
         if user is None:
             only_one = "" if self.application is None else "; this proxy serves only the user of its own accessKey"
             raise Refused(Code.UNAUTHORIZED, NOT_AUTHENTICATED + only_one)
+        call.channel.keep_place()
         return user
 
     def require(self, call: Call, user: User, need: Need) -> None:

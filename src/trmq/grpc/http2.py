@@ -160,6 +160,8 @@ class Channel:
     ) -> None:
         self.local, self.peer = local, peer
         self.closed = self._spoke = self._multiplexed = self._stopping = self._refuses_calls = False
+        self.needs_user = False
+        """While this is set, a new connection may replace this one at the limit of connections."""
         self.now = trio.current_time()
         """The time of the last read."""
         self.requests = self.request_bytes = 0
@@ -322,7 +324,8 @@ class Channel:
                         then()
             elif type(event) is ngh2.SettingsReceived:
                 self._spoke = True
-                self._budget.spoke(self)
+                if not self.needs_user:
+                    self.keep_place()
             elif type(event) is ngh2.ConnectionClosed:
                 self.close_soon(f"HTTP/2 has ended with code {event.error_code}", logging.WARNING if event.error_code else logging.DEBUG)
         if self._unpinged and not self._pinged and (not self._pings_later or self.now >= self._ping_at):
@@ -394,6 +397,11 @@ class Channel:
         elif at < length and call.open:
             call.begun = data if not at and isinstance(data, bytearray) else bytearray(data[at:])
             self._call_bytes += len(call.begun)
+
+    def keep_place(self) -> None:
+        """From now on, no new connection replaces this one."""
+        self.needs_user = False
+        self._budget.spoke(self)
 
     def finished(self, size: int, count: int = 1) -> None:
         if self.request_bytes > WINDOW_BYTES:

@@ -157,6 +157,7 @@ class Proxy:
 
     async def _run_channel(self, channel: Channel) -> None:
         self._channels.add(channel)
+        channel.needs_user = self._shared.access.authenticates
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._drain_at_stop, channel)

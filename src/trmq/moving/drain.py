@@ -55,6 +55,7 @@ async def drain_groups(session: Session, drained: Sequence[str], options: DrainO
     if not options.move_timers_after_s >= MOVE_AFTER_MIN_S:
         raise ConfigError(f"--move-timers-after must be at least {MOVE_AFTER_MIN_S:.0f} s, or a timer may be due while it is moved")
     await session.check_names(drained)
+    await session.instance.name_servers.require_right_to_change()
     groups = await session.patiently(session.groups)
     for broker in (groups[name] for name in drained):
         if broker.is_earlier_trmq:

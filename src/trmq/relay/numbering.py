@@ -15,6 +15,7 @@ import trio
 from trmq.client.core.calls import API_TIMEOUT, SOON, call
 from trmq.client.core.name_servers import NameServers
 from trmq.client.core.parallel import NO_ANSWER, ask_each
+from trmq.common import client_times
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.host import Address
 from trmq.remoting import RemotingClient
@@ -35,6 +36,8 @@ SETTLE_S = 0.05
 """A new number is used only after it was read back this much later. Another proxy may have given it to another group at the same time."""
 AWAIT_RECORD_S = 0.5
 """How often the records are read while a group has no number, because this proxy may not record one."""
+OLD_ROUTES_S = 2 * client_times.NEXT_ROUTE_S
+"""No client has an older route, even if it has missed a poll."""
 
 
 class Numbering:
@@ -48,6 +51,10 @@ class Numbering:
         self._refusing: set[Address] = set()
         self._forbidding: set[Address] = set()
         """The name servers that take no record from this proxy. They are not asked again until they return from an outage."""
+        self._unrecorded: set[str] = set()
+        """The groups whose number comes only from their name."""
+        self._given_up: dict[int, tuple[str, float]] = {}
+        """The former numbers of such groups, each with its group, and the time until which no other group may have it."""
         self._unnumbered: set[str] = set()
         """The groups that wait for another proxy's record."""
 
@@ -77,11 +84,24 @@ class Numbering:
         settled = {
             name: number for name, number in wanted.items() if number in (recorded.get(name), self.numbers.get(name), by_name.get(name))
         }
+        settled = self._without_reused(settled)
+        self._unrecorded = {name for name in settled if name not in recorded and (only_reads or name in self._unrecorded)}
         if settled != self.numbers:
             self.numbers = settled
             await self._apply()
-        self._note_unnumbered(wanted.keys() - settled.keys() if only_reads else set())
+        self._note_unnumbered(wanted.keys() - settled.keys() - recorded.keys() if only_reads else set())
         return await self._record({server: record for server, record in records.items() if server not in self._forbidding}, wanted)
+
+    def _without_reused(self, settled: Mapping[str, int]) -> dict[str, int]:
+        """Leave out the groups whose number this proxy has used for another group, as long as a client may have such a route.
+
+        It had served `shop-a` by that name's number. Then `orders-a` came, and another proxy recorded the same number for that."""
+        now = trio.current_time()
+        for name in self._unrecorded:
+            if settled.get(name) != self.numbers[name]:
+                self._given_up[self.numbers[name]] = name, now + OLD_ROUTES_S
+        self._given_up = {number: (name, until) for number, (name, until) in self._given_up.items() if now < until}
+        return {name: number for name, number in settled.items() if number not in self._given_up or self._given_up[number][0] == name}
 
     async def _record(self, records: Mapping[Address, Mapping[str, str]], wanted: Mapping[str, int]) -> bool:
         """Write the numbers that these name servers lack. Returns whether one has taken them, or has forbidden it."""

@@ -2,11 +2,10 @@
 
 The name servers decide, and the proxy lends no user to a client that has not proved it:
 
-* A request of a user in the proxy's own file is checked here, and signed again as the same user. trmq's client needs that, because its
-  signature is valid only on its own connection.
-* Any other request keeps its signature. Apache's is valid at each name server.
-
-Neither kind shares a connection with the lookups of routes. A name server delays the refusal of a wrong password, and its connection waits.
+* The signature of trmq's client is valid only on its own connection. If its user is in the proxy's file, the proxy checks it, and signs the
+  request again as the same user.
+* Any other request keeps its signature. Apache's is valid at each name server. Such a request gets connections of its own, because a name
+  server delays the refusal of a wrong password, and all later requests of that connection with it.
 """
 
 from __future__ import annotations
@@ -14,43 +13,71 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 
+import attrs
 import trio
 
+from trmq.client.core.scopes import open_scope
+from trmq.common import client_times
 from trmq.config import BrokerConfig
 from trmq.credentials import Credentials
 from trmq.errors import RemoteRefused
 from trmq.host import Host
 from trmq.remoting import Connection, Job, RemotingClient
 from trmq.remoting.configured_users import ConfiguredUsers
-from trmq.route.access import ADVICE
+from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.signature import ACCESS_KEY, NOT_AUTHENTICATED, STAMP
+from trmq.wire.signature import ACCESS_KEY, NOT_AUTHENTICATED, SIGNATURE, STAMP
 
-NOT_THROUGH_THIS_PROXY = "this proxy does not know your user, so as the operator give the command the addresses of the name servers"
+UNCHANGED_MAX = 8
+"""So many requests have connections of their own at a time."""
+NOT_THROUGH_THIS_PROXY = "if the password is the operator's, give the command the addresses of the name servers instead of this proxy's"
 Ask = Callable[[RemotingClient, Command], Awaitable[bytes]]
 
 
+@attrs.define
+class Turn:
+    """The state of a client's connection. Its requests take one place at a time, so that a burst of them delays no other client."""
+
+    lock: trio.Lock = attrs.Factory(trio.Lock)
+
+
 class SignedRequests:
-    def __init__(self, host: Host, nursery: trio.Nursery, config: BrokerConfig) -> None:
+    """`unsigned` is the proxy's pool for lookups."""
+
+    def __init__(self, host: Host, nursery: trio.Nursery, config: BrokerConfig, unsigned: RemotingClient) -> None:
         known = [user for user in (*config.configured_users, config.client_user) if user is not None]
-        self.users = ConfiguredUsers(host, known, needs_stamp=config.signature_nonce_required)
+        self.users = ConfiguredUsers(host, known, needs_stamp=True)
         self.knows_users = bool(known)
-        self._unchanged = RemotingClient(host, nursery)
+        self._host = host
+        self._unsigned = unsigned
         self._signing: dict[Credentials, RemotingClient] = {user: RemotingClient(host, nursery, credentials=user) for user in known}
+        self._places = trio.CapacityLimiter(UNCHANGED_MAX)
 
     def job(self, conn: Connection, command: Command, ask: Ask) -> Job:
         """The job that calls `ask` with the right connections. Raises `WouldBlock` to delay a guess."""
-        if command.ext.get(ACCESS_KEY, "") not in self.users:
-            return Job(partial(self._for_unknown_user, command, ask))
-        signer = self.users.signer(conn, command)
-        # With a wrong password, a name server that checks no users still serves the request, and any other refuses it.
-        return Job(partial(ask, self._unchanged if isinstance(signer, str) else self._signing[signer], command))
+        if not command.ext.get(SIGNATURE):  # no name server delays it
+            return Job(partial(ask, self._unsigned, command))
+        if STAMP in command.ext and command.ext.get(ACCESS_KEY, "") in self.users:
+            signer = self.users.signer(conn, command)
+            # With a wrong password, it goes on unchanged: a name server that checks no users still serves it.
+            if not isinstance(signer, str):
+                return Job(partial(ask, self._signing[signer], command))
+        return Job(partial(self._pass_unchanged, conn.state_of(Turn), command, ask))
 
-    async def _for_unknown_user(self, command: Command, ask: Ask) -> bytes:
-        try:
-            return await ask(self._unchanged, command)
-        except RemoteRefused as error:
-            # The operator runs `trmq ha retire` through the proxy of an application, and would look for a mistake in the password.
-            if STAMP in command.ext and NOT_AUTHENTICATED in (error.remark or ""):
-                raise RemoteRefused(error.code, f"{ADVICE}; {NOT_THROUGH_THIS_PROXY}") from None
-            raise
+    async def _pass_unchanged(self, turn: Turn, command: Command, ask: Ask) -> bytes:
+        with trio.move_on_after(client_times.given_up_s()) as waiting:  # a change must not take effect long after its tool has given up
+            async with turn.lock, self._places:
+                waiting.deadline += client_times.TIMEOUT_S + client_times.WORK_MARGIN_S
+                async with open_scope() as nursery:
+                    return await _with_advice(ask, RemotingClient(self._host, nursery), command)
+        raise RemoteRefused(ResponseCode.SYSTEM_BUSY, "too many requests for the name servers wait at this proxy: try again")
+
+
+async def _with_advice(ask: Ask, pool: RemotingClient, command: Command) -> bytes:
+    """The operator may run `trmq ha retire` through the proxy of an application, and would look only for a mistake in the password."""
+    try:
+        return await ask(pool, command)
+    except RemoteRefused as error:
+        if STAMP in command.ext and NOT_AUTHENTICATED in (error.remark or ""):
+            raise RemoteRefused(error.code, f"{error.remark}; {NOT_THROUGH_THIS_PROXY}") from None
+        raise

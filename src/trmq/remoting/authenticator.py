@@ -16,10 +16,12 @@ import attrs
 import trio
 
 from trmq.common.guesses import Guesses
+from trmq.errors import RemoteProtocolError
 from trmq.host import Host, WouldBlock
 from trmq.remoting.connection import Connection
+from trmq.wire.codes import ResponseCode
 from trmq.wire.command import FIELDS_MAX, Command
-from trmq.wire.signature import ACCESS_KEY, SIGNATURE, Stamps, is_stamped, new_nonce, signature, signed_values
+from trmq.wire.signature import ACCESS_KEY, NOT_AUTHENTICATED, SIGNATURE, Stamps, is_stamped, new_nonce, signature, signed_values
 
 User = TypeVar("User")
 
@@ -28,6 +30,7 @@ CHECKED = "".join(("checked", " by the server"))  # an object that no decoder re
 the signature away."""
 NOT_SIGNED = "it is not signed"
 UNKNOWN_USER = "its user is unknown"
+NOT_CHECKED = f"this request was not checked, because for the one before it {NOT_AUTHENTICATED}"
 
 
 @attrs.define
@@ -41,9 +44,12 @@ class Proofs(Stamps):
     users: set[str] = attrs.Factory(set)
     """The users whose latest request was accepted."""
     has_failed: bool = False
-    has_waited_for_check: bool = False
+    delayed: Command | None = None
+    """The request that waits, for its check or for its refusal."""
     delayed_refusal: str | None = None
-    """The reason for refusing the current request, while that waits."""
+    """The reason for refusing it. None while it waits for its check."""
+    delayed_read: int = -1
+    """The `Connection.heard` of the latest read in which a refusal had to wait."""
 
 
 class Authenticator:
@@ -91,40 +97,43 @@ class Authenticator:
     def slow_down_guesses(self, conn: Connection, command: Command, identify: Callable[[Connection, Command], User | str]) -> User | str:
         """The result of `identify`: the request's user, or the reason why it has none. `common/guesses.py` explains the delays.
 
-        Raises `WouldBlock` for a delay. The reader then handles the same request again, and no other one of its connection before."""
+        Raises `WouldBlock` for a delay. The reader then handles the same request again, and no other one of its connection before.
+        Raises `RemoteProtocolError` for the later requests of the same read, unless their user is proved."""
         proofs = conn.state_of(Proofs)
-        if proofs.delayed_refusal is not None:
-            reason = proofs.delayed_refusal
-            proofs.delayed_refusal = None
-            return reason
+        has_waited = proofs.delayed is command
+        proofs.delayed = None
+        if has_waited and proofs.delayed_refusal is not None:
+            proofs.delayed_read = conn.heard
+            return proofs.delayed_refusal
         if not command.ext.get(SIGNATURE):  # it guesses nothing
             return identify(conn, command)
         name = command.ext.get(ACCESS_KEY, "")
         is_new_user = name not in proofs.users
-        if is_new_user:
-            self._wait_for_check(conn, proofs)
+        if is_new_user and proofs.delayed_read == conn.heard:
+            # A busy client with a wrong password sends faster than it is refused. If each of its requests waited, those with the corrected
+            # password would wait for minutes. Closing the connection would make a proxy doubt its master.
+            raise RemoteProtocolError(NOT_CHECKED, ResponseCode.SYSTEM_BUSY)
+        if is_new_user and not has_waited:
+            _delay(conn, command, self._guesses.delay_of_check(conn.peer[0], trio.current_time()), refusal=None)
         found = identify(conn, command)
         if isinstance(found, str):
+            delay_s = self._guesses.failed(conn.peer[0], trio.current_time(), is_first_of_connection=not proofs.has_failed)
             proofs.users.discard(name)
-            self._wait_for_refusal(conn, proofs, found)
+            proofs.has_failed = True
+            _delay(conn, command, delay_s, refusal=found)
         elif is_new_user:
             proofs.users.add(name)
             conn.keep_place()
         return found
 
-    def _wait_for_check(self, conn: Connection, proofs: Proofs) -> None:
-        if proofs.has_waited_for_check:
-            proofs.has_waited_for_check = False
-        elif delay_s := self._guesses.delay_of_check(conn.peer[0], trio.current_time()):
-            proofs.has_waited_for_check = True
-            raise WouldBlock(partial(conn.hold_back, delay_s))
 
-    def _wait_for_refusal(self, conn: Connection, proofs: Proofs, reason: str) -> None:
-        delay_s = self._guesses.failed(conn.peer[0], trio.current_time(), is_first_of_connection=not proofs.has_failed)
-        proofs.has_failed = True
-        if delay_s:
-            proofs.delayed_refusal = reason
-            raise WouldBlock(partial(conn.hold_back, delay_s))
+def _delay(conn: Connection, command: Command, delay_s: float, *, refusal: str | None) -> None:
+    """Raises `WouldBlock`, unless the delay is zero."""
+    if delay_s:
+        proofs = conn.states[Proofs]
+        proofs.delayed = command
+        proofs.delayed_refusal = refusal
+        raise WouldBlock(partial(conn.hold_back, delay_s))
 
 
 def has_proved_user(conn: Connection, command: Command) -> bool:

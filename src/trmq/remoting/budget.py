@@ -13,7 +13,7 @@ only for moments. Connections that the server itself has paused are closed last.
 
 At the connection limit, a new connection replaces the oldest one that has never sent a request. If there is none, the new connection is
 refused. A client that has been served is never replaced. At a port that checks users, only a request with a valid signature counts. So
-strangers cannot take all places.
+peers without a user cannot take all places.
 """
 
 from __future__ import annotations

@@ -239,10 +239,10 @@ class NameServer:
 
     def _delete_topic(self, conn: Connection, command: Command) -> bytes:
         header = command.header(headers.DeleteTopicFromNamesrv)
-        if header.trmq_broker_name:
-            self.registry.queues.drop(header.topic, header.trmq_broker_name)
-        else:
+        if not header.trmq_broker_name:
             self.registry.delete_topic(header.topic, header.cluster_name or None)
+        elif self.registry.is_link_of_master(conn, header.trmq_broker_name):  # its successor may have created the topic again
+            self.registry.queues.drop(header.topic, header.trmq_broker_name)
         return _ok(command)
 
     def _table(self) -> dict[int, Callable[[Connection, Command], Answer]]:

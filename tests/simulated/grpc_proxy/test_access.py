@@ -1,5 +1,6 @@
 """Signatures and policies."""
 
+from collections import Counter
 from functools import partial
 from itertools import count
 
@@ -12,7 +13,7 @@ from trmq import Credentials
 from trmq.broker.serving.server.refusals import refuse_leaving
 from trmq.cli.servers.proxy import proxy_settings
 from trmq.config import load_broker
-from trmq.errors import ConnectionLost, RequestTimeout
+from trmq.errors import ConnectionLost
 from trmq.grpc import schema as pb
 from trmq.grpc.http2 import framed
 from trmq.grpc.service import SUB, TABLE
@@ -150,31 +151,55 @@ async def keep_guessing(client, refusals, numbers):
         refusals.append(number)
 
 
-@pytest.mark.parametrize("clients", [1, 20])
-async def test_guesses_are_slow_and_hinder_no_client_at_their_address(autojump_clock, seed, clients):
-    """One client has twenty calls open, or twenty clients have one each."""
+async def correct_clients_are_served_at_once(rig, seconds):
+    for second in range(seconds):
+        await trio.sleep(1)
+        correct = rig.client(f"correct-{second}", alive=False)
+        correct.sign(ANN, f"20260101T00000{second}Z")
+        with trio.fail_after(0.1):
+            await correct.call("Heartbeat")
+
+
+async def test_guesses_are_slow_and_hinder_no_client_at_their_address(autojump_clock, seed):
     refusals, numbers = [], count()
     async with guarded(seed) as (rig, _), trio.open_nursery() as nursery:
         for number in range(20):
-            nursery.start_soon(keep_guessing, rig.client(f"guesser-{number % clients}", alive=False), refusals, numbers)
-        for second in range(10):
-            await trio.sleep(1)
-            correct = rig.client(f"correct-{second}", alive=False)
-            correct.sign(ANN, f"20260101T00000{second}Z")
-            with trio.fail_after(0.1):
-                await correct.call("Heartbeat")
+            nursery.start_soon(keep_guessing, rig.client(f"guesser-{number}", alive=False), refusals, numbers)
+        await correct_clients_are_served_at_once(rig, 10)
         nursery.cancel_scope.cancel()
     assert 50 < len(refusals) < 150
 
 
-async def test_a_right_guess_waits_behind_the_wrong_ones_of_its_client(autojump_clock, seed):
+async def test_a_guesser_that_waits_for_no_refusal_gets_few_verdicts_and_leaves_no_backlog(autojump_clock, seed):
+    """It has one connection, and names a new client id in each call."""
+
+    async def guess():
+        for number in range(2000):
+            guesser.sign(Credentials("ann", f"guess-{number}"))
+            streams.append(await guesser.open("Heartbeat", {"x-mq-client-id": f"guesser-{number}"}))
+            streams[-1].write(framed(pb.GroupRequest()), end=True)
+            await trio.sleep(0.002)
+
+    streams = []
     async with guarded(seed) as (rig, _):
         guesser = rig.client("guesser", alive=False)
-        for number in range(100):
-            guesser.sign(Credentials("ann", f"guess-{number}"))
-            (await guesser.open("Heartbeat")).write(framed(pb.GroupRequest()), end=True)  # it does not wait for the refusal
-        guesser.sign(ANN, "20260101T000001Z")
-        with pytest.raises(RequestTimeout):
-            await guesser.call("Heartbeat")
-        await trio.sleep(10)
-        await guesser.call("Heartbeat")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(guess)
+            await correct_clients_are_served_at_once(rig, 4)
+        with trio.fail_after(5):
+            verdicts = Counter([(await stream.read(pb.Response)).status.code for stream in streams])
+    assert verdicts.keys() == {pb.Code.UNAUTHORIZED, pb.Code.TOO_MANY_REQUESTS}
+    assert verdicts[pb.Code.UNAUTHORIZED] < 150
+
+
+async def test_connections_without_a_user_keep_no_client_out(autojump_clock, seed):
+    async with guarded(seed) as (rig, served):
+        await served.call("Heartbeat")
+        wire = served.wire
+        rig.proxy._budget.connections_max = 8
+        for number in range(20):
+            with refused("UNAUTHORIZED"):
+                await rig.client(f"unsigned-{number}", alive=False).call("Heartbeat")
+        await correct_clients_are_served_at_once(rig, 1)
+        await served.call("Heartbeat")
+        assert served.wire is wire

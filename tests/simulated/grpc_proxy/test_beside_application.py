@@ -1,6 +1,6 @@
 """An endpoint that has only its application's Normal user, with the least rights, and one that lacks a user."""
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 import trio
@@ -10,7 +10,7 @@ from simulated.grpc_proxy.secured import ANN, INNER, ROOT, guarded
 from trmq import Credentials
 from trmq.broker.service import Broker
 from trmq.config import load_broker
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, TrmqError
 from trmq.grpc import schema as pb
 from trmq.grpc.own_user import NOT_ACCEPTED
 from trmq.grpc.proxy import Proxy
@@ -180,3 +180,30 @@ async def test_a_group_that_awaits_its_users_does_not_lock_the_clients_out(autoj
         client.sign(NEW)
         await client.call("Heartbeat")
         assert proxy.problem() == ""
+
+
+async def test_a_busy_application_sends_again_soon_after_its_proxy_has_got_the_new_password(autojump_clock, seed):
+    """The broker refuses the old password slowly. The sends with the new one must not wait behind those."""
+
+    async def send():
+        with suppress(TrmqError):
+            await client.send("T", b"x")
+            acknowledged.append(trio.current_time())
+
+    async def keep_sending():
+        while True:
+            nursery.start_soon(send)
+            await trio.sleep(0.01)
+
+    acknowledged = []
+    async with beside(seed) as (rig, proxy, client), trio.open_nursery() as nursery:
+        nursery.start_soon(keep_sending)
+        await trio.sleep(1)
+        await rig.admin.access.update_user("ann", password=NEW.secret_key)
+        await trio.sleep(10)
+        client.sign(NEW)
+        await proxy.change_password(NEW.secret_key)
+        acknowledged.clear()
+        await trio.sleep(4)
+        assert acknowledged
+        nursery.cancel_scope.cancel()

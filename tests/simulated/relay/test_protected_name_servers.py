@@ -10,11 +10,15 @@ import trio
 from simulated.broker.secured import DENIED, PROTECTED, ROOT, SECURED, USERS, as_apache, user
 from simulated.relay.rig import BOTH, MASTER_PORT, PORT, SECOND_NAMES, cluster
 from trmq.credentials import Credentials
+from trmq.errors import ConnectionLost
+from trmq.relay import Relay
+from trmq.relay.one_port import OnePortRelay
 from trmq.relay.signed_requests import NOT_THROUGH_THIS_PROXY
 from trmq.remoting import RemotingClient
 from trmq.wire.bodies.route import WITH_PROXIES
 from trmq.wire.codes import RequestCode
 from trmq.wire.roster import PROXY_GROUPS
+from trmq.wire.signature import NONCE, STAMP, Signer
 
 PUT = RequestCode.PUT_KV_CONFIG
 ENTRY = {"namespace": "n", "key": "k", "value": "v"}
@@ -58,9 +62,12 @@ async def test_trmqs_client_passes_a_proxy_that_knows_its_user(autojump_clock, k
         assert values(lab) == ["v", "v"]
 
 
-async def test_the_operator_is_told_to_go_round_a_proxy_that_does_not_know_that_user(autojump_clock):
+@pytest.mark.parametrize(("kind", "keys"), [(Relay, BESIDE_AN_APPLICATION), (OnePortRelay, ON_A_MACHINE)])
+async def test_the_operator_is_told_to_go_round_a_proxy_that_cannot_check_that_user(autojump_clock, kind, keys):
+    """At a shared port, the client has its nonce from the broker."""
     async with cluster(**PROTECTED) as lab:
-        await lab.start_proxy(**BESIDE_AN_APPLICATION)
+        await lab.start_broker("a", **SECURED)
+        await lab.start_proxy(kind=kind, **keys)
         answer = await pool(lab, ROOT).request((lab.ip("proxy"), PORT), PUT, ENTRY)
         assert (answer.code, NOT_THROUGH_THIS_PROXY in answer.remark) == (DENIED, True)
 
@@ -92,11 +99,48 @@ async def test_a_guesser_delays_no_lookup_of_another_client(autojump_clock, keys
 async def test_guessing_at_the_proxy_is_slow(autojump_clock):
     async with cluster(**PROTECTED) as lab:
         await lab.start_proxy(**ON_A_MACHINE)
-        guesser, began = await lab.client(PORT), trio.current_time()
-        for number in range(200):
-            guesser.conn.oneway(PUT, as_apache(ENTRY, who=Credentials("root", f"guess-{number}")))
-        assert (await guesser.ask(PUT, as_apache(ENTRY))).code == 0
-        assert trio.current_time() - began > 15
+        guesser = await lab.client(PORT)
+        nonce = (await guesser.ask(RequestCode.TRMQ_NONCE)).ext[NONCE]
+        for password in [*(f"guess-{number}" for number in range(200)), ROOT.secret_key]:
+            guesser.conn.oneway(PUT, Signer(Credentials("root", password), nonce).sign(PUT, dict(ENTRY), b""))
+        await trio.sleep(15)
+        assert values(lab) == [None]
+
+
+async def test_a_burst_of_wrong_passwords_does_not_hold_up_the_operators_mqadmin(autojump_clock):
+    async with cluster(**PROTECTED) as lab:
+        await lab.start_proxy()
+        for _ in range(5):
+            guesser = await lab.client(PORT, host=lab.world.host("guesser"))
+            for number in range(200):
+                guesser.conn.oneway(PUT, as_apache(ENTRY, who=Credentials("root", f"guess-{number}")))
+        await trio.sleep(1)
+        assert await ask(lab, None, PUT, as_apache(ENTRY)) == 0
+
+
+async def test_the_proxy_does_not_renew_a_signature_that_can_be_replayed(autojump_clock):
+    async with cluster(**PROTECTED, signature_nonce_required=True) as lab:
+        await lab.start_proxy(**ON_A_MACHINE)
+        for fields in ENTRY, ENTRY | {STAMP: ""}:
+            assert await ask(lab, None, PUT, as_apache(fields)) == DENIED
+        assert await ask(lab, ROOT, PUT, ENTRY) == 0
+
+
+async def test_a_port_leads_to_another_group_only_when_no_client_has_its_old_route(autojump_clock):
+    """Both names give the number 0. The proxy with the secret does not know that the other one has used it."""
+    async with cluster(**PROTECTED) as lab:
+        await lab.start_broker("shop-a", **SECURED)
+        await lab.start_proxy(**BESIDE_AN_APPLICATION)
+        assert await lab.ports() == {("shop-a", 0): MASTER_PORT}
+        await lab.start_broker("orders-a", **SECURED)
+        await lab.start_proxy("other", **ON_A_MACHINE)
+        for _ in range(6):
+            await trio.sleep(5)
+            assert await lab.ports() == {("shop-a", 0): MASTER_PORT + 20}
+            with pytest.raises(ConnectionLost):
+                await lab.client(MASTER_PORT)
+        await trio.sleep(60)
+        assert await lab.ports() == await lab.ports("other")
 
 
 async def test_a_proxy_without_the_secret_uses_the_numbers_that_names_give_and_waits_for_the_others(autojump_clock, caplog):

@@ -15,6 +15,7 @@ from simulated.failover.group import until
 from trmq.config import NamesrvConfig, load_namesrv
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError
+from trmq.moving import DrainOptions, Session, drain_groups
 from trmq.remoting import RemotingClient
 from trmq.route import NameServer
 from trmq.sim.world import World
@@ -22,7 +23,9 @@ from trmq.survey.cluster import survey
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.route import WITH_PROXIES, ProxyEntry, ProxyPoll
 from trmq.wire.codes import RequestCode
+from trmq.wire.roster import DRAINED
 from trmq.wire.signature import NONCE, Signer
+from trmq_lab.reporter import Lines
 
 AT = NAMES, 9876
 PUT = RequestCode.PUT_KV_CONFIG, {"namespace": "n", "key": "k", "value": "v"}
@@ -147,6 +150,50 @@ async def test_a_master_removes_only_its_own_queues_and_only_where_no_tool_can(a
         await mq.admin.create_topic("T")
         await mq.admin._instance.ask(lab.brokers["a"].public_address, RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
         assert routed_groups(lab, "T") == left
+
+
+async def test_a_master_that_was_cut_off_removes_the_route_later(autojump_clock):
+    async with cluster("a") as lab, lab.connect(credentials=ROOT) as mq:
+        await mq.admin.create_topic("T")
+        lab.world.net.cut("broker-a", "names")
+        await mq.admin._instance.ask(lab.brokers["a"].public_address, RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"}, timeout=5)
+        await trio.sleep(lab.brokers["a"].registration.timeout_s + 1)
+        lab.world.net.heal()
+        await trio.sleep(60)
+        assert (routed_groups(lab, "T"), routed_groups(lab, "TBW102")) == ([], ["a"])
+
+
+async def test_only_the_registered_master_removes_its_groups_queues(autojump_clock):
+    async with cluster("a") as lab:
+        await pool(lab, INNER).request(AT, RequestCode.DELETE_TOPIC_IN_NAMESRV, {"topic": "TBW102", "trmqBrokerName": "a"})
+        assert routed_groups(lab, "TBW102") == ["a"]
+
+
+async def test_a_delayed_refusal_does_not_hit_a_later_request(autojump_clock):
+    """The topic's route goes while the refusal of its deletion waits. That request is then answered without a check."""
+    async with cluster("a") as lab, lab.connect(credentials=ROOT) as mq:
+        await mq.admin.create_topic("T")
+        tool, (code, fields) = pool(lab), PUT
+        for _ in range(25):
+            await tool.request(AT, code, as_apache(fields, who=user("ann")))
+        tool.connected(AT).oneway(RequestCode.DELETE_TOPIC_IN_NAMESRV, as_apache({"topic": "T"}, who=user("ann")))
+        await trio.sleep(0.02)
+        await mq.admin.delete_topic("T")
+        assert (await tool.request(AT, code, as_apache(fields))).code == 0
+
+
+async def test_a_drain_of_another_super_user_is_refused_before_it_changes_a_route(autojump_clock):
+    async with cluster("a", "b") as lab:
+        async with lab.connect("operator", credentials=ROOT) as mq:
+            await mq.admin.create_topic("orders", queues=1)
+            await mq.admin.access.create_user("ann", user("ann").secret_key, is_super=True)
+        async with lab.connect(credentials=user("ann")) as mq:
+            with pytest.raises(ConfigError, match="nothing was changed"):
+                await drain_groups(Session(mq, Lines()), ["a"], DrainOptions())
+            assert {queue.broker_name for queue in (await mq.admin.route("orders")).publish} == {"a", "b"}
+        async with lab.connect("operator", credentials=ROOT) as mq:
+            await drain_groups(Session(mq, Lines()), ["a"], DrainOptions())
+        assert lab.name_servers["names"].kv.get(DRAINED, "a")
 
 
 async def test_strangers_that_hold_all_connections_do_not_keep_a_broker_out(autojump_clock):

@@ -27,6 +27,8 @@ async def update(mq: Client, options: Options) -> None:
     flag = options.is_true("unit") + 2 * options.is_true("hasUnitSub")
     config = TopicConfig(options["topic"], *queues, perm=options.number("perm", 6), topic_sys_flag=flag, order=options.is_true("order"))
     changes = attribute_changes(options.get("attributes", ""))
+    if config.order:
+        await mq.admin.name_servers.require_right_to_change()
     for address in await masters(mq, options):
         await mq._instance.ask(address, RequestCode.UPDATE_AND_CREATE_TOPIC, topic_fields(config, changes), timeout=TABLE_S)
         if config.order and "brokerAddr" in options:

@@ -188,6 +188,14 @@ class NameServers:
         for error in failures.values():
             raise error
 
+    async def require_right_to_change(self) -> None:
+        """For a command whose last step changes the name servers. Raises `ConfigError` if they would refuse that."""
+        try:
+            await self.ask(RequestCode.GET_KV_CONFIG, {"namespace": "TRMQ", "key": "none"})  # it needs the same right, and changes nothing
+        except RemoteRefused as error:
+            if error.code == ResponseCode.NO_PERMISSION:
+                raise ConfigError(f"nothing was changed, because this command also changes the name servers: {error.remark}") from None
+
     async def _entries(self, address: Address) -> dict[str, RosterEntry]:
         try:
             answer = await self._ask_one(address, RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": ROSTER}, b"", API_TIMEOUT)

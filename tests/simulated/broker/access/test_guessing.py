@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from itertools import count
 
 import pytest
@@ -13,7 +14,7 @@ from trmq.common.guesses import ADDRESSES_MAX, CHECK_DELAY_S, Guesses
 from trmq.credentials import Credentials
 from trmq.errors import ConnectionLost
 from trmq.remoting import RemotingClient
-from trmq.wire.codes import RequestCode
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_request, fields_of
 from trmq.wire.frame import FrameDecoder
 
@@ -47,7 +48,7 @@ async def test_a_mistyped_password_is_refused_at_once(autojump_clock):
 
 
 @pytest.mark.parametrize("has_a_user", [False, True])
-async def test_a_right_guess_waits_behind_the_wrong_ones_of_its_connection(autojump_clock, has_a_user):
+async def test_few_of_the_guesses_that_arrive_together_are_checked(autojump_clock, has_a_user):
     """A user of its own does not help the guesser of another one's password."""
     async with running(**SECURED) as lab:
         await member(lab, "ann", "* Pub")
@@ -58,8 +59,10 @@ async def test_a_right_guess_waits_behind_the_wrong_ones_of_its_connection(autoj
         await stream.send_all(b"".join(own + guess(number) for number in range(1, 300)) + guess(300, ROOT.secret_key))
         while not any(answer.opaque == 300 for answer in answers):
             answers += decoder.feed(await stream.receive_some())
-        assert [answer.code for answer in answers if answer.opaque] == [DENIED] * 299 + [0]
-        assert trio.current_time() - began > 25
+        verdicts = Counter(answer.code for answer in answers if answer.opaque)
+        assert verdicts.keys() == {DENIED, ResponseCode.SYSTEM_BUSY}
+        assert verdicts[DENIED] <= 21 + 10 * (trio.current_time() - began)
+        assert {answer.code for answer in answers if not answer.opaque} == ({0} if has_a_user else set())
 
 
 async def test_hanging_up_after_each_guess_does_not_help(autojump_clock):
@@ -109,7 +112,7 @@ async def test_misconfigured_clients_do_not_hinder_the_same_user_at_their_addres
 async def test_a_client_that_came_before_its_user_is_served_as_soon_as_that_exists(autojump_clock):
     async with running(**SECURED) as lab:
         early = await signing(lab, user("ann"))
-        for _ in range(100):
+        for _ in range(40):
             assert (await early.send()).code == DENIED
         await member(lab, "ann", "* Pub")
         began = trio.current_time()

@@ -76,6 +76,8 @@ class Link:
         self.accepted_at = -math.inf
         self.generation = 0
         """The group's highest, by the latest answer."""
+        self.checks_users = False
+        """At the latest registration, it took changes only from servers and the operator."""
         self._pending: dict[str, None] = {}
         self._deleted: dict[str, None] = {}
         """The topics whose routes the name server still has to remove."""
@@ -97,12 +99,6 @@ class Link:
     def tell_deleted(self, topics: Iterable[str]) -> None:
         self._deleted.update(dict.fromkeys(topics))
         self.tell(())
-
-    @property
-    def checks_users(self) -> bool:
-        """Whether the name server is connected, and takes changes only from servers and the operator."""
-        conn = self.owner.client.connected(self.address) if self.registered else None
-        return conn is not None and conn.states[Dialled].checks_users
 
     async def told(self) -> None:
         """Wait at most 3 s until the name server has all changes passed to `tell`. Returns at once if the broker is not registered."""
@@ -198,6 +194,8 @@ class Link:
             answer = await owner.client.request(self.address, RequestCode.REGISTER_BROKER, header, body, timeout=owner.timeout_s)
             if answer.code != ResponseCode.SUCCESS:
                 raise RemoteProtocolError(f"registration refused: {answer.remark} (code {answer.code})")
+        if (conn := owner.client.connected(self.address)) is not None:
+            self.checks_users = conn.states[Dialled].checks_users
         self._version = wrapper.data_version
         self._note_generation(answer.header(RegisterBrokerResponse).trmq_generation or 0)
         owner.heard(answer)
