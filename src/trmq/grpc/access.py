@@ -36,7 +36,7 @@ from .flow import Flow, Tasks
 from .http2 import Call
 from .own_user import NOT_ACCEPTED, is_not_accepted
 from .schema import Code
-from .signature_checks import SignatureChecks
+from .signature_checks import Claimant, SignatureChecks
 from .status import Refused
 
 KEPT_S = 2.0
@@ -108,7 +108,8 @@ class Access:
             return user
         if (key := _signed(call)) not in self._known and (found := _HEADER.fullmatch(key[0])) is not None:
             fetch = partial(self._fetch, found[1], key[1], found[2])
-            check = partial(self._checks.run, call.channel, found[1], fetch)
+            claimant = Claimant(call.text(b"x-mq-client-id")[:255], found[1])
+            check = partial(self._checks.run, call.channel, claimant, fetch)
             user = self._known[key] = yield from self._tasks.wait(check, ("user", key))
         if user is None:
             only_one = "" if self.application is None else "; this proxy serves only the user of its own accessKey"

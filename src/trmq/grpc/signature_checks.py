@@ -1,15 +1,17 @@
 """`SignatureChecks`: limits the checks of new signatures, and slows down a client that guesses passwords.
 
-The delays are those of `common/guesses.py`. A remoting connection waits with each refusal. Here it has a few places for checks, because a
-balancer may carry the calls of several clients on one connection.
+The delays are those of `common/guesses.py`. A remoting connection waits with each refusal. That is not possible here, because a balancer
+may carry the calls of several clients on one connection. So a client whose latest signature was valid waits for nobody. Any other client
+has one check at a time, and takes one of the connection's few places for it.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable
-from typing import TypeVar
-from weakref import WeakKeyDictionary
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import NamedTuple, TypeVar
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 import attrs
 import trio
@@ -23,21 +25,39 @@ from .status import Refused
 User = TypeVar("User")
 
 PLACES = 16
-"""Signatures of one connection that are being checked, or whose refusal is being delayed."""
+"""Clients of one connection whose first signature is being checked, or whose refusal is being delayed."""
 WAITING_MAX = 256
-"""Further signatures of one connection that wait for a place."""
+"""Further signatures that wait for their client's turn, and further clients that wait for a place."""
+ACCEPTED_MAX = 1024
+"""So many accepted clients of one connection are remembered."""
 AT_BROKER_MAX = 256
 """Signatures from one address that wait for the broker. More would delay all users."""
+TOO_MANY_WAIT = "too many signatures of this connection wait for their check: check the password, and try again"
+
+
+class Claimant(NamedTuple):
+    """A client, and the user that it claims to be."""
+
+    client_id: str
+    user_name: str
 
 
 @attrs.define
 class _Attempts:
     """The checks of one connection."""
 
-    accepted_users: set[str] = attrs.Factory(set)
-    """The users whose latest signature was valid."""
-    has_failed: bool = False
+    accepted: dict[Claimant, None] = attrs.Factory(dict)
+    """Those whose latest signature was valid, in the order of their latest check."""
+    turns: WeakValueDictionary[Claimant, trio.CapacityLimiter] = attrs.Factory(WeakValueDictionary)
     places: trio.CapacityLimiter = attrs.Factory(lambda: trio.CapacityLimiter(PLACES))
+    has_awaited_refusal: bool = False
+    """Until then each failure counts like one of a new connection. A guesser may fill all places, and hang up."""
+
+    def accept(self, claimant: Claimant) -> None:
+        self.accepted.pop(claimant, None)
+        self.accepted[claimant] = None
+        if len(self.accepted) > ACCEPTED_MAX:
+            del self.accepted[next(iter(self.accepted))]
 
 
 class SignatureChecks:
@@ -47,22 +67,29 @@ class SignatureChecks:
         self._at_broker = Counter[str]()
         """By IP address."""
 
-    async def run(self, channel: Channel, name: str, check: Callable[[], Awaitable[User | None]]) -> User | None:
-        """The result of `check`, which is None for a wrong password of the user `name`. Raises `Refused` if too many checks wait."""
+    async def run(self, channel: Channel, claimant: Claimant, check: Callable[[], Awaitable[User | None]]) -> User | None:
+        """The result of `check`, which is None for a wrong password. Raises `Refused` if too many checks wait."""
         attempts = self._attempts.setdefault(channel, _Attempts())
         ip = channel.peer[0]
-        await _take_place(attempts.places)
-        try:
-            if name not in attempts.accepted_users and (delay_s := self._guesses.delay_of_check(ip, trio.current_time())):
-                await trio.sleep(delay_s)
-            user = await self._ask_broker(ip, check)
-            if user is None:
-                await self._delay_refusal(ip, attempts, name)
-            else:
-                attempts.accepted_users.add(name)
+        if claimant not in attempts.accepted:
+            deadline = trio.current_time() + REFUSAL_DELAY_MAX_S
+            async with _held(attempts.turns.setdefault(claimant, trio.CapacityLimiter(1)), deadline):
+                if claimant not in attempts.accepted:  # the check before this one may have accepted it
+                    async with _held(attempts.places, deadline):
+                        await trio.sleep(self._guesses.delay_of_check(ip, trio.current_time()))
+                        return await self._judge(ip, attempts, claimant, check)
+        return await self._judge(ip, attempts, claimant, check)
+
+    async def _judge(self, ip: str, attempts: _Attempts, claimant: Claimant, check: Callable[[], Awaitable[User | None]]) -> User | None:
+        """Remember an acceptance, or delay a refusal."""
+        user = await self._ask_broker(ip, check)
+        if user is not None:
+            attempts.accept(claimant)
             return user
-        finally:
-            attempts.places.release()
+        attempts.accepted.pop(claimant, None)
+        await trio.sleep(self._guesses.failed(ip, trio.current_time(), is_first_of_connection=not attempts.has_awaited_refusal))
+        attempts.has_awaited_refusal = True
+        return None
 
     async def _ask_broker(self, ip: str, check: Callable[[], Awaitable[User | None]]) -> User | None:
         if self._at_broker[ip] >= AT_BROKER_MAX:
@@ -75,17 +102,17 @@ class SignatureChecks:
             if not self._at_broker[ip]:
                 del self._at_broker[ip]
 
-    async def _delay_refusal(self, ip: str, attempts: _Attempts, name: str) -> None:
-        attempts.accepted_users.discard(name)
-        delay_s = self._guesses.failed(ip, trio.current_time(), is_first_of_connection=not attempts.has_failed)
-        attempts.has_failed = True
-        await trio.sleep(delay_s)
 
-
-async def _take_place(places: trio.CapacityLimiter) -> None:
-    """Raises `Refused` if none becomes free soon. So no backlog outlasts its connection, or the correction of its client's password."""
-    if places.statistics().tasks_waiting < WAITING_MAX:
-        with trio.move_on_after(REFUSAL_DELAY_MAX_S):
-            await places.acquire()
-            return
-    raise Refused(Code.TOO_MANY_REQUESTS, "too many signatures of this connection wait for their check: check the password, and try again")
+@asynccontextmanager
+async def _held(limiter: trio.CapacityLimiter, deadline: float) -> AsyncIterator[None]:
+    """Hold one token. Raises `Refused` if none is free in time, so that no backlog outlasts its connection or a corrected password."""
+    if limiter.statistics().tasks_waiting >= WAITING_MAX:
+        raise Refused(Code.TOO_MANY_REQUESTS, TOO_MANY_WAIT)
+    with trio.move_on_at(deadline) as waiting:
+        await limiter.acquire()
+    if waiting.cancelled_caught:
+        raise Refused(Code.TOO_MANY_REQUESTS, TOO_MANY_WAIT)
+    try:
+        yield
+    finally:
+        limiter.release()

@@ -100,6 +100,9 @@ class Numbering:
         for name in self._unrecorded:
             if settled.get(name) != self.numbers[name]:
                 self._given_up[self.numbers[name]] = name, now + OLD_ROUTES_S
+        for number, (name, _) in self._given_up.items():
+            if name in self._directory.groups and name not in self.numbers:  # lookups fail, so clients keep the old route
+                self._given_up[number] = name, now + OLD_ROUTES_S
         self._given_up = {number: (name, until) for number, (name, until) in self._given_up.items() if now < until}
         return {name: number for name, number in settled.items() if number not in self._given_up or self._given_up[number][0] == name}
 

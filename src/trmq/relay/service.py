@@ -77,7 +77,7 @@ class Relay:
             names.on_generation = self._switched
             self._numbering = Numbering(self._remoting, names, self._directory, self._apply)
             stand_ins = StandIns(RemotingClient(host, nursery))
-            signed = SignedRequests(host, nursery, config, remoting)
+            signed = SignedRequests(host, nursery, config, remoting, self._watch.nobody_checks_users)
             self._name_port = NamePort(remoting, names, self._served, config, stand_ins, self._is_spread, signed)
             self._address = await nursery.start(self._serve_name_port)
             dialler = Dialler(host, self._dial_failed, self._watch.hurry, self._directory.election_s)

@@ -2,6 +2,7 @@
 
 The name servers decide, and the proxy lends no user to a client that has not proved it:
 
+* If no name server checks users, the proxy checks nothing either.
 * The signature of trmq's client is valid only on its own connection. If its user is in the proxy's file, the proxy checks it, and signs the
   request again as the same user.
 * Any other request keeps its signature. Apache's is valid at each name server. Such a request gets connections of its own, because a name
@@ -16,13 +17,13 @@ from functools import partial
 import attrs
 import trio
 
-from trmq.client.core.scopes import open_scope
 from trmq.common import client_times
 from trmq.config import BrokerConfig
 from trmq.credentials import Credentials
 from trmq.errors import RemoteRefused
 from trmq.host import Host
 from trmq.remoting import Connection, Job, RemotingClient
+from trmq.remoting.authenticator import Proofs
 from trmq.remoting.configured_users import ConfiguredUsers
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
@@ -42,22 +43,27 @@ class Turn:
 
 
 class SignedRequests:
-    """`unsigned` is the proxy's pool for lookups."""
+    """`unsigned` is the proxy's pool for lookups. `nobody_checks` says whether all name servers are known to serve anyone."""
 
-    def __init__(self, host: Host, nursery: trio.Nursery, config: BrokerConfig, unsigned: RemotingClient) -> None:
+    def __init__(
+        self, host: Host, nursery: trio.Nursery, config: BrokerConfig, unsigned: RemotingClient, nobody_checks: Callable[[], bool]
+    ) -> None:
         known = [user for user in (*config.configured_users, config.client_user) if user is not None]
         self.users = ConfiguredUsers(host, known, needs_stamp=True)
         self.knows_users = bool(known)
-        self._host = host
         self._unsigned = unsigned
+        self._nobody_checks = nobody_checks
         self._signing: dict[Credentials, RemotingClient] = {user: RemotingClient(host, nursery, credentials=user) for user in known}
         self._places = trio.CapacityLimiter(UNCHANGED_MAX)
+        self._free_pools = [RemotingClient(host, nursery) for _ in range(UNCHANGED_MAX)]
+        """One for each free place."""
 
     def job(self, conn: Connection, command: Command, ask: Ask) -> Job:
         """The job that calls `ask` with the right connections. Raises `WouldBlock` to delay a guess."""
-        if not command.ext.get(SIGNATURE):  # no name server delays it
+        if not command.ext.get(SIGNATURE) or self._nobody_checks():  # no name server delays it
             return Job(partial(ask, self._unsigned, command))
-        if STAMP in command.ext and command.ext.get(ACCESS_KEY, "") in self.users:
+        has_own_nonce = bool(conn.state_of(Proofs).nonce)  # at a shared port, the client has the broker's
+        if has_own_nonce and STAMP in command.ext and command.ext.get(ACCESS_KEY, "") in self.users:
             signer = self.users.signer(conn, command)
             # With a wrong password, it goes on unchanged: a name server that checks no users still serves it.
             if not isinstance(signer, str):
@@ -68,8 +74,13 @@ class SignedRequests:
         with trio.move_on_after(client_times.given_up_s()) as waiting:  # a change must not take effect long after its tool has given up
             async with turn.lock, self._places:
                 waiting.deadline += client_times.TIMEOUT_S + client_times.WORK_MARGIN_S
-                async with open_scope() as nursery:
-                    return await _with_advice(ask, RemotingClient(self._host, nursery), command)
+                pool = self._free_pools.pop()
+                try:
+                    return await _with_advice(ask, pool, command)
+                finally:
+                    for server in pool.addresses:  # it may still delay a refusal there
+                        pool.abandon(server)
+                    self._free_pools.append(pool)
         raise RemoteRefused(ResponseCode.SYSTEM_BUSY, "too many requests for the name servers wait at this proxy: try again")
 
 

@@ -24,7 +24,7 @@ from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.route import WITH_DOWN, WITH_PROXIES, ClusterAndProxies, ProxyPoll
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.headers.route import TELL_NEW_MASTERS
+from trmq.wire.headers.route import CHECKS_USERS, TELL_NEW_MASTERS
 
 from .directory import Directory, Report
 from .peers import Peers
@@ -57,6 +57,8 @@ class Watch:
         self._remoting, self._names, self._directory, self._apply = remoting, names, directory, apply
         self._polls: dict[Address, tuple[Signal, trio.CancelScope]] = {}
         self._failures: dict[Address, str] = {}
+        self._serving_anyone: set[Address] = set()
+        """The name servers that have said on their present connection that they check no users."""
         self._answered = False
         self._all_asked = trio.Event()
         self._quick_until = -math.inf
@@ -65,11 +67,16 @@ class Watch:
         """Why no name server has answered yet, or "". A later outage is no problem: it would take all proxies out of a balancer at once."""
         return "" if self._answered else next(iter(self._failures.values()), "no name server has answered yet")
 
+    def nobody_checks_users(self) -> bool:
+        """False while a name server has not answered."""
+        return bool(self._polls) and self._polls.keys() <= self._serving_anyone
+
     def poll_now(self) -> None:
         for due, _ in self._polls.values():
             due.set()
 
     def server_lost(self, server: Address) -> None:
+        self._serving_anyone.discard(server)
         self._directory.server_lost(server)
         self._peers.server_lost(server)
 
@@ -130,7 +137,10 @@ class Watch:
             fields = {"topic": AUTO_CREATE_TOPIC, TELL_NEW_MASTERS: "true"}
             await conn.request(RequestCode.GET_ROUTEINFO_BY_TOPIC, fields, timeout=API_TIMEOUT)
             notices.asked = True
-        cluster = decode_body((await self._ask_for_cluster(server, notices)).body, ClusterAndProxies)
+        answer = await self._ask_for_cluster(server, notices)
+        if CHECKS_USERS not in answer.ext:
+            self._serving_anyone.add(server)
+        cluster = decode_body(answer.body, ClusterAndProxies)
         self._peers.report(server, cluster.proxies)
         groups = cluster.broker_addr_table
         self._names.note(server, groups.values())

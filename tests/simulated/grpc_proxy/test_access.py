@@ -17,6 +17,7 @@ from trmq.errors import ConnectionLost
 from trmq.grpc import schema as pb
 from trmq.grpc.http2 import framed
 from trmq.grpc.service import SUB, TABLE
+from trmq.grpc.signature_checks import PLACES
 from trmq.wire.codes import RequestCode
 from trmq.wire.signature import is_grpc_signature
 from trmq_specs.clause import checks
@@ -190,6 +191,44 @@ async def test_a_guesser_that_waits_for_no_refusal_gets_few_verdicts_and_leaves_
             verdicts = Counter([(await stream.read(pb.Response)).status.code for stream in streams])
     assert verdicts.keys() == {pb.Code.UNAUTHORIZED, pb.Code.TOO_MANY_REQUESTS}
     assert verdicts[pb.Code.UNAUTHORIZED] < 150
+
+
+async def test_a_misconfigured_client_hinders_no_other_one_on_a_balancers_connection(autojump_clock, seed):
+    """Both use the same user. Each call has another signature, and the misconfigured client waits for no answer."""
+
+    async def keep_failing():
+        for number in count():
+            misconfigured.sign(Credentials("ann", "old-password"), f"2026-01-01T00:00:00.{number:09}Z")
+            (await misconfigured.open("Heartbeat")).write(framed(pb.GroupRequest()), end=True)
+            await trio.sleep(0.02)
+
+    async with guarded(seed) as (rig, accepted), trio.open_nursery() as nursery:
+        await accepted.call("Heartbeat")
+        misconfigured, new = rig.client("misconfigured", alive=False), rig.client("new", alive=False)
+        misconfigured.wire = new.wire = accepted.wire
+        nursery.start_soon(keep_failing)
+        await trio.sleep(10)
+        for second, correct in enumerate([accepted, new] * 5):
+            correct.sign(ANN, f"20260101T00000{second}Z")
+            with trio.fail_after(0.1):
+                await correct.call("Heartbeat")
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_guesser_that_fills_a_connection_and_hangs_up_makes_first_checks_wait(autojump_clock, seed):
+    async with guarded(seed) as (rig, _):
+        for number in range(20):
+            guesser = rig.client("guesser", alive=False)
+            for place in range(PLACES):
+                guesser.sign(Credentials("ann", f"guess-{number}-{place}"))
+                (await guesser.open("Heartbeat", {"x-mq-client-id": f"guesser-{place}"})).write(framed(pb.GroupRequest()), end=True)
+            await trio.sleep(0.025)
+            guesser.wire.scope.cancel()
+        guesser = rig.client("guesser", alive=False)
+        guesser.sign(ANN, "20260101T000001Z")
+        with trio.move_on_after(0.4) as silence:
+            await guesser.call("Heartbeat")
+    assert silence.cancelled_caught
 
 
 async def test_connections_without_a_user_keep_no_client_out(autojump_clock, seed):

@@ -143,6 +143,40 @@ async def test_a_port_leads_to_another_group_only_when_no_client_has_its_old_rou
         assert await lab.ports() == await lab.ports("other")
 
 
+async def test_a_port_stays_closed_while_its_former_group_has_no_other_one(autojump_clock):
+    """The lookups of that group's topics fail, so its clients keep their old route."""
+    async with cluster(**PROTECTED) as lab:
+        await lab.start_broker("shop-a", **SECURED)
+        await lab.start_proxy(**BESIDE_AN_APPLICATION)
+        assert await lab.ports() == {("shop-a", 0): MASTER_PORT}
+        await lab.start_broker("orders-a", **SECURED)
+        assert await ask(lab, None, PUT, as_apache({"namespace": PROXY_GROUPS, "key": "orders-a", "value": "0"})) == 0
+        await trio.sleep(200)
+        with pytest.raises(ConnectionLost):
+            await lab.client(MASTER_PORT)
+        assert await ask(lab, None, PUT, as_apache({"namespace": PROXY_GROUPS, "key": "shop-a", "value": "1"})) == 0
+        await trio.sleep(90)
+        assert await lab.ports() == {("orders-a", 0): MASTER_PORT, ("shop-a", 0): MASTER_PORT + 20}
+
+
+@pytest.mark.parametrize("kind", [Relay, OnePortRelay])
+async def test_the_proxy_counts_no_guess_if_the_name_servers_check_no_users(autojump_clock, kind):
+    """An older cluster. The operator's password is no longer the one in the proxy's file."""
+
+    async def put(number):
+        codes.append((await operator.request((lab.ip("proxy"), PORT), PUT, ENTRY | {"key": str(number)})).code)
+
+    codes = []
+    async with cluster() as lab:
+        await lab.start_broker("a", **SECURED)
+        await lab.start_proxy(kind=kind, **SECURED)
+        operator = pool(lab, Credentials("root", "changed-since"))
+        async with trio.open_nursery() as nursery:
+            for number in range(60):
+                nursery.start_soon(put, number)
+    assert codes == [0] * 60
+
+
 async def test_a_proxy_without_the_secret_uses_the_numbers_that_names_give_and_waits_for_the_others(autojump_clock, caplog):
     """Another proxy could give "orders" another number, and "shop-c" claims that of "c". A client would then reach the wrong group."""
     async with cluster(**PROTECTED) as lab:
