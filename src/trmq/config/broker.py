@@ -318,7 +318,7 @@ class BrokerConfig(MachineConfig):
             if self.bind_replies_to_user:
                 return "bindRepliesToUser protects nothing without authenticationEnabled=true: set that, or remove it"
             if self.console_login_required:
-                return "consoleLoginRequired needs users who can log in: set authenticationEnabled=true, or remove it"
+                return "consoleLoginRequired is for brokers with users: set authenticationEnabled=true, or give a console --require-login"
         elif inner is None:
             return "authenticationEnabled=true needs innerClientAuthenticationCredentials: set it, to one value for all brokers of a group"
         elif first is not None and first.access_key == inner.access_key and first != inner:

@@ -106,7 +106,7 @@ class Api:
 
     @property
     def _requires_login(self) -> bool:
-        return self._always_requires_login or self._watcher.picture.requires_login
+        return self._always_requires_login or self._watcher.requires_login
 
     async def _is_locked_out(self, request: Request) -> bool:
         """Whether the console requires a login, and the request has no valid one."""

@@ -18,8 +18,6 @@ class Picture:
         self.groups: list[dict[str, Any]] = []
         self.answering: list[list[BrokerReport]] = []
         """For each broker group, the brokers that have answered the last sample: its master first, and no fenced one."""
-        self.requires_login = False
-        """A broker has had consoleLoginRequired. It never lapses, so no outage opens the pages."""
         self._seen: dict[str, tuple[BrokerReport, int]] = {}
 
     @property
@@ -45,8 +43,6 @@ class Picture:
         self._seen = {address: seen for address, seen in self._seen.items() if seen[0].info.broker_name not in retired}
 
     def take(self, now: int, surveyed: Sequence[Mapping[str, Any]], reports: Sequence[BrokerReport]) -> None:
-        if any(report.config.get("consoleLoginRequired") == "true" for report in reports):
-            self.requires_login = True
         present = {report.info.address: report for report in reports}
         answered = {address: report for address, report in present.items() if report.denied or not report.error}
         self._seen = {address: seen for address, seen in self._seen.items() if seen[1] > now - LOST_MS}

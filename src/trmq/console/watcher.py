@@ -13,6 +13,7 @@ import trio
 from trmq.client import Client
 from trmq.client.admin import BrokerInfo
 from trmq.client.core.master_check import unreached_masters
+from trmq.client.core.parallel import ask_each
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.survey.cluster import down_groups, generations_of
 from trmq.survey.elections import ask_controllers
@@ -20,6 +21,8 @@ from trmq.survey.groups import group_rows
 from trmq.survey.replication import describe
 from trmq.survey.reports import BrokerReport, ask_all
 from trmq.survey.topics import topic_rows
+from trmq.wire.codes import RequestCode
+from trmq.wire.signature import CONSOLE_LOGIN
 
 from .picture import Picture
 from .series import Series
@@ -54,6 +57,8 @@ class Watcher:
         self.lags: dict[str, Series] = {}
         self.totals = {name: Series() for name in ("in_per_s", "out_per_s", "lag")}
         self.sampled = {name: Sampled() for name in ("brokers", "topics", "groups")}
+        self.requires_login = False
+        """A broker has had consoleLoginRequired. It never lapses, so no outage opens the pages."""
         self.broker_answered = trio.Event()
         """Until then it is unknown whether the pages need a login. So no topic and no consumer group is read."""
         self._brokers: list[BrokerInfo] = []
@@ -95,6 +100,8 @@ class Watcher:
         if any(group.trmq_hidden or group.generation for group in known.values()):
             listed += await self._standbys({info.address for info in listed})
         reports, unlisted = await self._ask_brokers(listed, may_forget=not all(name_servers.values()))
+        if not self.requires_login:
+            self.requires_login = await self._any_requires_login(reports)
         controllers = await ask_controllers(self.mq, [report.config for report in reports])
         unreached = await unreached_masters(servers, self._wall_ms()) if listed else {}
         now, self.name_servers = self._wall_ms(), name_servers
@@ -113,6 +120,19 @@ class Watcher:
         if members := [member for group in self.picture.groups for member in group["members"] if member["alive"]]:
             self.totals["in_per_s"].add(now, sum(member["in_per_s"] for member in members if member["role"] != "SLAVE"))
             self.totals["out_per_s"].add(now, sum(member["out_per_s"] for member in members))
+
+    async def _any_requires_login(self, reports: list[BrokerReport]) -> bool:
+        """A broker that does not show its configuration to the console's user tells that key together with a nonce."""
+        if any(report.config.get(CONSOLE_LOGIN) == "true" for report in reports):
+            return True
+        remoting = self.mq._instance.remoting
+        refusing = [report.info.address for report in reports if report.denied]
+        answers, failures = await ask_each(refusing, lambda address: remoting.request(address, RequestCode.TRMQ_NONCE))
+        if any(CONSOLE_LOGIN in answer.ext for answer in answers.values()):
+            return True
+        for error in failures.values():  # the sample must not count before that is known
+            raise error
+        return False
 
     async def _standbys(self, listed: set[str]) -> list[BrokerInfo]:
         with suppress(TrmqError):

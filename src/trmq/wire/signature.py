@@ -38,6 +38,8 @@ MARK = b"#trmq:"
 NOT_AUTHENTICATED = "authentication failed: check the access key and the secret key"
 NONCE, BROKER_NAME = "nonce", "brokerName"
 """Fields of the answer to TRMQ_NONCE."""
+CONSOLE_LOGIN = "consoleLoginRequired"
+"""A further field of a broker's answer to TRMQ_NONCE, if it has this key. So a console learns it without any right."""
 AWAITS_USERS = "trmqAwaitsUsers"
 """A field of a new broker group's runtime info, and of its answer to AUTH_GET_USER, until it has the users of the others."""
 NONCE_CHARS_MAX = 100

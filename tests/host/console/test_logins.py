@@ -117,6 +117,14 @@ async def test_each_route_but_those_of_the_login_form_needs_a_login(autojump_clo
     assert {path for path, (status, _) in answers.items() if status != 401} == set()
 
 
+@pytest.mark.parametrize("own_user", [None, trmq.Credentials("root", "old"), trmq.Credentials("app", "s3cret")])
+async def test_a_console_that_may_not_read_the_configuration_requires_the_login_too(autojump_clock, own_user):
+    async with running(own_user=own_user) as console:
+        assert await console.status("topics") == 401
+    async with running(ACCESS, own_user=own_user) as console:
+        assert await console.status("topics") == 200
+
+
 async def test_the_login_stays_required_when_the_console_has_forgotten_all_brokers(autojump_clock):
     async with running() as console:
         console.watcher.picture.take(console.watcher.sampled["brokers"].ms + LOST_MS, [], [])

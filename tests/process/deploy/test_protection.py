@@ -96,6 +96,7 @@ def test_the_name_servers_and_the_proxy_get_the_users_of_the_brokers_but_not_as_
     found = configs_of([*chart["StatefulSet"], proxy], secrets)
     assert found.broker.configured_users == (OPERATOR, BROKERS)
     assert found.protection == PROTECTED
+    assert "--set=clusterAuthenticationEnabled=true" in container_of(names)["args"], "an older image would ignore a variable"
     assert "secretKey" not in str([pods_of(servers, secrets)[0].arguments for servers in (names, proxy)])
     assert "envFrom" not in container_of(proxy), "that would give it the operator's password"
 

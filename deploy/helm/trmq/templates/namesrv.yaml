@@ -4,7 +4,6 @@
 {{- end }}
 {{- $protection := dict
   "prefix" "TRMQ_NAMESRV_"
-  "defaults" (dict "CLUSTER_AUTHENTICATION_ENABLED" "true")
   "required" (list "INNER_CLIENT_AUTHENTICATION_CREDENTIALS")
   "optional" (list
     "SECOND_INNER_CLIENT_AUTHENTICATION_CREDENTIALS"
@@ -14,6 +13,10 @@
   )
 }}
 {{- $state := include "trmq.protection" . }}
+{{- if eq $state "on" }}
+{{- /* An image that lacks the key refuses this flag. It would ignore a variable, and serve anybody. */}}
+{{- $args = append $args "--set=clusterAuthenticationEnabled=true" }}
+{{- end }}
 {{- include "trmq.servers" (dict
   "root" .
   "own" .Values.namesrv

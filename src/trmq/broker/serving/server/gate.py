@@ -21,7 +21,7 @@ from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.frame import FrameRun
-from trmq.wire.signature import ADMIN_PORT, BROKER_NAME, FOR_BROKER, NONCE
+from trmq.wire.signature import ADMIN_PORT, BROKER_NAME, CONSOLE_LOGIN, FOR_BROKER, NONCE
 
 from .requests import REQUESTS, Request, check_body_size, is_change
 from .rules import rule_of
@@ -82,11 +82,18 @@ class Gate:
         del self._guard.sessions[conn]
         self._port.closed(conn)
 
+    def _tell_nonce(self, conn: Connection, command: Command) -> bytes:
+        config = self._broker.config
+        fields = {NONCE: self._guard.nonce(conn), BROKER_NAME: config.broker_name}
+        if config.console_login_required:
+            fields[CONSOLE_LOGIN] = "true"
+        return encode_response(command, 0, fields)
+
     def handle(self, conn: Connection, command: Command) -> Answer:
         guard, code = self._guard, command.code
         if guard.authenticates and code not in self._unsigned:
             if code == RequestCode.TRMQ_NONCE:
-                return encode_response(command, 0, {NONCE: guard.nonce(conn), BROKER_NAME: self._broker.config.broker_name})
+                return self._tell_nonce(conn, command)
             account = guard.authenticate(conn, command)
             if code in self._subscribing:
                 guard.sessions[conn].subscribers.add(account.user.name)
