@@ -12,9 +12,9 @@ from trmq.client.admin import BrokerInfo
 from trmq.client.admin.group_states import GroupStates
 from trmq.client.core.parallel import ask_each
 from trmq.errors import ConfigError, RouteNotFound
-from trmq.message import RETRY_PREFIX, MessageQueue
+from trmq.message import RETRY_PREFIX
 from trmq.runtime.signals import paced
-from trmq.wire.group_state import UNKNOWN, GroupState, MemberState, QueueState
+from trmq.wire.group_state import UNKNOWN, GroupState, MemberState
 from trmq.wire.names import is_system_group
 
 from .causes import Group, Place, findings, subscriptions_of
@@ -51,9 +51,7 @@ async def group_rows(
         with optional(f"the progress of group {name}"):
             its += [one for source in one_by_one if (one := await source.of_group(name, asks_members=False))]
             if its:
-                its = await _completed(name, its, sources, routes)
-                await _finish_passed_parts(mq, name, its)
-                row |= _summary(Group(its))
+                row |= _summary(Group(await _completed(name, its, sources, routes)))
         rows.append(row)
     return rows
 
@@ -67,9 +65,7 @@ async def group_view(mq: Client, name: str, topic: str | None = None) -> dict[st
     states = [state for state in answers.values() if state is not None]
     if not any(state.topics or state.members for state in states) and await mq.admin.group(name) is None:
         raise ConfigError(f"group {name} does not exist")
-    states = await _completed(name, states or [GroupState(name, "")], sources, Routes(mq))
-    await _finish_passed_parts(mq, name, states)
-    group = Group(states)
+    group = Group(await _completed(name, states or [GroupState(name, "")], sources, Routes(mq)))
     found = findings(group)
     stuck = {place.key for finding in found if finding.stuck for place in finding.places}
     places = sorted(group.places, key=lambda place: (place.topic.topic.startswith(RETRY_PREFIX), place.key))
@@ -116,21 +112,6 @@ async def _completed(name: str, states: list[GroupState], sources: Mapping[str, 
                 else:
                     state.topics += more.topics
     return list(by_broker.values())
-
-
-async def _finish_passed_parts(mq: Client, name: str, states: list[GroupState]) -> None:
-    """Remove the lag from the parts of static topics that the group has passed. Apache's broker does not say which topics are static."""
-    passed: dict[str, set[MessageQueue]] = {}
-    for state in states:
-        for topic in state.topics:
-            may_have_parts = topic.was_remapped or state.is_partial
-            if not may_have_parts or not any(queue.lag for queue in topic.queues):
-                continue
-            if topic.topic not in passed:
-                passed[topic.topic] = await mq.admin._passed_parts(name, topic.topic)
-            for place, queue in enumerate(topic.queues):
-                if MessageQueue(topic.topic, state.broker, queue.queue_id) in passed[topic.topic]:
-                    topic.queues[place] = QueueState(queue.queue_id, end=queue.end, offset=queue.end)
 
 
 def _summary(group: Group) -> dict[str, Any]:

@@ -85,8 +85,6 @@ class TopicState(Body, omit_defaults=True, gc=False):
     failures: int = 0
     refusal: str = ""
     """Why the broker's settings keep the group from reading."""
-    was_remapped: bool = False
-    """It is a static topic of which a queue has moved. The group may have passed a queue that shows a lag here."""
 
 
 class MemberState(Body, omit_defaults=True, gc=False):

@@ -18,7 +18,6 @@ from difflib import get_close_matches
 from functools import partial
 from typing import Any
 
-import attrs
 import trio
 from msgspec.structs import replace
 
@@ -56,7 +55,6 @@ from .key_query import QUERY_TIMEOUT, KeyQuery
 from .new_broker import introduce_groups
 from .offset_query import message_at
 from .offset_reset import OffsetReset
-from .passed_parts import passed_parts
 from .pop_resend import TO_ORIGIN, needs_way_for_pops
 from .results import BrokerInfo, QueueProgress, QueueStats
 from .retention import purge
@@ -582,14 +580,7 @@ class Admin:
                 logger.warning("group %s does not exist, so it shows no lag: check its name", group)
             elif not found and topic is not None and topic not in await self.topics():
                 logger.warning("topic %s does not exist, so group %s shows no lag in it: check its name", topic, group)
-        passed: set[MessageQueue] = set()
-        for lagging_topic in sorted({progress.queue.topic for progress in found if progress.lag}):
-            passed |= await self._passed_parts(group, lagging_topic)
-        found = [_at_the_end(progress) if progress.queue in passed else progress for progress in found]
         return sorted(found, key=lambda progress: progress.queue)
-
-    async def _passed_parts(self, group: str, topic: str) -> set[MessageQueue]:
-        return await passed_parts(self._instance, group, topic)
 
     async def _group_states(self, brokers: Collection[BrokerInfo] = ()) -> dict[str, GroupStates]:
         """For each broker group, what asks it about consumer groups. `trmq.survey.groups` puts the answers together."""
@@ -898,10 +889,6 @@ def _ordinary(route: TopicRoute) -> TopicRoute:
     if route.leaders:
         raise ConfigError(f"{route.topic} is a static topic, and brokers reset only physical queues: let the group's consumers seek")
     return route
-
-
-def _at_the_end(progress: QueueProgress) -> QueueProgress:
-    return attrs.evolve(progress, consumer_offset=progress.broker_offset, pull_offset=progress.broker_offset)
 
 
 def _progress(queue: MessageQueue, stats: Mapping[str, Any]) -> QueueProgress:

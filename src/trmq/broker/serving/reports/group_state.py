@@ -118,7 +118,6 @@ class StateReader:
         state.deliveries = _in_last_minute(broker, GROUP_GET_NUMS, key)
         state.failures = _in_last_minute(broker, SNDBCK_PUT_NUMS, key) + _in_last_minute(broker, POPPED_AGAIN_NUMS, key)
         state.refusal = _refusal(broker, group, topic)
-        state.was_remapped = broker.topics.was_remapped(topic)
         return state
 
     def _queue(self, group: str, queue: Queue, its: Owed, track: Track, *, may_read: bool) -> Work[QueueState]:
