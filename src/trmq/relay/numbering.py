@@ -38,6 +38,10 @@ AWAIT_RECORD_S = 0.5
 """How often the records are read while a group has no number, because this proxy may not record one."""
 OLD_ROUTES_S = 2 * client_times.NEXT_ROUTE_S
 """No client has an older route, even if it has missed a poll."""
+HELD_BACK = (
+    "broker group %s has no ports at this proxy yet, because clients may still look for %s at number %d: "
+    "wait until %s has had other ports for a while, or give %s an unused number"
+)
 
 
 class Numbering:
@@ -55,6 +59,8 @@ class Numbering:
         """The groups whose number comes only from their name."""
         self._given_up: dict[int, tuple[str, float]] = {}
         """The former numbers of such groups, each with its group, and the time until which no other group may have it."""
+        self._held: set[str] = set()
+        """The groups that wait for such a number."""
         self._unnumbered: set[str] = set()
         """The groups that wait for another proxy's record."""
 
@@ -104,7 +110,12 @@ class Numbering:
             if name in self._directory.groups and name not in self.numbers:  # lookups fail, so clients keep the old route
                 self._given_up[number] = name, now + OLD_ROUTES_S
         self._given_up = {number: (name, until) for number, (name, until) in self._given_up.items() if now < until}
-        return {name: number for name, number in settled.items() if number not in self._given_up or self._given_up[number][0] == name}
+        held = {name: number for name, number in settled.items() if number in self._given_up and self._given_up[number][0] != name}
+        for name in sorted(held.keys() - self._held):
+            former = self._given_up[held[name]][0]
+            log.warning(HELD_BACK, name, former, held[name], former, name)
+        self._held = set(held)
+        return {name: number for name, number in settled.items() if name not in held}
 
     async def _record(self, records: Mapping[Address, Mapping[str, str]], wanted: Mapping[str, int]) -> bool:
         """Write the numbers that these name servers lack. Returns whether one has taken them, or has forbidden it."""

@@ -143,7 +143,7 @@ async def test_a_port_leads_to_another_group_only_when_no_client_has_its_old_rou
         assert await lab.ports() == await lab.ports("other")
 
 
-async def test_a_port_stays_closed_while_its_former_group_has_no_other_one(autojump_clock):
+async def test_a_port_stays_closed_while_its_former_group_has_no_other_one(autojump_clock, caplog):
     """The lookups of that group's topics fail, so its clients keep their old route."""
     async with cluster(**PROTECTED) as lab:
         await lab.start_broker("shop-a", **SECURED)
@@ -152,6 +152,7 @@ async def test_a_port_stays_closed_while_its_former_group_has_no_other_one(autoj
         await lab.start_broker("orders-a", **SECURED)
         assert await ask(lab, None, PUT, as_apache({"namespace": PROXY_GROUPS, "key": "orders-a", "value": "0"})) == 0
         await trio.sleep(200)
+        assert caplog.text.count("give orders-a an unused number") == 1
         with pytest.raises(ConnectionLost):
             await lab.client(MASTER_PORT)
         assert await ask(lab, None, PUT, as_apache({"namespace": PROXY_GROUPS, "key": "shop-a", "value": "1"})) == 0
