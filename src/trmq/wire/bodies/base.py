@@ -54,7 +54,7 @@ ENUMS = {
 
 
 class Body(msgspec.Struct, rename="camel"):
-    """Base of the JSON bodies."""
+    """Base of the JSON bodies. An integer key is an `Int64`, because a peer could choose larger numbers with the same hash."""
 
 
 def decode_body(data: bytes | bytearray | memoryview | str, kind: type[T]) -> T:

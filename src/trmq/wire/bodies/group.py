@@ -9,6 +9,8 @@ from typing import Any
 
 from msgspec import UNSET, UnsetType, field
 
+from trmq.wire.headers.base import Int64
+
 from .base import Body
 from .route import DataVersion
 
@@ -70,22 +72,22 @@ class ConsumerOffsetWrapper(Body):
     """Body of 43 and text of consumerOffset.json: queue offsets by `topic@group` and queue id."""
 
     data_version: DataVersion | None = None
-    offset_table: dict[str, dict[int, int]] = field(default_factory=dict)
+    offset_table: dict[str, dict[Int64, int]] = field(default_factory=dict)
 
 
 class OffsetsAndResets(ConsumerOffsetWrapper):
     """Body of 43 for a trmq slave. `resets` has the offset resets that no consumer has received yet. `began` has the time (ms) at which
     each group began to consume each topic."""
 
-    resets: dict[str, dict[int, int]] = field(default_factory=dict)
+    resets: dict[str, dict[Int64, int]] = field(default_factory=dict)
     began: dict[str, int] = field(default_factory=dict)
     rewound: dict[str, int] = field(default_factory=dict)
     """When (ms) each group was last reset or moved back in each topic."""
-    provisional: dict[str, dict[int, int]] = field(default_factory=dict)
+    provisional: dict[str, dict[Int64, int]] = field(default_factory=dict)
     """The queues in which a group got its start by default, each with the time (ms) that gave this start."""
     log_end: int | None = None
     """Only in a slave's file: the end offset of its log when the file was written."""
-    owed: dict[str, dict[int, int]] = field(default_factory=dict)
+    owed: dict[str, dict[Int64, int]] = field(default_factory=dict)
     """Only in a slave's file: the commits of clients that its master may not know."""
     trmq_serial: int | None = None
     """Only in the file of a large table: the number by which `trmq/offset-changes.json` names it."""
@@ -95,6 +97,6 @@ class DelayOffsetWrapper(Body):
     """Body of 45 and text of delayOffset.json: queue offsets by delay level."""
 
     data_version: DataVersion | None = None
-    offset_table: dict[int, int] = field(default_factory=dict)
+    offset_table: dict[Int64, int] = field(default_factory=dict)
     owed: list[tuple[int, int]] | UnsetType = UNSET
     """trmq's own: (level, queue offset) of messages below those offsets that are not delivered yet."""

@@ -42,13 +42,13 @@ class MappingInfo(Body):
     total_queues: Int32 = 0
     epoch: Int64 = 0
     dirty: bool = False
-    curr_id_map: dict[int, int] = field(default_factory=dict)
+    curr_id_map: dict[Int64, int] = field(default_factory=dict)
 
 
 class QueueMapping(MappingInfo):
     """Body of 513. `hosted_queues` has the parts of the queues that this group leads or has led, the oldest first."""
 
-    hosted_queues: dict[int, list[Part]] = field(default_factory=dict)
+    hosted_queues: dict[Int64, list[Part]] = field(default_factory=dict)
 
     def led(self) -> dict[int, int]:
         return {number: parts[-1].queue_id for number, parts in self.hosted_queues.items() if parts and parts[-1].bname == self.bname}

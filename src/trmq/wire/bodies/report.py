@@ -10,6 +10,7 @@ from typing import Any
 from msgspec import field
 
 from trmq.message import MessageQueue
+from trmq.wire.headers.base import Int64
 
 from .base import Body
 from .client import SubscriptionData, WireQueue
@@ -180,7 +181,7 @@ class QueryConsumeTimeSpanBody(Body):
 class QueryCorrectionOffsetBody(Body):
     """Answer to 308: by queue id."""
 
-    correction_offsets: dict[int, int] = field(default_factory=dict)
+    correction_offsets: dict[Int64, int] = field(default_factory=dict)
 
 
 class QuerySubscriptionResponseBody(Body):

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import field
 
 from trmq.message import READ, WRITE
-from trmq.wire.headers.base import Int32
+from trmq.wire.headers.base import Int32, Int64
 
 from .base import Body
 from .mapping import QueueMapping
@@ -39,7 +39,7 @@ class BrokerData(Body):
     """The members of one broker name; `broker_addrs` maps broker id (0 = master) to `host:port`."""
 
     broker_name: str
-    broker_addrs: dict[int, str] = field(default_factory=dict)
+    broker_addrs: dict[Int64, str] = field(default_factory=dict)
     cluster: str = ""
     enable_acting_master: bool = False
     zone_name: str | None = None
@@ -130,7 +130,7 @@ class ClusterAndProxies(ClusterInfo):
 class MemberGroup(Body):
     """One broker group in the answer to 901."""
 
-    broker_addrs: dict[int, str] = field(default_factory=dict)
+    broker_addrs: dict[Int64, str] = field(default_factory=dict)
     broker_name: str = ""
     cluster: str = ""
 
