@@ -2,8 +2,8 @@
 
 Reading: msgspec reads standard JSON. If it fails, a tolerant parser also accepts unquoted keys, objects as keys, single quotes and trailing
 commas. That parser is written in Python and takes up to half a second per MiB, so it works in steps. A bare integer key becomes an int. A
-quoted one stays a string, which the typed bodies convert. An object key becomes a `MessageQueue` if it has those members, and an
-`ObjectKey` otherwise.
+quoted one stays a string, which the typed bodies convert, and so does a bare fraction. An object key becomes a `MessageQueue` if it has
+those members, and an `ObjectKey` otherwise.
 
 Writing: `quoted_keys` decides whether integer keys get quotes. Old clients parse `brokerAddrs` by hand and need them bare. Strict parsers
 need them quoted (ref:protocol#T1, #T2). Queues as keys are always objects. Members that are None are left out.
@@ -177,7 +177,7 @@ def _scalar(text: str, token: re.Match[str], word: str, *, is_key: bool) -> Any:
             raise _complaint(text, token, "a text with valid escapes") from None
     if first in "-0123456789":
         if not word[1:].isdigit() and len(word) > 1:
-            return float(word)
+            return word if is_key else float(word)
         if len(word) > 20 or int(word) not in INTEGERS:
             raise _complaint(text, token, "a number that fits 64 bits")
         return int(word)
@@ -249,6 +249,8 @@ def _write(value: Any, quoted_keys: bool, put: Any) -> None:
         _write_members([(_key(name, quoted_keys), value[name]) for name in sorted(value, key=_order)], quoted_keys, put)
     elif isinstance(value, MessageQueue):
         put(_queue_text(value))
+    elif isinstance(value, ObjectKey):  # an object inside a key
+        _write(dict(value.members), quoted_keys, put)
     elif isinstance(value, (list, tuple)):
         _write_items(value, quoted_keys, put)
     elif isinstance(value, (set, frozenset)):
@@ -293,7 +295,7 @@ def _key(key: Any, quoted_keys: bool) -> bytes:
     if isinstance(key, int):
         return b'"%d"' % key if quoted_keys else b"%d" % key
     if isinstance(key, ObjectKey):
-        return dumps(dict(key.members), quoted_keys=quoted_keys)
+        return dumps(key, quoted_keys=quoted_keys)
     raise LocalProtocolError(f"a {type(key).__name__} cannot be a JSON key")
 
 

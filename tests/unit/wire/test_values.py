@@ -20,7 +20,8 @@ from trmq.wire.batch import decode_batch, encode_batch
 from trmq.wire.bodies import decode_body, encode_body, report
 from trmq.wire.bodies.base import MEMBERS_MAX, decode_table
 from trmq.wire.bodies.client import HeartbeatData, SubscriptionData
-from trmq.wire.bodies.group import SubscriptionGroupWrapper
+from trmq.wire.bodies.group import ConsumerOffsetWrapper, SubscriptionGroupWrapper
+from trmq.wire.bodies.mapping import QueueMapping
 from trmq.wire.bodies.report import GetConsumerStatusBody
 from trmq.wire.bodies.route import BrokerData, DataVersion, KVTable, RegisterBrokerBody, TopicConfig, TopicConfigSerializeWrapper, TopicList
 from trmq.wire.codes import LANGUAGES, RequestCode, ResponseCode
@@ -68,10 +69,16 @@ def test_with_quoted_keys_it_is_standard_json(value: dict[str, dict[int, str]]) 
         ('{{"b":[1],"a":"x"}:5}', {ObjectKey((("a", "x"), ("b", (1,)))): 5}),
         ("{1:'it\\'s \"so\"'}", {1: 'it\'s "so"'}),
         ('{1:"\\u4e16\\n"}', {1: "世\n"}),
+        ("{1.5:1.5,1e999:0}", {"1.5": 1.5, "1e999": 0}),
     ],
 )
 def test_the_dialect_in_examples(text: str, value: Any) -> None:
     assert loads(text) == value
+
+
+@pytest.mark.parametrize("text", ['{{"a":{"b":1}}:5}', '{{"a":[{}]}:5}'])
+def test_a_key_with_an_object_inside_can_be_written_again(text: str) -> None:
+    assert dumps(loads(text), quoted_keys=False) == text.encode()
 
 
 @pytest.mark.parametrize(
@@ -124,6 +131,21 @@ def test_keys_that_would_share_one_hash_are_refused() -> None:
     """An integer's hash is its value modulo 2^61 - 1. Without a limit, a peer could make filling a table take quadratic time."""
     with pytest.raises(RemoteProtocolError, match="64 bits"):
         loads("{" + ",".join(f"{n * ((1 << 61) - 1)}:0" for n in range(20)) + "}")
+
+
+@pytest.mark.parametrize(
+    ("kind", "form"),
+    [
+        (QueueMapping, '{"currIdMap":{"%d":0}}'),
+        (QueueMapping, '{"hostedQueues":{"%d":[]}}'),
+        (BrokerData, '{"brokerName":"b","brokerAddrs":{"%d":"h:1"}}'),
+        (ConsumerOffsetWrapper, '{"offsetTable":{"T@g":{"%d":0}}}'),
+    ],
+)
+def test_such_keys_are_refused_in_standard_json_too(kind: type, form: str) -> None:
+    assert decode_body(form % ((1 << 63) - 1), kind)
+    with pytest.raises(RemoteProtocolError, match="<= 9223372036854775807"):
+        decode_body(form % (1 << 63), kind)
 
 
 def test_enums_may_be_written_as_their_place() -> None:
