@@ -120,7 +120,7 @@ def _plain_in_steps(data: bytes) -> Steps[RegisterBrokerBody]:
         body = yield from decode_in_steps(data, RegisterBrokerBody)
     else:
         yield from _check_counts(data)
-        with suppress(ValueError):  # fastjson's dialect, nulls, or invalid JSON
+        with suppress(ValueError, RecursionError):  # fastjson's dialect, nulls, or invalid JSON
             return (yield from _standard(data))
         body = (yield from _standard_but_the_end(data)) or (yield from _dialect(data, RegisterBrokerBody))
     mappings = body.topic_config_serialize_wrapper.topic_queue_mapping_info_map
@@ -134,7 +134,8 @@ def _plain_in_steps(data: bytes) -> Steps[RegisterBrokerBody]:
 
 
 def _standard(data: bytes) -> Steps[RegisterBrokerBody]:
-    """Decode standard JSON, a few topics per step. Skips the obsolete filter servers. Raises `ValueError` for other JSON."""
+    """Decode standard JSON, a few topics per step. Skips the obsolete filter servers. Raises `ValueError` for other JSON, and
+    `RecursionError` for deep nesting."""
     raw = _raw.decode(data).topic_config_serialize_wrapper
     if len(raw.data_version) > TEXT_BYTES_MAX:
         raise _bad(f"its version takes {len(raw.data_version)} bytes, at most {TEXT_BYTES_MAX} are read")
@@ -162,7 +163,7 @@ def _standard_but_the_end(data: bytes) -> Steps[RegisterBrokerBody | None]:
     try:
         body = yield from _standard(before)
         body.topic_config_serialize_wrapper.topic_queue_mapping_info_map = yield from _dialect(mappings, dict[str, Any])
-    except (ValueError, RemoteProtocolError):
+    except (ValueError, RecursionError, RemoteProtocolError):
         return None
     return body
 

@@ -18,6 +18,7 @@ from trmq.log.durability.clock_file import ClockFile
 from trmq.metrics.broker.replication import CLOCK_SKEW, replication_points
 from trmq.survey.replication import describe
 from trmq.survey.reports import ask_all
+from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import ResponseCode
 
 HOURS_MS = 8 * 3_600_000
@@ -420,6 +421,15 @@ async def test_the_clock_of_a_slave_of_another_kind_counts_too(autojump_clock, m
         set_clocks(made, 0)
         await trio.sleep(COMPARE_S)
         assert made["0"].now_ms() == true_ms(made)
+
+
+async def test_a_reading_that_is_nested_too_deeply_is_left_out(autojump_clock, monkeypatch):
+    """Any peer can register as a slave at a name server without users."""
+    async with brokers("manual") as cluster:
+        deep = KVTable({runtime_info.CLOCK_FIELD: '{"unknown":' + "[" * 10_000})
+        monkeypatch.setattr(runtime_info, "KVTable", lambda table: deep)
+        await trio.sleep(2 * COMPARE_S)
+        assert await cluster.send("0", b"1") == [OK]
 
 
 async def test_a_new_master_that_is_still_listed_as_a_slave_does_not_confirm_its_own_clock(autojump_clock):

@@ -214,6 +214,14 @@ def test_padding_that_would_be_one_long_step_is_refused(form: bytes, piece: byte
         decode_registration(form % (piece * count), compressed=False)
 
 
+@pytest.mark.parametrize(
+    "form", [b'{"x":%b}', b'{"topicConfigSerializeWrapper":{"x":%b,"topicQueueMappingInfoMap":{"T":{"currIdMap":{0:0}}}}}'], ids=str
+)
+def test_nesting_that_is_deeper_than_the_stack_is_refused(form: bytes) -> None:
+    with pytest.raises(RemoteProtocolError, match="levels deep"):
+        decode_registration(form % (b"[" * 40_000 + b"]" * 40_000), compressed=False)
+
+
 def test_padding_of_few_long_words_is_read_in_steps() -> None:
     assert len(list(registration_in_steps(b"{x:[%b]}" % (b'"%b",' % (b"\\n" * 4000) * 200), compressed=False))) > 20
 

@@ -99,7 +99,7 @@ async def ask_peers(client: RemotingClient, addresses: Iterable[str], clock: Gro
     peers: dict[str, Peer] = {}
 
     async def ask(address: str) -> None:
-        with suppress(TrmqError, OSError, ValueError, KeyError):
+        with suppress(TrmqError, OSError, ValueError, RecursionError, KeyError):
             conn = await client.connection(address, timeout=ASK_S)
             asked_at = trio.current_time()
             answer = await conn.request(RequestCode.GET_BROKER_RUNTIME_INFO, {CLOCK_FIELD: "true"}, timeout=ASK_S)
