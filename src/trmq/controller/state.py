@@ -45,6 +45,10 @@ class Event(msgspec.Struct, frozen=True):
         return msgspec.msgpack.encode(self)
 
 
+_decode_event = msgspec.msgpack.Decoder(Event).decode
+_decode_groups = msgspec.msgpack.Decoder(dict[str, BrokerGroup]).decode
+
+
 class State:
     """Raft's state machine."""
 
@@ -57,8 +61,14 @@ class State:
         """An empty group counts as one broker."""
         return sum(len(group.members) or 1 for group in self.groups.values())
 
+    def check(self, data: bytes, *, is_snapshot: bool) -> None:
+        if is_snapshot:
+            _decode_groups(data)
+        else:
+            _decode_event(data)
+
     def apply(self, data: bytes) -> None:
-        event = msgspec.msgpack.decode(data, type=Event)
+        event = _decode_event(data)
         self._before.setdefault(event.name, self.groups.get(event.name))
         if event.group is None:
             del self.groups[event.name]
@@ -70,7 +80,7 @@ class State:
 
     def restore(self, data: bytes) -> None:
         self._before = dict(self.groups) | self._before
-        self.groups = msgspec.msgpack.decode(data, type=dict[str, BrokerGroup])
+        self.groups = _decode_groups(data)
 
     def take_changes(self) -> dict[str, BrokerGroup | None]:
         """The groups that have changed since the last call, with their values at that call."""

@@ -7,13 +7,15 @@ from typing import TypeAlias
 
 import msgspec
 
+from trmq.wire.headers import Int64
+
 from .messages import ElectionMessage, Message, Position
 
 
 class Entry(msgspec.Struct, frozen=True):
     """`data` is for the state machine. It is empty in a leader's first entry, and in an entry that changes the `members`."""
 
-    term: int
+    term: Int64
     data: bytes = b""
     members: tuple[str, ...] | None = None
 
@@ -21,8 +23,8 @@ class Entry(msgspec.Struct, frozen=True):
 class Snapshot(msgspec.Struct, frozen=True):
     """The state machine after the entry at `index`. `members` is None while no entry has changed them."""
 
-    index: int = 0
-    term: int = 0
+    index: Int64 = 0
+    term: Int64 = 0
     data: bytes = b""
     members: tuple[str, ...] | None = None
 
@@ -32,7 +34,7 @@ class Append(Message, tag="Append", frozen=True):
 
     after: Position
     entries: tuple[Entry, ...]
-    commit: int
+    commit: Int64
 
 
 class Install(Message, tag="Install", frozen=True):
@@ -43,7 +45,7 @@ class AppendAnswer(Message, tag="AppendAnswer", frozen=True):
     """If `accepted`, the follower has the leader's log up to `index`. If not, the leader must go back to `index`."""
 
     accepted: bool
-    index: int
+    index: Int64
 
 
 RaftMessage: TypeAlias = ElectionMessage | Append | Install | AppendAnswer

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeAlias
+from typing import Annotated, NamedTuple, TypeAlias
 
 import msgspec
+
+from trmq.wire.headers import Int64
+
+Term = Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
+"""The term of a voter becomes an epoch, which has 32 bits. A message with a number outside its type is refused. Else the receiver would
+take that number, and then fail each time that it saves or sends it."""
 
 
 class Position(NamedTuple):
     """The end of a log, and the term of its last record. Of two logs, the one with the larger position is more up to date."""
 
-    last_term: int
-    end: int
+    last_term: Int64
+    end: Int64
 
 
 class Vote(msgspec.Struct, frozen=True):
@@ -29,20 +35,20 @@ class Message(msgspec.Struct, frozen=True):
 
     sender: str
     to: str
-    term: int
+    term: Term
 
 
 class Survey(Message, tag="Survey", frozen=True):
     """A member without saved state asks for the term and the position. The answer repeats the random `token`, so an old one is ignored."""
 
-    token: int
+    token: Int64
     in_return: bool = False
 
 
 class SurveyAnswer(Message, tag="SurveyAnswer", frozen=True):
     """A `blank` sender has no saved state. `emptied` repeats that of its `Vote`."""
 
-    token: int
+    token: Int64
     position: Position
     blank: bool = False
     emptied: bool = False
@@ -52,18 +58,18 @@ class VoteRequest(Message, tag="VoteRequest", frozen=True):
     """With `pre`, it only asks whether the receiver would vote in `for_term`, and changes no state. With `transfer`, the leader has asked
     the sender to take over. `begins` is the start of the sender's log."""
 
-    token: int
-    for_term: int
+    token: Int64
+    for_term: Term
     position: Position
     pre: bool
     transfer: bool = False
-    begins: int = 0
+    begins: Int64 = 0
 
 
 class VoteAnswer(Message, tag="VoteAnswer", frozen=True):
     """`intact` and `rebooted` repeat those of the sender's `Fitness`."""
 
-    token: int
+    token: Int64
     granted: bool
     intact: bool = False
     rebooted: bool = False
@@ -72,18 +78,18 @@ class VoteAnswer(Message, tag="VoteAnswer", frozen=True):
 class Heartbeat(Message, tag="Heartbeat", frozen=True):
     """`beat` counts the leader's heartbeats, and `sent` is the time on its clock. The answer repeats both."""
 
-    beat: int
+    beat: Int64
     sent: float
 
 
 class HeartbeatAnswer(Message, tag="HeartbeatAnswer", frozen=True):
     """`eligible` says whether the follower could take over. `begins` is the start of its log."""
 
-    beat: int
+    beat: Int64
     sent: float
     position: Position
     eligible: bool
-    begins: int = 0
+    begins: Int64 = 0
 
 
 class TakeOver(Message, tag="TakeOver", frozen=True):

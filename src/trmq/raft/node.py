@@ -17,7 +17,7 @@ from trmq.runtime.signals import Broadcast, Signal
 
 from .core import Change, Raft, Ready
 from .election import Timeouts
-from .entries import RaftMessage
+from .entries import Append, Install, RaftMessage
 from .followers import NEVER
 from .group import Group
 from .journal import Journal
@@ -56,6 +56,9 @@ class StateMachine(Protocol):
     def dump(self) -> bytes: ...
     def restore(self, data: bytes) -> None: ...
 
+    def check(self, data: bytes, *, is_snapshot: bool) -> None:
+        """Raises `ValueError` if `apply`, or for a snapshot `restore`, could not read the data."""
+
 
 class Node:
     """One member. `open` makes it. Its server gives Raft's requests and all closed connections to `peers`."""
@@ -73,7 +76,8 @@ class Node:
         self.raft = raft
         self.group = group
         """As configured. `peers.group` has the present members."""
-        self.peers = Peers(host, nursery, group, self._on_message, self._on_lost, RaftMessage, credentials, raft.election.timeouts.election)
+        election_s = raft.election.timeouts.election
+        self.peers = Peers(host, nursery, group, self._on_message, self._on_lost, RaftMessage, credentials, election_s, self._check)
         self._nursery = nursery
         self._journal = journal
         self._writes: deque[tuple[float, float]] = deque(maxlen=RECENT_WRITES)  # when each began and ended
@@ -303,6 +307,24 @@ class Node:
         if text != self._said:
             self._said = text
             log.info("%s of %s %s", self.group.me, self.group.name, text)
+
+    def _check(self, message: RaftMessage) -> None:
+        """Raises `ValueError` for an entry or a snapshot that cannot be read. In the journal, it would stop this member at each start."""
+        if isinstance(message, Install):
+            self._machine.check(message.snapshot.data, is_snapshot=True)
+            self._check_members(message.snapshot.members)
+        elif isinstance(message, Append):
+            for entry in message.entries:
+                if entry.data:
+                    self._machine.check(entry.data, is_snapshot=False)
+                self._check_members(entry.members)
+
+    def _check_members(self, members: tuple[str, ...] | None) -> None:
+        if members is not None:
+            try:
+                self.group.with_peers(";".join(members))
+            except ConfigError:
+                raise ValueError("it has an invalid list of members") from None
 
     def _on_message(self, message: RaftMessage) -> None:
         if isinstance(message, HeartbeatAnswer) and message.eligible and message.sender in self.raft.election.members:

@@ -49,6 +49,7 @@ class Peers(Service):
     `serve` opens the member's own port. A server that has this port already calls `handle` and `closed` instead. `kind` is the union of
     the message types. The tasks run in `nursery` until that is cancelled. With `credentials`, each message is signed.
     A ping or a new connection may take the election timeout `election_s`, which an operator raises for slow links.
+    `check` raises `ValueError` for a message whose content cannot be read.
     """
 
     def __init__(
@@ -61,6 +62,7 @@ class Peers(Service):
         kind: Any = ElectionMessage,
         credentials: Credentials | None = None,
         election_s: float = 0.0,
+        check: Callable[[Any], None] = lambda message: None,
     ) -> None:
         self._patience_s = max(PING_SECONDS, election_s)
         self._host = host
@@ -68,6 +70,7 @@ class Peers(Service):
         self._on_message = on_message
         self._on_lost = on_lost
         self._decode = msgspec.msgpack.Decoder(kind).decode
+        self._check = check
         self.use(group, changed=False)
         self.undecided = False
         """The list's change may not be committed. A member that it removes can still be elected, and then undoes the change."""
@@ -181,7 +184,8 @@ class Peers(Service):
         header = command.header(RaftMessage)
         try:
             message = self._decode(command.body)
-        except ValueError as error:
+            self._check(message)
+        except (ValueError, RecursionError) as error:
             self._complain(conn, f"its message cannot be read ({error}): run the same version of trmq on all members")
             return
         if (message.sender, message.to) != (header.sender, self.group.me):

@@ -61,7 +61,7 @@ class VoterPeers(Peers):
 @lru_cache(maxsize=16)
 def _view_of(text: str) -> View | None:
     """Each heartbeat and each answer repeats its sender's view."""
-    with suppress(ValueError):
+    with suppress(ValueError, RecursionError):
         view = _decode_view(text)
         valid = all(VOTER_ID.fullmatch(member) and 0 <= seat.address[1] <= 65535 for member, seat in view.seats.items())
         if valid and view.roster.members and view.seats.keys() >= {*view.roster.members, *view.roster.goal, *view.roster.retired}:
