@@ -1,0 +1,1 @@
+"""The simulated clusters that scripts are played against."""
