@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from fuzz import parsers, words
 from fuzz.deployments.base import Deployment
-from fuzz.deployments.clients import Broker, BrokerWithUsers, Grpc, GrpcWithUsers, Names, Openings, Proxies
+from fuzz.deployments.clients import Broker, BrokerWithUsers, Grpc, GrpcWithUsers, Names, Openings, Proxies, ProxiesWithUsers
 from fuzz.deployments.servers import Controllers, ControllersWithUsers, Replication, Voters, VotersWithUsers
 from fuzz.rounds import Round
 from fuzz.seeds import broker, grpc, names, openings, servers
@@ -77,6 +77,7 @@ TARGETS: dict[str, Target] = {
     "broker": Server(Broker, broker.without_users, OF_BROKERS),
     "broker-users": Server(BrokerWithUsers, broker.with_users, OF_BROKERS),
     "proxy": Server(Proxies, names.proxies, (*OF_NAMES, "relay", "message.py")),
+    "proxy-users": Server(ProxiesWithUsers, names.proxies_with_users, (*OF_NAMES, "relay", "wire/signature.py")),
     "grpc": Server(Grpc, grpc.without_users, OF_GRPC),
     "grpc-users": Server(GrpcWithUsers, grpc.with_users, OF_GRPC),
     "replication": Server(Replication, servers.replication, ("replica", "message.py")),

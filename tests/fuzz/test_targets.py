@@ -14,6 +14,7 @@ from fuzz.steps import Connect, Raw, decode_script, encode_script
 from fuzz.targets import TARGETS, play
 from trmq.broker.services.access.guard import Guard
 from trmq.grpc.service import TABLE as GRPC_CALLS
+from trmq.remoting.configured_users import ConfiguredUsers
 from trmq.remoting.connection import Connection
 from trmq.route.config_requests import ConfigRequests
 from trmq.route.service import NameServer
@@ -27,6 +28,7 @@ SERVED = {
     "broker": CONVERSATIONS | {"UPDATE_AND_CREATE_STATIC_TOPIC", "CONSUME_MESSAGE_DIRECTLY", "TRMQ_RESEND_RECORDS"},
     "broker-users": CONVERSATIONS,
     "proxy": CONVERSATIONS | {"GET_ROUTEINFO_BY_TOPIC", "PUT_KV_CONFIG"},
+    "proxy-users": CONVERSATIONS | {"GET_ROUTEINFO_BY_TOPIC"},
     "grpc": {rpc.name for rpc in GRPC_CALLS},
     "grpc-users": {rpc.name for rpc in GRPC_CALLS},
     "replication": {"TRMQ_JOIN"},
@@ -101,6 +103,13 @@ def test_a_leak_of_a_private_message_is_a_finding(monkeypatch):
     pull = broker.ask(RequestCode.PULL_MESSAGE, topic="private", sysFlag=4, subscription="*")
     error = failure(TARGETS["broker-users"], [encode_script(broker.signed([pull], "app"))])
     assert "may not read" in str(error)
+
+
+def test_a_strangers_change_of_a_route_is_a_finding(monkeypatch):
+    monkeypatch.setattr(ConfiguredUsers, "require", lambda *_: None)
+    wipe = broker.request(RequestCode.WIPE_WRITE_PERM_OF_BROKER, brokerName="a")
+    error = failure(TARGETS["proxy-users"], [encode_script([Connect("name server"), wipe])])
+    assert "no longer serves" in str(error)
 
 
 def test_a_search_leaves_its_round_in_a_file_and_the_replay_shortens_it(monkeypatch, tmp_path, capsys):

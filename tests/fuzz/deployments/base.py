@@ -11,7 +11,7 @@ import trio
 
 from fuzz.encoding import APP
 from simulated.broker.harness import Client, send_header
-from simulated.broker.secured import INNER, SECURED, create, grant
+from simulated.broker.secured import INNER, PROTECTED, SECURED, create, grant
 from simulated.client.lab import SMALL
 from simulated.relay.rig import ProxyRig
 from trmq.config import BrokerConfig
@@ -106,7 +106,7 @@ class Deployment:
         await self._starters[host]()
 
     async def add_names(self) -> None:
-        await self.add("names", self.lab.start_names, **IDLE)
+        await self.add("names", self.lab.start_names, **IDLE, **(PROTECTED if self.has_users else {}))
 
     async def add_broker(self, name: str = "a", **keys: Any) -> None:
         await self.add(f"broker-{name}", self.lab.start_broker, name, **IDLE, **FEATURES, **self.user_keys, **keys)

@@ -7,6 +7,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import trio
+
 from fuzz.deployments.base import CLIENT_PORT, FEATURES, GRPC_PORT, HA_PORT, IDLE, NAMES_PORT, PEER_IP, VIP_PORT, Deployment, Port
 from simulated.client.lab import NAMES, SMALL
 from simulated.relay.rig import MASTER_PORT
@@ -90,8 +92,8 @@ class Proxies(Deployment):
         await self.add_names()
         await self.add_broker()
         await self.fill()
-        await self.add("proxy", self.lab.start_proxy, **IDLE)
-        await self.add("shared", self.lab.start_proxy, "shared", kind=OnePortRelay, **IDLE)
+        await self.add("proxy", self.lab.start_proxy, **IDLE, **self.user_keys)
+        await self.add("shared", self.lab.start_proxy, "shared", kind=OnePortRelay, **IDLE, **self.user_keys)
         self.ports = {
             "broker": Port(self.at("proxy", MASTER_PORT)),
             "vip": Port(self.at("proxy", MASTER_PORT - 2)),
@@ -107,6 +109,24 @@ class Proxies(Deployment):
 
     async def serves(self) -> bool:
         return await self.takes_send("proxy", MASTER_PORT) and await self.takes_send("shared", PROXY_PORT)
+
+
+class ProxiesWithUsers(Proxies):
+    """The name server checks users, as in a cluster of `trmq cluster init`."""
+
+    has_users = True
+    _first_route = b""
+
+    async def serves(self) -> bool:
+        """The route must also stay as it was."""
+        if not (route := await self._route()):  # the broker registers again after its idle connection was closed
+            await trio.sleep(1)
+            route = await self._route()
+        self._first_route = self._first_route or route
+        return route == self._first_route and await super().serves()
+
+    async def _route(self) -> bytes:
+        return (await self.ask("names", NAMES_PORT, RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": "T"})).body
 
 
 @cache

@@ -7,15 +7,13 @@ from typing import Any
 import msgspec
 
 from fuzz.deployments.base import CLIENT_PORT, HA_PORT, IDLE, RAFT_PORT, Deployment, Port
-from simulated.broker.secured import SECURED
+from simulated.broker.secured import PROTECTED
 from simulated.controller.rig import PORT as CONTROLLER_PORT
 from simulated.controller.rig import start_controller
 from simulated.failover.group import Group
 from trmq.errors import StoreMismatch
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq_lab.testbed.nodes import until
-
-SECRET = {"inner_client_authentication_credentials": SECURED["inner_client_authentication_credentials"]}
 
 
 class Replication(Deployment):
@@ -134,7 +132,7 @@ class Controllers(Electing):
 
     async def start(self) -> None:
         self._running: dict[str, Any] = {}
-        keys = IDLE | (SECRET | {"controller_authentication_enabled": True} if self.has_users else {})
+        keys = IDLE | (PROTECTED if self.has_users else {})
         for name in self.NODES:
             self.lab.world.host(name)
         for name in self.NODES:

@@ -7,13 +7,13 @@ from typing import Any
 from fuzz.seeds import broker
 from fuzz.seeds.examples import both_sizes, example, request
 from fuzz.steps import Close, Connect, Deflated, Json, Request, Script, Wait
-from trmq.relay.ports import NAMESPACE
 from trmq.route.kv import ORDER_TOPICS
 from trmq.wire.bodies import route as bodies
 from trmq.wire.bodies.mapping import MappingInfo
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.hand_over import OWN_LANGUAGE
 from trmq.wire.headers import route as headers
+from trmq.wire.roster import PROXY_GROUPS
 
 TABLE: dict[Code, tuple[Any, ...]] = {
     Code.GET_ROUTEINFO_BY_TOPIC: (headers.GetRouteInfo,),
@@ -88,7 +88,7 @@ def proxies() -> list[Script]:
     """The proxy reads only some requests of a broker, so these are conversations and not the broker's whole table."""
     talks = [*broker.sending(), *broker.consuming()]
     locks = [broker.heartbeat(), broker.ask(Code.LOCK_BATCH_MQ), broker.ask(Code.UNLOCK_BATCH_MQ), broker.ask(Code.GET_BROKER_CONFIG)]
-    number = request(Code.PUT_KV_CONFIG, namespace=NAMESPACE, key="b", value="3")
+    number = request(Code.PUT_KV_CONFIG, namespace=PROXY_GROUPS, key="b", value="3")
     false_broker = [Connect("name server"), number, registration("b"), lookups()[-1], Wait(700), Connect("names"), *lookups()]
     return [
         *talks,
@@ -101,3 +101,15 @@ def proxies() -> list[Script]:
         *broker.connections("broker", "vip"),
         *([Connect("shared"), *script] for script in broker.connections("shared")),
     ]
+
+
+def proxies_with_users() -> list[Script]:
+    """A stranger and the user "app" ask for all that a name server has, directly and through both proxies."""
+    scripts = [broker.signed(talk, "app") for talk in (*broker.sending(), *broker.consuming())]
+    changes = [registration(), registration(trmqGeneration=1), *each_request(), *lookups()]
+    for port in "name server", "names", "shared":
+        for start in range(0, len(changes), 6):
+            some: Script = [*changes[start : start + 6]]
+            ways = [some, broker.signed(some, "guess"), broker.signed(some, "app"), broker.signed(some, "guess", stamped=True)]
+            scripts += [[Connect(port), *way] for way in ways]
+    return scripts + broker.connections("name server", "names")
