@@ -62,16 +62,16 @@ class State:
         return sum(len(group.members) or 1 for group in self.groups.values())
 
     def check(self, data: bytes, *, is_snapshot: bool) -> None:
-        if is_snapshot:
-            _decode_groups(data)
-        else:
-            _decode_event(data)
+        groups = _decode_groups(data).values() if is_snapshot else [_decode_event(data).group]
+        for group in groups:
+            if group is not None and group.master is not None and group.master not in group.members:
+                raise ValueError("it has a master that is no member")
 
     def apply(self, data: bytes) -> None:
         event = _decode_event(data)
         self._before.setdefault(event.name, self.groups.get(event.name))
         if event.group is None:
-            del self.groups[event.name]
+            self.groups.pop(event.name, None)
         else:
             self.groups[event.name] = event.group
 

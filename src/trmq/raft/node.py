@@ -320,11 +320,15 @@ class Node:
                 self._check_members(entry.members)
 
     def _check_members(self, members: tuple[str, ...] | None) -> None:
-        if members is not None:
-            try:
-                self.group.with_peers(";".join(members))
-            except ConfigError:
-                raise ValueError("it has an invalid list of members") from None
+        if members is None:
+            return
+        peers = ";".join(members)
+        if len(peers) > 2 * LIST_MAX:  # a permitted list may grow when it is normalized
+            raise ValueError("its list of members is too long")
+        try:
+            self.group.with_peers(peers)
+        except ConfigError:
+            raise ValueError("it has an invalid list of members") from None
 
     def _on_message(self, message: RaftMessage) -> None:
         if isinstance(message, HeartbeatAnswer) and message.eligible and message.sender in self.raft.election.members:

@@ -10,6 +10,7 @@ import msgspec
 from trmq.host import Address
 
 from .group import Group
+from .messages import Term
 
 VOTER_ID = re.compile(r"n(0|[1-9][0-9]{0,8})")
 
@@ -22,7 +23,7 @@ class Roster(msgspec.Struct, frozen=True):
 
     members: tuple[str, ...]
     founders: tuple[str, ...]
-    term: int = 0
+    term: Term = 0
     version: int = 0
     goal: tuple[str, ...] = ()
     """The voters to which an unfinished switch leads."""

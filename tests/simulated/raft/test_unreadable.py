@@ -8,8 +8,9 @@ import trio
 
 from simulated.controller.rig import PORT, controllers
 from simulated.failover.group import OK, group
+from trmq.controller.state import BrokerGroup, Event, State
 from trmq.raft.entries import Append, Entry, Install, Snapshot
-from trmq.raft.messages import Position, TakeOver
+from trmq.raft.messages import Heartbeat, Position, TakeOver
 from trmq.remoting import RemotingClient
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.controller import RaftMessage
@@ -17,6 +18,8 @@ from trmq.wire.headers.controller import RaftMessage
 pytestmark = pytest.mark.slow
 
 NO_GROUPS = msgspec.msgpack.encode({})
+UNKNOWN_MASTER = Event("a", BrokerGroup("a", "C", master=1)).encode()
+MANY_MEMBERS = tuple(f"n{number}-n{number}:{PORT}" for number in range(1000))
 DEPTH = 10_000
 
 
@@ -40,6 +43,8 @@ FOR_A_CONTROLLER = {
     "deep nesting": lambda start, end: with_deep_member(TakeOver(*start)),
     "an entry that is no event": lambda start, end: appending(start, end, Entry(end.last_term, b"\1")),
     "an entry with invalid members": lambda start, end: appending(start, end, Entry(end.last_term, members=("n0", "n1", "n2"))),
+    "an entry with too many members": lambda start, end: appending(start, end, Entry(end.last_term, members=MANY_MEMBERS)),
+    "a master that is no member": lambda start, end: appending(start, end, Entry(end.last_term, UNKNOWN_MASTER)),
     "a snapshot that is no state": lambda start, end: installing(start, Snapshot(100, end.last_term, b"\1")),
     "a snapshot with invalid members": lambda start, end: installing(start, Snapshot(100, end.last_term, NO_GROUPS, ("n0", "n1", "n2"))),
 }
@@ -63,6 +68,28 @@ async def test_a_controller_takes_nothing_from_it(autojump_clock, seed, caplog, 
         assert node.raft.election.term == term
         assert node.raft.log.position() == end
         assert caplog.text.count("its message cannot be read") == 1
+
+
+def test_the_removal_of_an_unknown_group_changes_nothing():
+    state = State()
+    state.apply(Event("unknown", None).encode())
+    assert state.groups == {}
+
+
+async def test_a_voter_takes_no_term_from_a_view_that_is_no_epoch(autojump_clock, seed):
+    async with group("vote", seed=seed) as cluster:
+        master = await cluster.master()
+        slave = cluster.others(master)[0]
+        epoch = cluster[master].failover.serving.epoch
+        view = msgspec.to_builtins(cluster[master].failover.elector._voters.view)
+        view["roster"]["term"] = 1 << 64
+        header = RaftMessage("a", cluster.peers, f"n{master}", view=msgspec.json.encode(view).decode())
+        body = msgspec.msgpack.encode(Heartbeat(f"n{master}", f"n{slave}", epoch, 1, 0.0))
+        peer = RemotingClient(cluster.world.host("peer"), cluster.lab.nursery)
+        await peer.oneway((cluster.world.host(f"broker-{slave}").ip, 40911), RequestCode.TRMQ_RAFT_MESSAGE, header, body)
+        await trio.sleep(5)
+        assert await cluster.send(master, b"1") == [OK]
+        assert cluster[slave].failover.assignment.epoch == epoch
 
 
 @pytest.mark.parametrize("case", ["a term that is no epoch", "a deep view"])
