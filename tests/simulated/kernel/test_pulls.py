@@ -251,10 +251,12 @@ def test_each_pull_of_a_run_needs_its_own_signature_and_right(answered):
         await member(peer.lab, "other", "Topic:U Sub", "Group:g Sub")
         await writes(peer, [signed_send(0), signed_pull(0, "shop"), signed_pull(1, "shop"), signed_send(1)])
         forged = signed_pull(0, "shop").replace(b'"queueOffset":"0"', b'"queueOffset":"1"')
-        return await peer.ask(signed_pull(1, "shop") + forged + signed_pull(1, "other") + signed_pull(1, "shop"))
+        return await peer.ask(signed_pull(1, "shop") + forged + signed_pull(1, "other") + signed_pull(1, "shop") * 2)
 
     seen, _ = same_on_both(SECURED, story)
-    assert (sorted(codes(seen)), answered) == ([0, 0] + [ResponseCode.NO_PERMISSION] * 2, [1, 1, 1])
+    assert sorted(codes(seen)) == [0] * 3 + [ResponseCode.NO_PERMISSION] * 2
+    # The first pull of shop after the forged one could be a guess, so Python handles it.
+    assert answered == [1, 1, 1]
 
 
 ODD_FIELDS = {

@@ -152,10 +152,13 @@ def test_each_send_of_a_run_needs_its_own_signature_and_right():
         await member(peer.lab, "shop", "Topic:T Pub")
         await peer.ask(signed(100, "T", ROOT) + signed(101, "U", ROOT))
         refused = [signed(1, "U", user("shop")), signed(3, "T", user("nobody")), plain(4, 1), signed(7, "T", ROOT)[:-1] + b"!"]
-        return await peer.ask(b"".join(signed(10 + at, "T", user("shop")) + one for at, one in enumerate(refused)) + signed(20, "U", ROOT))
+        mixed = b"".join(signed(10 + at, "T", user("shop")) + one for at, one in enumerate(refused))
+        return await peer.ask(mixed + signed(20, "U", ROOT) + signed(21, "U", ROOT))
 
     seen, taken = same_on_both(SECURED, story)
-    assert (sorted(codes(seen)), taken) == ([0] * 5 + [ResponseCode.NO_PERMISSION] * 4, 5)
+    assert sorted(codes(seen)) == [0] * 6 + [ResponseCode.NO_PERMISSION] * 4
+    # Two sends could be guesses, so Python handles them: the first of shop, and the first of root after the forged one.
+    assert taken == 4
 
 
 def test_only_the_sends_of_a_run_that_ask_for_it_wait_for_a_slave():
