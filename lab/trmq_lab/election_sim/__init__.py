@@ -7,6 +7,7 @@
     play        one run                           master       drives the `CommitRule`, `MasterSessions` and `PendingAcks`
     search      many runs                         slave        drives JOIN, the handshake and `EpochSession`
     retries     the window's events               window       drives `Duplicates` and `repeated`
+    steps       what the voters have done         tla_trace    these steps as actions of `Vote.tla`
 
 The clauses that judge a run are those of `trmq_lab.elections`, which runs the whole servers. A run with windows
 also has those of the broker's window.

@@ -61,6 +61,7 @@ class Broker(Node):
         failover, assignment, at, self.truncate_at = self.failover, self.failover.assignment, self.truncate_at, None
         self.leaving.clear()
         if assignment.rule is not None:
+            self.note_step("win", assignment.epoch)
             assignment.rule.start = await failover.open_epoch(assignment.epoch)
             failover.begin_serving(assignment)
             return MasterRound(self, assignment.rule)
@@ -71,6 +72,7 @@ class Broker(Node):
             self.world.sometimes["records were truncated"] += self.log.max_phy > at
             self.world.note(TailTruncated(self.name, at, self.log.data))
             self.log.end_at(at)
+            self.note_step("join", self.truncates_for)
             await sleep(self.world.fsync_s())
         await failover.trim()
         return SlaveRound(self)

@@ -268,6 +268,8 @@ class Faults:
         elif how == "disk":
             node.log.wipe()
             node.store_id = str(node.incarnation)
+        if how == "disk" or node.log.max_phy < before:
+            node.note_step("lose", term=0)
 
     def _restart(self, node: Server) -> None:
         if not node.powered:

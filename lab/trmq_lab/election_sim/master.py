@@ -19,6 +19,7 @@ from trmq.replica.sync_state_set import SyncStateSet
 from trmq.replica.write_policy import ElectedPolicy
 from trmq.wire.headers.replica import Join
 from trmq_lab.election_sim.node import Node
+from trmq_lab.election_sim.steps import Step
 from trmq_lab.election_sim.store import QUEUE, record
 from trmq_lab.election_sim.window import REQUEST, first_offset
 from trmq_lab.election_sim.world import Line
@@ -59,6 +60,7 @@ class MasterRound:
         self._told: dict[MasterSession, int] = {}
         """The confirm offset in the last frame. Only a heartbeat with a newer one is sent."""
         self._beating = False
+        self._noted_commit = 0
 
     def begin(self) -> None:
         self.rule.on_change = self._recount
@@ -103,6 +105,7 @@ class MasterRound:
         return True
 
     def _written(self) -> None:
+        self._node.note_step("write", self.epoch)
         if self._log.sync_flush:
             self._node.request_flush()
         elif self.rule.quorum.size == 1:
@@ -122,6 +125,9 @@ class MasterRound:
     def _confirm(self) -> None:
         node, before = self._node, self._log.confirm
         self._policy.confirm(node.store)
+        if self.rule.committed > self._noted_commit:
+            self._noted_commit = self.rule.committed
+            self._world.steps.append(Step(self._world.events, "commit", node.name, self.epoch, self.rule.committed))
         if not self._beating and self._told and min(self._told.values()) < self.rule.committed:
             self._beating = True
             self._world.at(min(one.heartbeat_at for one, told in self._told.items() if told < self.rule.committed), node, self._beat)

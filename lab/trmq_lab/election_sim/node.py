@@ -16,6 +16,7 @@ from trmq.replica.standing.identity import Identity
 from trmq.replica.standing.lost_tail import LostTail
 from trmq.replica.standing.replica_state import Loss, ReplicaState
 from trmq.runtime.signals import Signal
+from trmq_lab.election_sim.steps import Action, Step
 from trmq_lab.election_sim.store import Files, MemoryStore
 from trmq_lab.election_sim.window import Window
 from trmq_lab.election_sim.world import Wake, World
@@ -78,6 +79,8 @@ class Node(Machine):
         self.role: Role | None = None
         self.window: Window | None = None
         self.truncate_at: int | None = None
+        self.truncates_for = 0
+        """The epoch of the master whose log has decided `truncate_at`."""
         self.ha_port_is_blocked = False
         self._flushing = False
 
@@ -96,6 +99,9 @@ class Node(Machine):
 
     def config(self, broker_id: int) -> BrokerConfig:
         return config_of(self.world.plan.mode, self.log.sync_flush, broker_id)
+
+    def note_step(self, action: Action, term: int, other: str = "") -> None:
+        self.world.steps.append(Step(self.world.events, action, self.name, term, self.log.max_phy, other))
 
     def now_ms(self) -> int:
         return self.world.now // 1000

@@ -80,6 +80,7 @@ class SlaveRound:
         told = await self._ask(line, join_request(self._config, node.store.log, node.name, node.store_id))
         if told.verdict != "follow" or common not in (None, log.max_phy):
             node.truncate_at = truncation_for(log.max_phy, assignment.master, told.max_offset, common, was_master=True).at
+            node.truncates_for = assignment.epoch
             node.leaving.set()
             return
         welcome = decode_welcome(await self._ask(line, encode_hello(Handshake(failover.own_id), told.token)))
@@ -91,7 +92,8 @@ class SlaveRound:
         is_current = partial(failover.is_current, assignment.epoch)
         session = self._session = EpochSession(self._config, node.store.log, address, log.max_phy or None, world.clock, is_current)
         self.epoch, line.conn.back.take = assignment.epoch, partial(self._receive, line, session)
-        line.send(session.hello(log.flushed, log.flushed))
+        node.note_step("join", assignment.epoch)
+        self._report(line, session.hello(log.flushed, log.flushed))
         node.group.moment("a join", node)
         await line.answer(None)
 
@@ -112,18 +114,24 @@ class SlaveRound:
         if found is not None:
             assert found[0] == log.max_phy
             log.append(found[1])
+            self._node.note_step("copy", self.epoch)
             if log.sync_flush:
                 self._node.request_flush()
             if not session.sync_flush:
-                line.send(session.report(log.flushed, log.flushed))
+                self._report(line, session.report(log.flushed, log.flushed))
         self._committed = session.committed
         self._failover.heard(session.master_committed)
         self._dispatch()
 
     def flushed(self) -> None:
         if self.line is not None and self._session is not None:
-            self.line.send(self._session.report(self._log.flushed, self._log.flushed))
+            self._report(self.line, self._session.report(self._log.flushed, self._log.flushed))
         self._dispatch()
+
+    def _report(self, line: Line, report: bytes) -> None:
+        if report:
+            self._node.note_step("report", self.epoch, line.server.name)
+        line.send(report)
 
     def _dispatch(self) -> None:
         self._log.confirm = max(self._log.confirm, min(self._failover.own_end(), self._committed))

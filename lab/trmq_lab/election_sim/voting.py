@@ -9,10 +9,11 @@ import msgspec
 from trmq.broker.membership.failover.vote import PATH, broker_ids
 from trmq.raft.election import Election, Timeouts
 from trmq.raft.group import Group
-from trmq.raft.messages import ElectionMessage, Vote
+from trmq.raft.messages import ElectionMessage, Message, Vote, VoteAnswer, VoteRequest
 from trmq.raft.vote_file import VoteFile
 from trmq.replica.standing.voter import Voter
 from trmq_lab.election_sim.node import GROUP, Node
+from trmq_lab.election_sim.steps import Step
 from trmq_lab.election_sim.world import Task
 
 TIMEOUTS = Timeouts(heartbeat=0.4)
@@ -35,6 +36,9 @@ class Voting:
     def __init__(self, node: Node) -> None:
         self._node, self._world, self._listening = node, node.world, False
         self._group, self._ids = _members(node.name, node.world.plan.brokers)
+        self._campaigns: dict[int, int] = {}
+        """The token of each real vote that this process has asked for, or was asked for -> its term."""
+        self._unsent: dict[Message, Step] = {}
 
     async def own_id(self) -> int:
         return self._ids[self._node.name]
@@ -53,21 +57,37 @@ class Voting:
         while True:
             await node.wake.wait(max(0.0, election.deadline - world.seconds))
             voter.tick(world.seconds)
+            self._find_new_votes()
             term, (vote, messages) = election.term, election.ready()
             if vote is not None:
                 if self._file.loses_floor(vote):
                     await node.log.flush()
                 await self._file.save(vote)
             for message in messages:
+                if (step := self._unsent.pop(message, None)) is not None:
+                    world.steps.append(step)
                 if (target := brokers[message.to]).up:
                     world.post(node, target, target.elector.on_message, voter.with_address(message))
             if term == election.term:
                 voter.act(world.seconds)
 
+    def _find_new_votes(self) -> None:
+        """Make a step of each campaign and vote that the election has just decided. Its message waits until the vote is saved."""
+        event, name = self._world.events, self._node.name
+        for message in self._election._outbox:
+            if isinstance(message, VoteRequest) and not message.pre and message.token not in self._campaigns:
+                self._campaigns[message.token] = message.for_term
+                self._unsent[message] = Step(event, "campaign", name, message.for_term)
+            elif isinstance(message, VoteAnswer) and message.granted and message.token in self._campaigns:
+                self._unsent.setdefault(message, Step(event, "grant", name, self._campaigns[message.token], other=message.to))
+
     def on_message(self, message: ElectionMessage) -> None:
         if self._listening:
+            if isinstance(message, VoteRequest) and not message.pre:
+                self._campaigns[message.token] = message.for_term
             self._node.wake.is_set = True
             self._voter.on_message(message, self._world.seconds)
+            self._find_new_votes()
             self._node.wake.set_now()
 
     def on_lost(self, member: str) -> None:

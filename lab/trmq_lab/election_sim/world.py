@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine, Generator
 from functools import partial
 from typing import Any
 
+from trmq_lab.election_sim.steps import Step
 from trmq_lab.event_sim.world import RESET, Conn, EventWorld, Machine, S
 from trmq_lab.testbed.plan import Plan
 
@@ -109,6 +110,7 @@ class World(EventWorld):
         """If set, the next posted message arrives once after each of these delays."""
         self.simulated_s = 0.0
         """The time at which the run ended."""
+        self.steps: list[Step] = []
 
     def pick(self, *choices: Any) -> Any:
         """`Random.choice` takes several times as long."""
