@@ -321,6 +321,7 @@ def test_an_earlier_release_keeps_its_pods_until_one_value_protects_it(kubernete
 
     assert "protection=on" not in kubernetes.helm("earlier", "upgrade", "mq", CHART, "--reuse-values", "--set=protection=on")
     assert kubernetes.configs("earlier").protection == PROTECTED
+    before["mq-namesrv"]["template"]["spec"]["containers"][0]["args"].insert(2, "--set=clusterAuthenticationEnabled=true")
     assert without_variables(specs()) == without_variables(before), "it is a rolling update"
     kubernetes.helm("earlier", "upgrade", "mq", CHART, values=WITH_USERS)
     assert kubernetes.configs("earlier").protection == PROTECTED
