@@ -50,7 +50,9 @@ def test_the_model_allows_what_the_shipped_election_does(brokers, runs, seed, pr
     traces = {one: trace(one, brokers) for one in range(seed, seed + runs * (20 if profile == "long" else 1))}
     assert rejected(traces, brokers) == {}
     actions = Counter(act.action for acts in traces.values() for act in acts)
-    assert set(actions) == {"campaign", "grant", "win", "restart", "write", "join", "stay", "copy", "report", "commit"}
+    assert set(actions) == {"campaign", "grant", "late", "win", "restart", "write", "join", "stay", "copy", "report", "commit"}
+    with_a_failover = [acts for acts in traces.values() if [act.action for act in acts].count("win") > 1]
+    assert len(with_a_failover) > len(traces) / 2, "too many traces end early, at a fault that takes records"
     print(f"TLA+: {len(traces)} runs of {brokers} voters: {dict(actions.most_common())}")
 
 
@@ -92,5 +94,5 @@ def test_the_model_rejects_what_each_seeded_bug_does(monkeypatch):
         with monkeypatch.context() as patch:
             plant(patch)
             traces |= {(name, seed): trace(seed) for seed in SEEDS}
-    found = {(name, act.action) for (name, _), act in rejected(traces).items()}
+    found = {(name, act.action.replace("late", "grant")) for (name, _), act in rejected(traces).items()}
     assert found == {(name, action) for name, (_, action) in WRONG_ACTIONS.items()}

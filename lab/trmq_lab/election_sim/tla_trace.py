@@ -1,6 +1,6 @@
 """Translates the steps of a group that votes into actions of `specs/tla/elections/Vote.tla`. TLC checks them with `VoteTrace.tla`.
 
-The translation decides nothing about safety. It divides a step into the model's smaller ones, and drops the messages that nobody counts
+The translation decides nothing about safety. It divides a step into the model's smaller ones, and drops the reports that no master counts
 any more. The model has no fault that takes records, so a trace ends at the first one.
 """
 
@@ -77,12 +77,13 @@ class _Translation:
         broker.term = act.term
 
     def _grant(self, broker: _Broker, act: Act) -> Iterator[Act]:
-        is_repeated = (act.broker, act.other, act.term) in self._grants
-        if self._has_role(act.other, "candidate", act.term) and not is_repeated:
-            self._grants.add((act.broker, act.other, act.term))
-            broker.role = "slave"
-            broker.term = act.term
-            yield act
+        vote = act.broker, act.other, act.term
+        if vote in self._grants:  # the answer to a repeated request
+            return
+        self._grants.add(vote)
+        broker.role = "slave"
+        broker.term = act.term
+        yield act if self._has_role(act.other, "candidate", act.term) else act._replace(action="late")
 
     def _join(self, broker: _Broker, act: Act) -> Act:
         if broker.epoch == act.term:  # a further connection to the same master must not change the log

@@ -46,6 +46,11 @@ Grant(v, c) == /\ role[c] = "candidate" /\ (term[v] < term[c] \/ (term[v] = term
                /\ Becomes(v, "slave", term[c], TRUE) /\ votes' = [votes EXCEPT ![c] = @ \cup {v}, ![v] = {}]
                /\ UNCHANGED <<log, epochs, led, committed>>
 
+\* A vote that comes after its campaign has ended. Nobody counts it, but it binds the voter.
+GrantLate(v, t) == /\ term[v] < t \/ (term[v] = t /\ ~voted[v])
+                   /\ Becomes(v, "slave", t, TRUE) /\ votes' = [votes EXCEPT ![v] = {}]
+                   /\ UNCHANGED <<log, epochs, led, committed>>
+
 Win(c) == /\ role[c] = "candidate" /\ IsMajority(votes[c])
           /\ Becomes(c, "master", term[c], TRUE) /\ votes' = [votes EXCEPT ![c] = {}]
           /\ epochs' = [epochs EXCEPT ![c] = Opened(@, log[c], term[c])]
@@ -90,7 +95,7 @@ Commit(m, end) == /\ role[m] = "master" /\ end <= Len(log[m])
 Next == \E a \in Brokers : \/ Campaign(a) \/ Win(a) \/ Restart(a)
                            \/ \E end \in 1 .. Len(log[a]) : Commit(a, end)
                            \/ \E t \in DOMAIN led : Write(a, t) \/ Join(a, t) \/ Copy(a, t)
-                           \/ \E b \in Brokers \ {a} : Grant(a, b) \/ Report(a, b)
+                           \/ \E b \in Brokers \ {a} : Grant(a, b) \/ Report(a, b) \/ \E t \in 1 .. term[b] : GrantLate(a, t)
 Spec == Init /\ [][Next]_vars
 Renamings == Permutations(Brokers)
 

@@ -8,6 +8,7 @@ VARIABLES run, at
 Takes(action, b, other, t, end) ==
     CASE action = "campaign" -> Campaign(b) /\ term'[b] = t
       [] action = "grant"    -> Grant(b, other) /\ term'[b] = t
+      [] action = "late"     -> GrantLate(b, t)
       [] action = "win"      -> Win(b) /\ term[b] = t /\ Len(log[b]) = end
       [] action = "restart"  -> Restart(b)
       [] action = "write"    -> t \in DOMAIN led /\ Write(b, t) /\ Len(log'[b]) = end
