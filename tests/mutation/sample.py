@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import random
+import warnings
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import cache
@@ -25,6 +26,12 @@ SUBJECTS = {
     "truncation": ("replica/epochs.py", "replica/epoch_session.py", "replica/divergence.py", "log/durability/index_truncation.py"),
     "offsets": ("broker/serving/positions/offset_rule.py", "broker/tables/slave_commits.py", "broker/membership/roles/offset_fit.py"),
     "repeats": ("common/key_window.py", "broker/features/dedup/duplicates.py", "broker/features/dedup/first_copies.py", "relay/session.py"),
+    "producer": ("client/send/backlog.py", "client/send/failover.py"),
+    "progress": ("client/values/process_queue.py",),
+    "locks": ("broker/tables/locks.py", "broker/tables/log/lock_journal.py"),
+    "transactions": tuple(f"broker/features/transactions/{name}.py" for name in ("ledger", "recovery", "service")),
+    "pops": tuple(f"broker/features/pop/{name}.py" for name in ("progress", "journal", "search", "service")),
+    "access": ("broker/services/access/policy.py", "broker/services/access/guard.py", "remoting/authenticator.py"),
     "timers": (
         "broker/features/timers/pending.py",
         "broker/features/timers/progress.py",
@@ -92,10 +99,14 @@ def _places(subject: str) -> list[list[Mutant]]:
 
 
 def _compiles(mutant: Mutant) -> bool:
+    """Also without a warning, such as that about `is` with a literal: pytest would refuse the module."""
+    source = mutant.source()
     try:
-        return ast.dump(ast.parse(mutant.source())) != ast.dump(ast.parse(_source(mutant.module)))
+        with warnings.catch_warnings(action="error"):
+            compile(source, mutant.module, "exec")
     except SyntaxError:
         return False
+    return ast.dump(ast.parse(source)) != ast.dump(ast.parse(_source(mutant.module)))
 
 
 def _shuffled(subject: str, seed: int) -> Iterator[Mutant]:
