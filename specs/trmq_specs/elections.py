@@ -66,8 +66,8 @@ from .history.event import event as recorded
 HEALS_S = 20.0
 CONTROLLER, VOTE = ("controller",), ("vote",)
 FAULTS = (*STOPS, "disk", "pause", "cut", "link", "disk-full", "clock")
-ONLY_AT_L2 = ("P-EL-13", "P-EL-14", "P-EL-15", "P-EL-16")
-"""Runs of whole servers do not record the events of these clauses."""
+ONLY_AT_L2 = ("P-EL-13", "P-EL-14", "P-EL-15", "P-EL-16", "P-EL-17", "P-EL-18")
+"""The stories of whole servers do not record the events of these clauses."""
 
 
 @recorded
@@ -108,6 +108,34 @@ class MasterWatched(FeatureEvent):
     failed_sends: int = 0
 
 
+@recorded
+class LogCommitted(FeatureEvent):
+    """Under a vote, the master of `epoch` has committed its log up to a record of `record_epoch`. `term` is the highest that it knows.
+
+    `holders` are the brokers that have the log up to there; under SYNC_FLUSH, durably.
+    """
+
+    node: str
+    epoch: int
+    term: int
+    record_epoch: int
+    holders: frozenset[str]
+
+
+@recorded
+class MajorityServed(FeatureEvent):
+    """Since `began`, only the brokers of a `minority` have had a fault. After `seconds`, the group had taken a send and delivered it.
+
+    `unready` has the voters that had never reached all others, or had heard of no commit since a power cut under ASYNC_FLUSH.
+    """
+
+    minority: frozenset[str]
+    fault: str
+    began: float
+    seconds: float
+    unready: frozenset[str] = frozenset()
+
+
 @dataclass
 class Survival:
     """Model: the table of faults. Records are promised if they were sent or read after `promised_from`."""
@@ -144,10 +172,11 @@ class Survival:
 
 
 def with_survival(history: History) -> Iterator[tuple[object, Survival]]:
-    """Each fault, answer and change of the set, with the model after it. Nothing if the group has no elections."""
+    """Each fault, answer, commit and change of the set, with the model after it. Nothing if the group has no elections."""
+    judged = SendAcknowledged, SyncStateSetChanged, LogCommitted, MajorityServed
     for group in history.all(GroupFormed):
         model = Survival(group)
-        for event in history.of(GroupFormed, GroupWhole, FaultBegan, NodeStopped, SendAcknowledged, SyncStateSetChanged):
+        for event in history.of(GroupFormed, GroupWhole, FaultBegan, NodeStopped, *judged):
             model.step(event)
             yield event, model
 
@@ -537,6 +566,52 @@ def enough_brokers_have_it(history: History) -> Witnesses:
     for one, model in with_survival(history) if copies else ():
         if isinstance(one, SendAcknowledged) and one in copies and one.began > model.promised_from:
             yield one, len(one.holders | {stop.node for stop in model.forgot}) >= copies[one]
+
+
+@clause(
+    "P-EL-17",
+    "Under a vote, a master commits its log only up to a record of its own epoch that a majority of the voters has, and only while it "
+    "knows no later term. Under SYNC_FLUSH their copies are durable. Exception: a broker that has lost data counts as having it until the "
+    "group is whole. This requires faults that the group survives.",
+    source="ref:ha-semantics#P-RAFT-4, #P-RAFT-5",
+    upstream="DLedger commits old records by count (ref:ha#H30)",
+    modes=VOTE,
+    mutants=("a_new_master_commits_what_it_has_inherited", "a_master_counts_its_unflushed_copy", "a_deposed_master_goes_on_committing"),
+)
+def commits_are_safe(history: History) -> Witnesses:
+    for one, model in with_survival(history) if any(history.all(LogCommitted)) else ():
+        if isinstance(one, LogCommitted) and model.promised_from < math.inf:
+            counted = one.holders | {stop.node for stop in model.forgot}
+            yield one, one.record_epoch == one.epoch == one.term and 2 * len(counted) > len(model.group.brokers)
+
+
+def has_no_heir(history: History, served: MajorityServed) -> bool:
+    """Whether only the minority is in the SyncStateSet of the last master from before the fault. A proposal may have been on its way."""
+    sets = [one for one in history.all(SyncStateSetChanged) if one.at <= served.began + min(served.seconds, HEALS_S)]
+    epoch = max((one.master_epoch for one in sets if one.at <= served.began), default=0)
+    of_that_master = [one for one in sets if one.master_epoch == epoch]
+    return bool(of_that_master) and served.minority.issuperset(of_that_master[-1].members)
+
+
+@clause(
+    "P-EL-18",
+    f"Whatever faults came before, a group takes a send and delivers it within {HEALS_S:g} s after the faults of a majority of its brokers"
+    " and of its controller have ended, although the other brokers stay dead, paused, cut off or slow. A slow one may remain the master."
+    " Exceptions: a broker of that majority is a new voter that has not reached all others yet; it has lost data since the group was"
+    " whole, or is a voter that has heard of no commit since such a loss; or the last master has left no broker of that majority in"
+    " the SyncStateSet.",
+    source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
+    kind="eventually",
+    upstream="not compared",
+    modes=ELECTED,
+    mutants=("a_candidate_waits_for_all_votes",),
+)
+def a_sound_majority_serves(history: History) -> Witnesses:
+    for one, model in with_survival(history) if any(history.all(MajorityServed)) else ():
+        if isinstance(one, MajorityServed):
+            unsound = one.unready | {stop.node for stop in model.forgot}
+            if unsound <= one.minority and not has_no_heir(history, one):
+                yield one, one.seconds <= HEALS_S
 
 
 # --- what may happen

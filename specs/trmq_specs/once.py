@@ -8,11 +8,14 @@ One article asks how to avoid the duplicate that appears when a master stores a 
 - A producer repeats a send with an unknown outcome at the same broker group, and waits there for the next master.
 - A consumer has a window over the messages that it has acknowledged. It covers the copies that different groups have stored.
 
+In a group that elects its master, trmq's producer needs no window. It marks each send that it repeats, and the next master looks for the
+first copy in its log.
+
 Other sources: ref:design#D6. Apache RocketMQ 5.4.0 has none of the three.
 
 **Not promised**:
 
-- Anything beyond a window's count or time, or at a broker that has no window.
+- Anything beyond a window's count or time, or at a broker that has no window, except for the repeats of trmq's producer.
 - That a broker in a manual group completes a batch that a failover has cut, once its queue has later messages.
 - That a broker recognises a retry after another message with the same topic and UNIQ_KEY.
 - That a consumer recognises a message that another member, or an earlier process, has acknowledged.
@@ -21,8 +24,9 @@ Other sources: ref:design#D6. Apache RocketMQ 5.4.0 has none of the three.
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import field
 
-from .clause import PAIRS, Witnesses, clause
+from .clause import ELECTED, PAIRS, Witnesses, clause
 from .history import (
     LATE,
     AnswerReceived,
@@ -44,11 +48,37 @@ from .history import (
     SendFinished,
     SendReceived,
 )
+from .history.event import FeatureEvent
+from .history.event import event as recorded
 from .rebalance import ClusterHealth
 
 SOURCE = "ref:articles#practice; ref:design#D6"
 NO_WINDOW = "has no such window"
 NOTICE_S = 0.1
+
+
+@recorded
+class CallMade(FeatureEvent):
+    """A program has given trmq's producer a message for one queue. If it gives the same message twice, both calls have its `id`."""
+
+    id: str
+
+
+@recorded
+class CallEnded(FeatureEvent):
+    """`offset` is None after an `error`. `is_one_failover`: the group was whole, and has met at most one fault, which struck its master."""
+
+    id: str
+    offset: int | None
+    is_one_failover: bool
+    error: str = ""
+
+
+@recorded
+class CallsListed(FeatureEvent):
+    """The messages in that queue at the end."""
+
+    ids: tuple[str, ...] = field(repr=False)
 
 
 class Window:
@@ -196,3 +226,41 @@ def finds_the_new_master(history: History) -> Witnesses:
                 for id in [id for id, at in waiting.items() if at == group]:
                     steps: list[SendReceived | SendFinished] = [*history.all(SendReceived), *history.all(SendFinished)]
                     yield (id, event), any(step.id == id and event.at <= step.at <= event.at + NOTICE_S for step in steps)
+
+
+@clause(
+    "P-ONCE-6",
+    "In a group that elects its master, each send of trmq's producer to a chosen queue is stored at most once, although no broker has a "
+    "window. After a success it has a record of its own at the offset of the answer. The queue has the sends in the order of their calls. "
+    "This requires trmq's brokers, faults that the group survives, and a repeat within clientSendTimeoutMs and 1 s of the master's log.",
+    source=SOURCE,
+    mutants=("the_producer_marks_no_repeat", "the_producer_repeats_backwards"),
+    upstream="a retry can store a second copy",
+    modes=ELECTED,
+    visible="client",
+)
+def a_repeat_is_stored_once(history: History) -> Witnesses:
+    for queue in history.all(CallsListed):
+        later_calls = (call.id for call in history.all(CallMade))
+        for offset, id in enumerate(queue.ids):
+            yield f"{id} at offset {offset}", id in later_calls  # this consumes the calls up to the match
+        unclaimed = dict(enumerate(queue.ids))
+        for call in history.all(CallEnded):
+            if call.offset is not None:
+                yield call, unclaimed.pop(call.offset, None) == call.id
+
+
+@clause(
+    "P-ONCE-7",
+    "With its defaults, no send of trmq's producer fails if a whole group of three voters loses its master, or the producer loses its "
+    "connection to that master. This requires that the group has answered a heartbeat of this client before, and that its "
+    "election ends within the send's timeout.",
+    source=SOURCE,
+    kind="eventually",
+    mutants=("the_producer_repeats_nothing",),
+    upstream="a send with a queue selector fails",
+    modes=("vote",),
+    visible="client",
+)
+def one_failover_fails_no_send(history: History) -> Witnesses:
+    return ((call, not call.error) for call in history.all(CallEnded) if call.is_one_failover)

@@ -46,12 +46,30 @@ from .history import (
     SendAttempted,
     SendBackAnswered,
 )
+from .history.event import FeatureEvent
+from .history.event import event as recorded
 
 TAKEN = "ref:articles#components"
 IN_ORDER = "org.apache.rocketmq.client.impl.consumer.ConsumeMessageOrderlyService"
 LOCKS = "org.apache.rocketmq.broker.client.rebalance.RebalanceLockManager"
 LOCK_S, LEASE_S = 60.0, 30.0
 SLACK_S = 0.01
+
+
+@recorded
+class QueuesRefused(FeatureEvent):
+    """A master has not granted these queues to a member that asked for them at `at`."""
+
+    client: str
+    node: str
+    consumer_group: str
+    queues: frozenset[QueueName]
+    at: float
+
+
+@recorded
+class LocksCopied(FeatureEvent):
+    """The slave of a manual master was connected during the latest grant, and now has the master's whole log."""
 
 
 class Turn:
@@ -268,3 +286,60 @@ def one_lease_across_masters(history: History) -> Witnesses:
                 last[key] = event
             elif grant is not None and grant.client == event.client:
                 del last[key]
+
+
+@clause(
+    "P-LCK-5",
+    "Once the slave of a manual master has copied the log after a grant, no later master grants that lock to another member while the"
+    " lease runs. The lease ends with a release, or after 30 s. This requires that each later master has that part of the log.",
+    source=f"{LOCKS}; ref:client#6",
+    upstream="broken: each new master has forgotten all locks",
+    modes=PAIRS,
+    mutants=("an_inherited_lock_has_expired",),
+)
+def a_copied_lease_outlives_its_master(history: History) -> Witnesses:
+    latest: QueuesLocked | None = None
+    copied: dict[tuple[str, QueueName], QueuesLocked] = {}
+    for event in history.of(QueuesLocked, QueuesUnlocked, LocksCopied) if any(history.all(LocksCopied)) else ():
+        if isinstance(event, LocksCopied) and latest is not None:
+            copied |= {(latest.consumer_group, queue): latest for queue in latest.queues}
+        elif isinstance(event, QueuesLocked | QueuesUnlocked):
+            latest = event if isinstance(event, QueuesLocked) else None
+            for queue in sorted(event.queues):
+                grant = copied.get(key := (event.consumer_group, queue))
+                if grant is not None and isinstance(event, QueuesLocked):
+                    yield (event, grant), grant.client == event.client or event.at - grant.at >= LEASE_S
+                elif grant is not None and grant.client == event.client:
+                    del copied[key]
+
+
+@clause(
+    "P-LCK-6",
+    "A master refuses a queue's lock only while another member holds it: that member has got or renewed it in the last 60 s, and has not"
+    " released it. Exception: for 60 s after its start, a master may keep a lock that an earlier one has granted to another member,"
+    " until that one releases it. This requires a master that can write its log, and has fewer than 200,000 locks.",
+    source=LOCKS,
+    upstream="not compared",
+    modes=("single", "async-pair"),
+    mutants=("a_release_frees_nothing",),
+)
+def a_free_lock_is_granted(history: History) -> Witnesses:
+    leases = Leases()
+    started_at: dict[str, float] = {}
+    former_holders: dict[tuple[str, str, QueueName], set[str]] = {}
+    for event in history.events if any(history.all(QueuesRefused)) else ():
+        if isinstance(event, BrokerStarted) and event.broker_id == 0:
+            started_at[event.node] = event.at
+            for key, (client, _) in leases.granted.items():
+                former_holders.setdefault(key, set()).add(client)
+        elif isinstance(event, QueuesUnlocked):
+            for queue in event.queues:
+                former_holders.get((event.consumer_group, leases.group[event.node], queue), set()).discard(event.client)
+        elif isinstance(event, QueuesRefused):
+            for queue in sorted(event.queues):
+                key = (event.consumer_group, leases.group[event.node], queue)
+                holder, granted_at = leases.granted.get(key, (event.client, event.at))
+                is_held = holder != event.client and event.at - granted_at <= LOCK_S + SLACK_S
+                may_be_inherited = event.at - started_at[event.node] <= LOCK_S and bool(former_holders.get(key, set()) - {event.client})
+                yield (event, queue), is_held or may_be_inherited
+        leases.step(event)

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, consumes, initialize, multiple, precondition, rule
 
 from property.machine import SEEDS, SimulatedMachine, among
+from property.settings import SETTINGS
 from trmq_lab import members
 from trmq_lab.cluster import running
 from trmq_lab.manual_group import ManualGroup
@@ -49,10 +50,12 @@ class ConsumerGroups(SimulatedMachine):
     joined = Bundle("joined")
     popped = Bundle("popped")
 
-    @initialize(seed=SEEDS, deployment=st.sampled_from(list(DEPLOYMENTS)), queues=st.integers(1, 3), orderly=st.booleans())
-    def start(self, seed, deployment, queues, orderly):
+    @initialize(
+        seed=SEEDS, deployment=st.sampled_from(list(DEPLOYMENTS)), queues=st.integers(1, 3), orderly=st.booleans(), settings=SETTINGS
+    )
+    def start(self, seed, deployment, queues, orderly, settings=None):
         groups = DEPLOYMENTS[deployment]
-        self.cluster = self.boot(seed, running(seed, groups, sync=groups["a"] > 0, flush="SYNC_FLUSH"))
+        self.cluster = self.boot(seed, running(seed, groups, sync=groups["a"] > 0, flush="SYNC_FLUSH", **(settings or {})))
         self.broker_groups = [ManualGroup(self.cluster, name) for name in groups]
         self.orderly, self.members, self.numbers = orderly, [], count(1)
         self.a_member_went_silent = False

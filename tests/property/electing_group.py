@@ -7,20 +7,28 @@ are "b0" to "b2", and the controller is "c0". `trmq spec show elections` says wh
 from __future__ import annotations
 
 from itertools import permutations
+from math import inf
 
 import trio
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, consumes, initialize, multiple, precondition, rule
 
 from property.machine import SEEDS, SimulatedMachine, among
+from property.settings import LASTING, SETTINGS
+from simulated.broker.secured import PROTECTED, ROOT, SECURED
+from trmq.replica.standing.replica_state import Condition
 from trmq_lab.coverage_goals import SHELL_MOMENTS
 from trmq_lab.elections import story
-from trmq_lab.features.play import Run, started
+from trmq_lab.features.play import Feature, Run, started
+from trmq_lab.group_clients.clients import id_of
 from trmq_lab.group_clients.locks import Members
 from trmq_lab.group_clients.tables import Operator
 from trmq_lab.testbed.plan import REBOOT_S, Plan
-from trmq_specs.history import History
+from trmq_specs.elections import HEALS_S, MajorityServed
+from trmq_specs.history import History, RecordRead
 
+CLUSTER_INIT = SECURED | PROTECTED | {"bind_replies_to_user": True}
+"""The keys about users that `trmq cluster init` writes."""
 DURATIONS = st.sampled_from([0.3, 2.5, 6.0])
 SOLE_FAULTS_MAX = 2
 """A fault that must be the only one waits for a whole failover, which costs as much as ten other steps."""
@@ -40,6 +48,7 @@ class ElectingGroup(SimulatedMachine):
         "With the broker's window, a retry is stored once, also at the next master": ("P-ONCE-1",),
         "The group heals without an operator": ("P-EL-10",),
         "Consumers get every message": ("P-EL-11", "P-HEAL-1", "P-HEAL-2"),
+        "Two brokers serve while the third stays dead, cut off, paused or slow": ("P-EL-18",),
     }
     CLAUSES = story.CLAUSES  # all clauses about elections judge the whole run too
 
@@ -52,13 +61,25 @@ class ElectingGroup(SimulatedMachine):
         sync_flush=st.booleans(),
         window=st.booleans(),
         applications=st.booleans(),
+        settings=SETTINGS,
+        as_cluster_init=st.sampled_from([False, False, True]),
+        lasting=LASTING,
     )
-    def start(self, seed, mode, brokers, sync_flush, window, applications):
+    def start(self, seed, mode, brokers, sync_flush, window, applications, settings=None, as_cluster_init=False, lasting=None):
+        if as_cluster_init:
+            mode = "vote"
+            brokers = 3
+            sync_flush = True
         plan = Plan(seed, brokers, controllers=int(mode == "controller"), sync_flush=sync_flush, window=window, applications=applications)
-        stage = self.boot(seed, started({}, plan))
+        keys = (settings or {}) | (CLUSTER_INIT if as_cluster_init else {})
+        feature = Feature(story.finish, page=None, config=keys, credentials=ROOT if as_cluster_init else None)
+        stage = self.boot(seed, started({"machine": feature}, plan))
+        self.has_users = as_cluster_init
+        self.lasting = lasting
         self.group = Run(stage, "machine", [], stage.bed.nursery)
         self.servers, self.clients, self.faults = self.group.servers, self.group.clients, self.group.faults
         self.sole_faults = 0
+        self.has_joined = False
         self.last_body = None
         self.in_background = self.servers.nursery.start_soon
         for node in self.servers.brokers:
@@ -88,11 +109,13 @@ class ElectingGroup(SimulatedMachine):
     def send_again(self, body):
         self.run(self.clients.send, self.servers.masters()[0], body)
 
-    @precondition(lambda self: not self.group.consumers)
+    @precondition(lambda self: not self.has_joined)
     @rule()
     def join(self):
         """A consumer like Java's, two rivals for each lock of an orderly group, and an operator who changes topics and offsets."""
-        self.group.start_consumer(poll_s=3.0, handle_s=0.5)
+        self.has_joined = True
+        if not self.has_users:  # that consumer cannot sign
+            self.group.start_consumer(poll_s=3.0, handle_s=0.5)
         self.in_background(Members(self.servers, self.clients).keep_competing)
         self.in_background(Operator(self.servers, self.clients).keep_changing)
 
@@ -160,7 +183,43 @@ class ElectingGroup(SimulatedMachine):
         if self.servers.plan.window and self.last_body:  # few examples draw both `lose_an_ack` and `send_again`
             for master in self.servers.masters()[:1]:
                 await self.clients.send(master, self.last_body)
+        if self.lasting and len(self.servers.brokers) > 2:
+            await self.outlast_one_broker(self.lasting)
         await story.finish(self.group)
+
+    async def outlast_one_broker(self, fault):
+        """All faults end, but one broker gets a new one that stays. It is the master in two of three examples."""
+        servers = self.servers
+        rng = servers.world.rng("minority")
+        node = rng.choice(servers.masters()[:1] * 3 + list(servers.brokers))
+        self.faults.heal()
+        await trio.sleep(0.1)  # a broker that was down starts
+        voters = {} if servers.controllers else servers.serving
+        unready = frozenset(name for name, voter in voters.items() if voter.replica.holds(Condition.REBOOTED))
+        slow_links = {link: rng.choice((0.1, 2.0)) for link in permutations(servers.nodes, 2) if node in link and fault == "slow"}
+        servers.bed.slow |= slow_links
+        if fault == "dead":
+            servers.crash(node, "kill", inf)
+        elif fault == "cut off":
+            self.faults.cut(node)
+        elif fault == "paused":
+            self.faults.pause(node)
+        began = trio.current_time()
+        with trio.move_on_after(HEALS_S) as patience:
+            await self.send_until_delivered([other for other in servers.brokers if other != node or fault == "slow"])
+        seconds = inf if patience.cancelled_caught else trio.current_time() - began
+        servers.events.append(MajorityServed(frozenset({node}), fault, began, seconds, unready))
+        for link in slow_links:
+            del servers.bed.slow[link]
+
+    async def send_until_delivered(self, nodes):
+        """Send to the master among these nodes, until a reader in the background has got an acknowledged message."""
+        first_event, acknowledged = len(self.servers.events), set()
+        while not any(isinstance(one, RecordRead) and one.id in acknowledged for one in self.servers.events[first_event:]):
+            for master in (node for node in self.servers.masters() if node in nodes):
+                if await self.clients.send(master, body := self.clients.new_body()):
+                    acknowledged.add(id_of(body))
+            await trio.sleep(0.5)
 
     # --- helpers
 

@@ -110,9 +110,14 @@ class SimulatedMachine(Machine):
     def check_clauses(self) -> None:
         held(Verdict().judge(self.history(), [id for clauses in self.ALWAYS.values() for id in clauses]))
 
+    def close(self) -> None:
+        """End the Trio run without a verdict."""
+        if self._trio is not None:
+            self._trio.close()
+
     def teardown(self) -> None:
         if self._trio is not None:
-            with closing(self._trio):
+            with closing(self):
                 super().teardown()
 
 

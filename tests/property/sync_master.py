@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, consumes, initialize, precondition, rule
 
 from property.machine import SEEDS, SimulatedMachine, among
+from property.settings import SETTINGS
 from trmq_lab.cluster import running
 from trmq_lab.manual_group import ManualGroup
 from trmq_lab.verbs.lasting import LastingFaults
@@ -66,9 +67,11 @@ class SyncMaster(SimulatedMachine):
         flush=st.sampled_from(["ASYNC_FLUSH", "SYNC_FLUSH"]),
         window=among(lambda self: self.WINDOWS),
         consumer=st.booleans(),
+        settings=SETTINGS,
     )
-    def start(self, seed, quorum, flush, window, consumer):
-        self.cluster = self.boot(seed, running(seed, sync=True, flush=flush, **QUORUMS[quorum], **(WINDOW if window else {})))
+    def start(self, seed, quorum, flush, window, consumer, settings=None):
+        keys = QUORUMS[quorum] | (WINDOW if window else {}) | (settings or {})
+        self.cluster = self.boot(seed, running(seed, sync=True, flush=flush, **keys))
         self.group, self.lasting = ManualGroup(self.cluster), LastingFaults(self.cluster)
         self.has_lost_a_disk = False
         self.run(self.cluster.create_topic)

@@ -16,12 +16,13 @@ from trmq_lab.election_sim.broker import Broker
 from trmq_lab.election_sim.controller import ControllerNode
 from trmq_lab.election_sim.master import SEND_OK, STORED, MasterRound
 from trmq_lab.election_sim.node import GROUP, Node
+from trmq_lab.election_sim.steps import Step
 from trmq_lab.election_sim.store import SIZE, TOPIC, message
 from trmq_lab.election_sim.talking import given_id
-from trmq_lab.election_sim.voting import first_vote
+from trmq_lab.election_sim.voting import Voting, first_vote
 from trmq_lab.election_sim.world import Wake, World
 from trmq_lab.event_sim.world import Machine
-from trmq_specs.elections import SendOkGiven
+from trmq_specs.elections import LogCommitted, SendOkGiven
 from trmq_specs.history import (
     EpochsSeen,
     GroupFormed,
@@ -129,6 +130,15 @@ class Group:
         self._masters += 1
         self.look()
         self.moment("a new master", node)
+
+    def committed(self, node: Node, epoch: int, end: int) -> None:
+        """The master of `epoch` has raised its commit mark."""
+        world, elector = self.world, self.brokers[node.name].elector
+        if isinstance(elector, Voting):
+            world.steps.append(Step(world.events, "commit", node.name, epoch, end))
+            prefix = node.log.data[:end]
+            holders = frozenset([name for name, other in self.brokers.items() if other.log.kept().startswith(prefix)])
+            world.note(LogCommitted(node.name, epoch, elector.term, node.failover.epochs.at(end - 1).number, holders))
 
     def _set_changed(self, group: BrokerGroup) -> None:
         assert self.controller is not None

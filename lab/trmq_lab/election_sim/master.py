@@ -19,7 +19,6 @@ from trmq.replica.sync_state_set import SyncStateSet
 from trmq.replica.write_policy import ElectedPolicy
 from trmq.wire.headers.replica import Join
 from trmq_lab.election_sim.node import Node
-from trmq_lab.election_sim.steps import Step
 from trmq_lab.election_sim.store import QUEUE, record
 from trmq_lab.election_sim.window import REQUEST, first_offset
 from trmq_lab.election_sim.world import Line
@@ -127,7 +126,7 @@ class MasterRound:
         self._policy.confirm(node.store)
         if self.rule.committed > self._noted_commit:
             self._noted_commit = self.rule.committed
-            self._world.steps.append(Step(self._world.events, "commit", node.name, self.epoch, self.rule.committed))
+            node.group.committed(node, self.epoch, self.rule.committed)
         if not self._beating and self._told and min(self._told.values()) < self.rule.committed:
             self._beating = True
             self._world.at(min(one.heartbeat_at for one, told in self._told.items() if told < self.rule.committed), node, self._beat)

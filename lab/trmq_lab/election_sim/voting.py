@@ -98,5 +98,9 @@ class Voting:
         if self._listening and self._election.transfer(member, self._world.seconds):
             self._node.wake.set()
 
+    @property
+    def term(self) -> int:
+        return self._election.term
+
     def declines(self, member: str) -> bool:
         return self._election.declines(member)

@@ -245,9 +245,9 @@ class NeverWhole(AssertionError):
 
 
 @asynccontextmanager
-async def started(features: Mapping[str, Feature], plan: Plan) -> AsyncIterator[Stage]:
-    """A whole cluster with the keys that these stories need, and the topic "T". Its servers crash at the end."""
-    config: dict[str, Any] = {}
+async def started(features: Mapping[str, Feature], plan: Plan, settings: Mapping[str, Any] | None = None) -> AsyncIterator[Stage]:
+    """A whole cluster with the topic "T". The keys that these stories need replace those in `settings`. Its servers crash at the end."""
+    config = dict(settings or {})
     for feature in features.values():
         config |= feature.config
         config |= feature.config_alone if len(features) == 1 else {}
@@ -263,7 +263,7 @@ async def started(features: Mapping[str, Feature], plan: Plan) -> AsyncIterator[
 
 
 @asynccontextmanager
-async def staged(features: Mapping[str, Feature], plan: Plan) -> AsyncIterator[Stage]:
+async def staged(features: Mapping[str, Feature], plan: Plan, settings: Mapping[str, Any] | None = None) -> AsyncIterator[Stage]:
     """A cluster on which these stories wait for their faults. The caller strikes, and then calls `Stage.end_faults`."""
 
     async def tell(name: str) -> None:
@@ -272,7 +272,7 @@ async def staged(features: Mapping[str, Feature], plan: Plan) -> AsyncIterator[S
             tasks.cancel_scope.cancel()
         stage.running.remove(name)
 
-    async with started(features, plan) as stage, trio.open_nursery() as stories:
+    async with started(features, plan, settings) as stage, trio.open_nursery() as stories:
         for name in features:
             stories.start_soon(tell, name)
         await stage.begin_faults()

@@ -191,7 +191,7 @@ class Clients:
         self._handled = {group: set() for group in ((CONSUMERS, ORDERLY, POPPING) if self._servers.plan.proxy else (CONSUMERS,))}
         await trio.sleep(0.2)  # the name server learns of the topic
         async with (
-            trmq.connect(self._servers.entrance, host=self._host) as client,
+            trmq.connect(self._servers.entrance, host=self._host, credentials=self._remoting.credentials) as client,
             client.producer(group="p") as producer,
             client.consumer(TOPIC, group=CONSUMERS, from_where=trmq.FromWhere.FIRST) as consumer,
             trio.open_nursery() as nursery,

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from random import Random
+from typing import Any
 
 import attrs
 
 from trmq_lab.coverage_goals import SHELL_MOMENTS
 from trmq_lab.features.search import features
 from trmq_lab.testbed.plan import MODES, Plan, has_busy_slaves, plan_of
+from trmq_lab.testbed.settings import VARIED
 from trmq_lab.testbed.table import FAULTS
 
 PLACES = ("master", "master", "same", "same", "slave", "shared")
@@ -38,6 +40,8 @@ class Setup:
     faults: tuple[str, ...]
     sync_flush: bool = False
     busy_slaves: bool = False
+    settings: tuple[tuple[str, Any], ...] = ()
+    """Keys of the brokers, with values from `VARIED`. A workload's own keys replace them."""
 
     def plan(self) -> Plan:
         rng = Random(f"mixed/plan/{self.seed}")
@@ -109,7 +113,13 @@ def draw_setup(rng: Random, choices: Choices) -> Setup:
     for faults in [changes_of_master] * rng.choice((0, 1, 1, 1)) + [list(choices.faults)] * rng.choice((1, 2, 3, 4)):
         larger = [attrs.evolve(setup, faults=(*setup.faults, fault)) for fault in faults if fault not in setup.faults]
         setup = rng.choice([one for one in larger if one.is_possible()] or [setup])
-    return attrs.evolve(setup, busy_slaves=has_busy_slaves(setup.seed))
+    return attrs.evolve(setup, busy_slaves=has_busy_slaves(setup.seed), settings=_draw_settings(setup.seed))
+
+
+def _draw_settings(seed: int) -> tuple[tuple[str, Any], ...]:
+    """Each key is varied in a third of the examples. This uses a generator of its own, so it changes no other draw."""
+    rng = Random(f"mixed/settings/{seed}")
+    return tuple((key, rng.choice(values)) for key, values in VARIED.items() if rng.random() < 1 / 3)
 
 
 def draw_step(rng: Random, setup: Setup, choices: Choices) -> Step:

@@ -106,7 +106,7 @@ class Mix:
 
 @asynccontextmanager
 async def mixing(setup: Setup) -> AsyncIterator[Mix]:
-    async with staged({name: features()[name] for name in setup.workloads}, setup.plan()) as stage:
+    async with staged({name: features()[name] for name in setup.workloads}, setup.plan(), dict(setup.settings)) as stage:
         yield Mix(setup, stage)
 
 

@@ -26,3 +26,14 @@ SMALL: dict[str, Any] = {
     "default_topic_queue_nums": 2,
     "register_name_server_period": 10_000,
 }
+VARIED: dict[str, tuple[Any, ...]] = {
+    "mapped_file_size_consume_queue": (20, 60),
+    "max_index_num": (8,),
+    "max_hash_slot_num": (1,),
+    "flush_interval_commit_log": (20, 5000),
+    "ha_transfer_batch_size": (1024,),
+    "ha_send_heartbeat_interval": (1000,),
+    "voter_election_timeout_ms": (500,),
+    "ha_max_time_slave_not_catchup": (500,),
+}
+"""Other values that an example may draw for a key. Tiny files and short timeouts reach rare states sooner. Each promise holds for them."""

@@ -1,10 +1,15 @@
-"""Seeded bugs in a master's choice of an answer, of its time, of what consumers may read, and of where two logs part."""
+"""Seeded bugs in a master's choice of an answer, of its time, of what consumers may read, and of where two logs part; also in
+queue locks, and in the repeats of trmq's producer."""
 
 from __future__ import annotations
 
 from support.patching import rewrite
 from support.seeded import Patch, bug
 from trmq.broker.base.commit.pending_acks import AckAnswer, PendingAcks
+from trmq.broker.tables.locks import QueueLocks
+from trmq.broker.tables.log.lock_journal import LockJournal
+from trmq.client.send.backlog import Backlog
+from trmq.client.send.sender import Sender
 from trmq.replica import quorum
 from trmq.replica.divergence import Records
 from trmq.replica.write_policy import WritePolicy
@@ -43,3 +48,28 @@ def no_send_seems_to_wait(patch: Patch) -> None:
 def whole_segment_truncated(patch: Patch) -> None:
     """The search for the last common record ends at the first record of a segment."""
     rewrite(patch, Records, "_last_same", "return starts[known]", "return starts[0]")
+
+
+@bug("P-LCK-5", stories=("rivals_meet_a_new_master",))
+def an_inherited_lock_has_expired(patch: Patch) -> None:
+    rewrite(patch, LockJournal, "take_over", "self._last_ms - age_ms", "self._last_ms - age_ms - self._locks.lease_ms")
+
+
+@bug("P-LCK-6", stories=("rivals_meet_a_new_master",))
+def a_release_frees_nothing(patch: Patch) -> None:
+    patch.setattr(QueueLocks, "unlock", lambda self, group, queues, client_id: False)
+
+
+@bug("P-ONCE-6", stories=("the_producer_repeats_its_sends",))
+def the_producer_marks_no_repeat(patch: Patch) -> None:
+    rewrite(patch, Backlog, "_post_all", "mark=own_mark", "mark=None")
+
+
+@bug("P-ONCE-6", stories=("the_producer_repeats_its_sends",))
+def the_producer_repeats_backwards(patch: Patch) -> None:
+    rewrite(patch, Backlog, "_post_all", "for request in requests:", "for request in reversed(requests):")
+
+
+@bug("P-ONCE-7", stories=("the_producer_repeats_its_sends",))
+def the_producer_repeats_nothing(patch: Patch) -> None:
+    patch.setattr(Sender, "_repeats_at", lambda self, broker_name: False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from functools import partial
 
 import trio
@@ -10,7 +11,9 @@ import trio
 from chaos.bare import BareSlave
 from chaos.scenarios import SCENARIOS, cluster, scenario
 from property.decisions.answers import Answers
+from property.decisions.locks import Locks
 from property.decisions.pair import Pair
+from property.decisions.repeating_producer import RepeatingProducer
 from trmq_lab.cluster import Cluster, Flush
 from trmq_lab.testbed.settings import SEGMENT
 from trmq_specs.history import BrokerStarted, History
@@ -524,3 +527,28 @@ def logs_part_inside_a_segment(seed: str, patient: bool) -> Iterator[History]:
         state.fail_over(shared=3, own=3, how="kill", newer=2, events=0)
         state.heal()
         yield state.history()
+
+
+@scenario
+def rivals_meet_a_new_master(seed: str, patient: bool) -> Iterator[History]:
+    """One member releases a lock, and keeps another. Its rival asks for both, also at each of three later masters."""
+    state = Locks()
+    with closing(state):
+        state.start(seed=0, has_slave=True, store={})
+        state.unlock(member="ann", group="g", queues=[0])
+        state.lock(member="bob", group="g", queues=[0, 1], pause_s=9)
+        for how in "promotion", "switch", "kill":
+            state.change_the_master(how=how, rival="bob", pause_s=0)
+    yield state.history()
+
+
+@scenario
+def the_producer_repeats_its_sends(seed: str, patient: bool) -> Iterator[History]:
+    """The first master has stored some sends without an answer. The second never gets others."""
+    state = RepeatingProducer()
+    with closing(state):
+        state.start(seed=0, flush="SYNC_FLUSH")
+        for lost in "the answers", "the requests":
+            state.fail_over(before=["one", "one"], lost=lost, fault="kill", after=["one"], pause_s=0, then="nothing")
+        state.heal()
+    yield state.history()

@@ -5,10 +5,12 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 
 import trio
+from hypothesis import strategies as st
 
 from property.machine import SimulatedMachine
 from simulated.broker.pair import Pair
 from simulated.client.lab import ClusterRig
+from trmq.common.record import decode_records
 from trmq.sim.world import World
 from trmq_lab.testbed.nodes import until
 from trmq_specs.history import BrokerStarted, History, NodeStopped
@@ -17,6 +19,19 @@ SLAVE_IDS = {"a": 2, "a1": 1}
 ROLE_FILES = "trmq/updated-config.json", "trmq/updated-config.json.bak"
 """They keep a role that was changed at run time, against the keys of the next start."""
 JOINS_S = 40
+CHANGES = st.sampled_from(["switch", "promotion", "kill", "close", "power"])
+"""For `change_master`."""
+FILE_BYTES = 1 << 16
+STORES = st.fixed_dictionaries(
+    {
+        "flush_disk_type": st.sampled_from(["ASYNC_FLUSH", "SYNC_FLUSH"]),
+        "flush_interval_commit_log": st.sampled_from([60_000, 500]),
+        "mapped_file_size_commit_log": st.sampled_from([FILE_BYTES, FILE_BYTES // 16]),
+        "mapped_file_size_consume_queue": st.sampled_from([2000, 60]),
+        "message_index_enable": st.sampled_from([True, True, False]),
+    }
+)
+"""Settings of the stores. With the tiny sizes, a few records fill a file of the log, and three fill one of a queue."""
 
 
 @asynccontextmanager
@@ -64,7 +79,8 @@ class BrokerPair(SimulatedMachine):
             disk.remove(path)
         await self.lab.start_broker(node, broker_name="a", broker_role=role, broker_id=broker_id, **self.config)
         self.stopped.discard(node)
-        self.note_start(BrokerStarted(node, "a", broker_id, role, sync_flush=False, at=trio.current_time()))
+        sync_flush = self.config.get("flush_disk_type") == "SYNC_FLUSH"
+        self.note_start(BrokerStarted(node, "a", broker_id, role, sync_flush, at=trio.current_time()))
 
     def note_start(self, started):
         self.events.append(started)
@@ -79,6 +95,32 @@ class BrokerPair(SimulatedMachine):
             self.lab.world.net.reset(f"broker-{node}", peer)
         self.lab.nodes.halt(f"broker-{node}", "kill" if how == "close" else how, kept)
         self.stopped.add(node)
+
+    # --- the log
+
+    async def secure(self):
+        """Flush and copy all that the master has stored."""
+        await self.broker.store_service.flush()
+        await self.catch_up()
+
+    async def read_queue(self, client, topic):
+        """All messages in queue 0 of the topic."""
+        messages = []
+        while found := list(decode_records((await client.pull(topic, len(messages))).body)):
+            messages += found
+        return messages
+
+    async def begin_a_new_file(self):
+        client = await self.connect("other")
+        for _ in range(2):
+            await client.send("Other", bytes(self.broker.store.log.segment_size * 2 // 3))
+
+    async def expire_the_log(self):
+        """All files of the master's log become old. Retention takes those that nothing needs any more."""
+        await self.begin_a_new_file()
+        await self.secure()
+        later_ms = self.broker.now_ms() + (self.broker.config.file_reserved_time + 1) * 3_600_000
+        await self.broker.store_service.cleaner.clean(later_ms, due=True)
 
     # --- the slave
 
@@ -95,7 +137,7 @@ class BrokerPair(SimulatedMachine):
         self.slave_has_joined = True
 
     async def begin_a_tail(self):
-        """What the master stores from now on is neither flushed nor copied."""
+        """Flush the master's log, and cut its link. What it stores from now on is not copied, and is flushed only as its settings say."""
         await self.catch_up()
         await self.broker.store_service.flush()
         if self.slave:
@@ -122,6 +164,16 @@ class BrokerPair(SimulatedMachine):
         await self.catch_up()
         await self.depose_master()
         await self.catch_up()
+
+    async def change_master(self, how):
+        """Get a new process as the master, and lose nothing. `how` is a switch, a promotion after a kill, or the way of a restart."""
+        await self.secure()
+        if how == "switch" and self.slave:
+            await self.switch_roles()
+        elif how in ("switch", "promotion"):
+            await self.replace_master("kill")
+        else:
+            await self.restart(self.master, how)
 
     async def promote_the_slave(self):
         self.master, self.slave, self.slave_has_joined = self.slave, self.master, False

@@ -1,14 +1,17 @@
-"""The end of a run of `FailoverGroup`. The whole group meets one event that must change its master, or must not."""
+"""The end of a run of `FailoverGroup`. First a majority must serve while the other brokers stay faulty. Then the whole group meets one
+event that must change its master, or must not."""
 
 from __future__ import annotations
 
 import math
 
+from trmq.broker.membership.failover.vote import PATH as VOTE
+from trmq.replica.standing.replica_state import Condition
 from trmq_lab.election_sim.play import RETRY_S, settle
 from trmq_lab.election_sim.voting import Voting
 from trmq_lab.election_sim.world import sleep
-from trmq_specs.elections import HEALS_S, MasterWatched, ServiceResumed
-from trmq_specs.history import SyncStateSetChanged
+from trmq_specs.elections import HEALS_S, MajorityServed, MasterWatched, ServiceResumed
+from trmq_specs.history import RecordRead, SendAcknowledged, SyncStateSetChanged
 
 DRILLS = [
     *((whom, fault) for whom in ("the master", "a slave") for fault in ("kill", "pause", "cut")),
@@ -28,6 +31,40 @@ SLOW_S = 0.4
 
 def links_of(node, others):
     return {link for other in others if other is not node for link in ((node.name, other.name), (other.name, node.name))}
+
+
+async def outlast_a_minority(group, faults):
+    """End all faults, give a minority of the brokers one that stays, and send until a message is delivered.
+
+    This begins in the state that the search has left, such as the middle of a failover. The minority mostly has the master."""
+    world = group.world
+    brokers = sorted(group.brokers.values(), key=lambda node: world.random() - 0.4 * (node in group.masters()))
+    minority = brokers[: (len(brokers) - 1) // 2]
+    fault = world.pick("kill", "pause", "cut", "slow")
+    unready = frozenset() if group.controller else frozenset(node.name for node in brokers if _is_unready(node))
+    faults.heal()
+    for node in minority:
+        if fault == "cut":
+            faults.cut(node, links_of(node, group.servers), FOR_EVER_S)
+        elif fault == "slow":
+            faults.slow_down(node, links_of(node, group.servers), world.pick(0.1, SLOW_S, 2.0), FOR_EVER_S)
+        else:
+            await faults.strike(fault, node, FOR_EVER_S)
+    began, first_event = world.seconds, len(world.history)
+    while not (is_served := _has_served(world.history[first_event:], began)) and world.seconds <= began + HEALS_S:
+        group.produce()
+        await sleep(RETRY_S)
+    seconds = world.seconds - began if is_served else math.inf
+    world.note(MajorityServed(frozenset(node.name for node in minority), fault, began, seconds, unready))
+
+
+def _is_unready(voter):
+    return VOTE not in voter.files.now or voter.failover.replica.holds(Condition.REBOOTED)
+
+
+def _has_served(events, since):
+    acknowledged = {one.id for one in events if isinstance(one, SendAcknowledged) and one.began >= since}
+    return any(isinstance(one, RecordRead) and one.id in acknowledged for one in events)
 
 
 async def drill(group, faults):

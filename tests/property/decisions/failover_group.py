@@ -12,7 +12,7 @@ from itertools import count
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
-from property.decisions.failover_drills import drill, links_of
+from property.decisions.failover_drills import drill, links_of, outlast_a_minority
 from property.machine import SEEDS, Machine
 from trmq_lab.coverage_goals import FAILOVER_MOMENTS
 from trmq_lab.election_sim import retries
@@ -41,6 +41,7 @@ class FailoverGroup(Machine):
         "An epoch has one master": ("P-EL-1", "P-EL-2"),
         "A deposed master acknowledges nothing": ("P-EL-9",),
         "No ack before every possible next master has the message": ("P-EL-6", "P-EL-7", "P-EL-16"),
+        "A voting master commits only what no election can take back": ("P-EL-17",),
         "A new master comes from the SyncStateSet": ("P-EL-8",),
         "A slave truncates its diverged tail, and nothing else": ("P-EL-3", "P-EL-13"),
     }
@@ -48,6 +49,7 @@ class FailoverGroup(Machine):
         "What was acknowledged or read survives the failovers": ("P-EL-4", "P-EL-5", "P-EL-11"),
         "The group heals without an operator": ("P-EL-10",),
         "It changes its master when it must, and only then": ("P-EL-14", "P-EL-15"),
+        "A sound majority serves, whatever the others suffer": ("P-EL-18",),
     }
     CLAUSES = CLAUSES + retries.CLAUSES
 
@@ -190,6 +192,8 @@ class FailoverGroup(Machine):
 
     async def recover(self):
         plan = self.world.plan
+        if plan.brokers >= 3 and self.world.random() < 0.5:
+            await outlast_a_minority(self.group, self.faults)
         if await settle(self.group, self.faults) and plan.brokers >= 3 and not plan.preferred:
             await drill(self.group, self.faults)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from property.decisions.failover_group import FailoverGroup
+from property.decisions.sync_set import SyncSet
 from trmq_specs import ELECTIONS
 from trmq_specs.clause import checks
 
@@ -10,3 +11,8 @@ from trmq_specs.clause import checks
 @checks(*ELECTIONS)
 def test_a_failover_loses_nothing_and_ends(check_machine, profile):
     check_machine(FailoverGroup, examples=20_000 if profile == "long" else 450, steps=14)
+
+
+@checks("P-EL-7", "P-EL-14", "P-EL-16")
+def test_a_slave_is_in_the_set_only_with_all_acknowledged_records(check_machine, profile):
+    check_machine(SyncSet, examples=20_000 if profile == "long" else 300)

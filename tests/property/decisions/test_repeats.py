@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from property.decisions.proxied_pair import ProxiedPair
 from property.decisions.proxy_session import ProxySession
+from property.decisions.repeating_producer import RepeatingProducer
 from property.decisions.windows import BrokerWindow, Ring
 from trmq_specs.clause import checks
 
@@ -16,6 +17,11 @@ def test_a_session_carries_requests_from_broker_to_broker(check_machine, profile
 @checks("P-PXY-5", "P-PXY-6", "P-PXY-7", "P-PXY-9", "P-PXY-10", "P-PXY-11")
 def test_a_send_that_the_proxy_repeats_is_stored_once(check_machine, profile):
     check_machine(ProxiedPair, examples=3000 if profile == "long" else 35, steps=5)
+
+
+@checks("P-ONCE-6", "P-ONCE-7")
+def test_a_send_that_the_producer_repeats_is_stored_once(check_machine, profile):
+    check_machine(RepeatingProducer, examples=2000 if profile == "long" else 20, steps=4)
 
 
 @checks("P-ONCE-1", "P-ONCE-2")

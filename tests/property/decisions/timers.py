@@ -15,7 +15,7 @@ import trio
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
-from property.decisions.broker_pair import BrokerPair
+from property.decisions.broker_pair import FILE_BYTES, BrokerPair
 from property.machine import SEEDS
 from simulated.broker.harness import numbers
 from simulated.broker.timed import recall
@@ -27,7 +27,6 @@ from trmq_lab.testbed.nodes import until
 from trmq_specs.features.timer import RecallAccepted, RecallSent, TimerAccepted, TimerConsumed, TimerSent, TimersSettled
 from trmq_specs.history import FaultBegan, FaultEnded, History
 
-FILE_BYTES = 1 << 16
 HOUR_MS = 3_600_000
 DELAYS_S = st.sampled_from([0.3, 1.7, 2.4, 4.0, 4.1, 9.0, 16.0, 30.0])
 FATES = st.sampled_from(["stays", "stays", "names a date", "is recalled", "is recalled and sent again", "has a twin"])
@@ -231,10 +230,6 @@ class Timers(BrokerPair):
         del self.owed[id]
         await self.secure()
         return True
-
-    async def secure(self):
-        await self.broker.store_service.flush()
-        await self.catch_up()
 
     # --- the consumer
 

@@ -1,0 +1,121 @@
+"""Queue locks at one broker or a pair: members compete for them, while masters restart and change, and the log moves to new files."""
+
+from __future__ import annotations
+
+import trio
+from hypothesis import strategies as st
+from hypothesis.stateful import initialize, precondition, rule
+
+from property.decisions.broker_pair import CHANGES, SLAVE_IDS, STORES, BrokerPair
+from property.machine import SEEDS
+from trmq.wire.bodies import decode_body, encode_body
+from trmq.wire.bodies.client import LockBatchRequestBody, LockBatchResponseBody, WireQueue
+from trmq.wire.codes import RequestCode
+from trmq_specs.history import BrokerStarted, QueuesLocked, QueuesUnlocked
+from trmq_specs.order import LEASE_S, LOCK_S, LocksCopied, QueuesRefused
+
+MEMBERS = st.sampled_from(["ann", "bob", "ann", "cat"])
+GROUPS = st.sampled_from(["g", "g", "g", "h"])
+QUEUE_IDS = (0, 1, 2)
+QUEUES = st.lists(st.sampled_from(QUEUE_IDS), min_size=1, unique=True)
+RENEWAL_S = 20
+PAUSES_S = st.sampled_from([0, 0.5, 9, RENEWAL_S, LEASE_S - 6, LOCK_S - 1, LOCK_S + 1])
+
+
+class Locks(BrokerPair):
+    ALWAYS = {
+        "A queue has one holder": ("P-LCK-1", "P-LCK-3"),
+        "The next master knows the holders": ("P-LCK-5",),
+        "A free queue is given to the member that asks": ("P-LCK-6",),
+    }
+    IN_THE_END = {}
+    CLAUSES = ("P-LCK-1", "P-LCK-3", "P-LCK-5", "P-LCK-6")
+
+    @initialize(seed=SEEDS, has_slave=st.sampled_from([True, True, True, False]), store=STORES)
+    def start(self, seed, has_slave, store):
+        self.open(seed, has_slave=has_slave, **store)
+        self.run(self.catch_up)
+        self.lock("ann", "g", [0, 1], pause_s=0)
+
+    # --- the members
+
+    @rule(member=MEMBERS, group=GROUPS, queues=QUEUES, pause_s=PAUSES_S)
+    def lock(self, member, group, queues, pause_s):
+        self.run(self.catch_up)
+        self.run(self.ask_for, member, group, queues, self.master)
+        self.run(self.copy_the_locks)
+        self.run(trio.sleep, pause_s)
+
+    @rule(member=MEMBERS, queues=QUEUES, times=st.integers(2, 4), every_s=st.sampled_from([RENEWAL_S, 9]))
+    def keep_renewing(self, member, queues, times, every_s):
+        """Ask for the same locks again and again. A master writes no record for most renewals."""
+        for _ in range(times):
+            self.lock(member, "g", queues, every_s)
+
+    @rule(member=MEMBERS, group=GROUPS, queues=QUEUES)
+    def unlock(self, member, group, queues):
+        """Release locks. The member may not hold them, as when its request comes late."""
+
+        async def unlock():
+            self.events.append(QueuesUnlocked(member, self.master, group, _named(queues), trio.current_time()))
+            await (await self.connect()).ask(RequestCode.UNLOCK_BATCH_MQ, None, _request(member, group, queues))
+
+        self.run(unlock)
+
+    @precondition(lambda self: self.slave)
+    @rule(member=MEMBERS, queues=QUEUES)
+    def lock_with_an_old_route(self, member, queues):
+        self.run(self.catch_up)
+        self.run(self.ask_for, member, "g", queues, self.slave)
+
+    # --- the brokers
+
+    @rule()
+    def fill_a_file(self):
+        self.run(self.begin_a_new_file)
+
+    @rule(how=CHANGES, rival=MEMBERS, pause_s=st.sampled_from([0, 0, 9, 22]))
+    def change_the_master(self, how, rival, pause_s):
+        """Change the master, and let a rival ask the new one for all queues."""
+
+        self.run(self.change_master, how)
+        self.run(trio.sleep, pause_s)
+        self.lock(rival, "g", QUEUE_IDS, pause_s=0)
+
+    async def recover(self):
+        """A newcomer is refused what is held, and gets everything once the leases have ended."""
+        for pause_s in (0, LOCK_S + 1):
+            await trio.sleep(pause_s)
+            await self.ask_for("newcomer", "g", QUEUE_IDS, self.master)
+
+    # --- helpers
+
+    async def promote_the_slave(self):
+        former = self.master
+        await super().promote_the_slave()
+        self.events.append(BrokerStarted(former, "a", SLAVE_IDS[former], "SLAVE", sync_flush=False, at=trio.current_time()))
+        self.events.append(BrokerStarted(self.master, "a", 0, "ASYNC_MASTER", sync_flush=False, at=trio.current_time()))
+
+    async def ask_for(self, member, group, queues, node):
+        """Ask a broker for locks, and note its answer. A grant counts from the request, because the broker's lease begins no earlier."""
+        client = await self.connect(node=node)
+        asked_at = trio.current_time()
+        answer = await client.ask(RequestCode.LOCK_BATCH_MQ, None, _request(member, group, queues))
+        granted = [] if answer.code else [queue.queue_id for queue in decode_body(answer.body, LockBatchResponseBody).lock_ok_mq_set]
+        self.events.append(QueuesLocked(member, node, group, _named(granted), asked_at))
+        if node == self.master:
+            self.events.append(QueuesRefused(member, node, group, _named(queues) - _named(granted), asked_at))
+
+    async def copy_the_locks(self):
+        if self.slave:
+            await self.catch_up()
+            self.events.append(LocksCopied())
+
+
+def _named(queue_ids):
+    return frozenset(("T", queue_id) for queue_id in queue_ids)
+
+
+def _request(member, group, queue_ids):
+    queues = [WireQueue("a", queue_id, "T") for queue_id in queue_ids]
+    return encode_body(LockBatchRequestBody(consumer_group=group, client_id=member, mq_set=queues))

@@ -1,0 +1,141 @@
+"""trmq's producer before three voters. Its sends to one queue are on their way when the master is lost, and it repeats them."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import trio
+from hypothesis import strategies as st
+from hypothesis.stateful import initialize, rule
+
+import trmq
+from property.machine import SEEDS, SimulatedMachine
+from simulated.failover.group import group
+from trmq.broker.serving.switching.hand_over import drain
+from trmq_specs.history import History
+from trmq_specs.once import CallEnded, CallMade, CallsListed
+
+QUEUE = trmq.MessageQueue("T", "a", 0)
+CALLS = st.lists(st.sampled_from(["one", "one", "the same twice", "a batch"]), max_size=3)
+LOSSES = st.sampled_from(["nothing", "the answers", "the answers", "the requests", "the copies"])
+"""What the network loses just before the fault."""
+FAULTS = st.sampled_from(["kill", "kill", "reset", "power", "stop", "freeze"])
+FREEZE_S = 4
+
+
+class RepeatingProducer(SimulatedMachine):
+    ALWAYS = {}
+    IN_THE_END = {"A repeated send is stored once, and in its place": ("P-ONCE-6",), "One failover fails no send": ("P-ONCE-7",)}
+    CLAUSES = ("P-ONCE-6", "P-ONCE-7")
+
+    @initialize(seed=SEEDS, flush=st.sampled_from(["SYNC_FLUSH", "ASYNC_FLUSH"]))
+    def start(self, seed, flush):
+        self.events = []
+        self.numbers = count()
+        self.has_armed_resets = False
+        """A reset that has not struck yet may be a second fault in any later step."""
+        self.group = self.boot(seed, group("vote", seed=seed, flush_disk_type=flush))
+        self.run(self.group.master)
+        self.mq = self.enter(self.group.lab.connect())
+        self.run(self.mq.admin.create_topic, "T", queues=1)
+        self.producer = self.enter(self.mq.producer())
+        self.run(self.call, ["m"], is_one_failover=True)
+        self.run(trio.sleep, 0.1)  # the answer to the first heartbeat says that the broker recognises repeats
+        self.fail_over(["one"], "the answers", "reset", ["one"], 0, "nothing")
+
+    def history(self):
+        return History(tuple(self.events))
+
+    @rule(
+        before=CALLS,
+        lost=LOSSES,
+        fault=FAULTS,
+        after=CALLS,
+        pause_s=st.sampled_from([0, 0.005, 0.1]),
+        then=st.sampled_from(["nothing", "nothing", "nothing", "the answers to the repeats are lost"]),
+    )
+    def fail_over(self, before, lost, fault, after, pause_s, then):
+        """No call waits for the one before. In the end the group is whole again."""
+
+        async def fail_over():
+            master = await self.group.master()
+            self.has_armed_resets |= then != "nothing"
+            is_one_failover = not self.has_armed_resets
+            async with trio.open_nursery() as calls:
+                self.lose(lost, master)
+                await self.begin_calls(calls, before, 0.002, is_one_failover)
+                await trio.sleep(0.02)
+                calls.start_soon(self.strike, fault, master)
+                if then != "nothing":
+                    calls.start_soon(self.lose_the_next_answers)
+                await self.begin_calls(calls, after, pause_s, is_one_failover)
+            self.group.lab.nodes.heal()
+            if master not in self.group.lab.brokers:
+                await self.group.start(master)
+            await self.group.settled()
+
+        self.run(fail_over)
+
+    async def recover(self):
+        bodies = []
+        async with self.mq.reader("T") as reader:
+            while messages := await reader.getmany(timeout=2):
+                bodies += [message.body.decode() for message in messages]
+        self.events.append(CallsListed(tuple(bodies)))
+
+    # --- the application
+
+    async def begin_calls(self, nursery, shapes, pause_s, is_one_failover):
+        for shape in shapes:
+            ids = [f"m{next(self.numbers)}" for _ in range(2 if shape == "a batch" else 1)]
+            message = self.producer.prepare("T", ids[0])
+            for _ in range(2 if shape == "the same twice" else 1):
+                nursery.start_soon(self.call, ids, is_one_failover, message)
+                await trio.sleep(max(pause_s, 1e-6))  # Trio starts the tasks of one step in any order
+
+    async def call(self, ids, is_one_failover, message=None):
+        self.events += [CallMade(id) for id in ids]
+        try:
+            if len(ids) > 1:
+                first = await self.producer.send_batch("T", ids, queue=QUEUE)
+            else:
+                first = await self.producer.send(message or self.producer.prepare("T", ids[0]), queue=QUEUE)
+        except trmq.TrmqError as error:
+            self.events += [CallEnded(id, None, is_one_failover, str(error)) for id in ids]
+        else:
+            self.events += [CallEnded(id, offset, is_one_failover) for offset, id in enumerate(ids, first.offset)]
+
+    # --- faults
+
+    def lose(self, what, master):
+        nodes, host = self.group.lab.nodes, f"broker-{master}"
+        if what == "the answers":
+            nodes.cut(host, "client", one_way=True)
+        elif what == "the requests":
+            nodes.cut("client", host, one_way=True)
+        elif what == "the copies":
+            self.group.cut(master, *(f"broker-{name}" for name in self.group.others(master)))
+
+    async def strike(self, fault, master):
+        host = self.group.world.host(f"broker-{master}")
+        if fault == "reset":
+            self.group.world.net.reset(host.name, "client")
+            self.group.lab.nodes.heal(host.name)
+        elif fault == "freeze":
+            host.pause()
+            try:
+                await trio.sleep(FREEZE_S)
+            finally:
+                host.resume()  # a paused task cannot be cancelled
+        elif fault == "stop":
+            with trio.move_on_after(0.5):  # a master that is cut off cannot hand over
+                await drain(self.group[master])
+            self.group.crash(master)
+        else:
+            self.group.crash(master, fault)
+
+    async def lose_the_next_answers(self):
+        """Each broker may become the master, and resets the connection in place of its next answer."""
+        await trio.sleep(0.001)
+        for name in self.group.names:
+            self.group.world.net.drop_after(f"broker-{name}", "client", 1)
