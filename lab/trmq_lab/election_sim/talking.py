@@ -9,7 +9,7 @@ from typing import cast
 from trmq.broker.membership.failover.broker_id import PATH, claim_id, saved_id
 from trmq.broker.membership.failover.controller_link import NO_ANSWER, PAUSE_S, ControllerSession
 from trmq.errors import ConnectionLost, RemoteRefused, RequestTimeout
-from trmq.route.controller_client import ASK_S, ControllerClient
+from trmq.route.controller_client import ASK_S, TIMEOUTS_MAX, ControllerClient
 from trmq_lab.election_sim.controller import Answer, ControllerNode
 from trmq_lab.election_sim.node import CLUSTER, GROUP, Node
 from trmq_lab.election_sim.world import Line, Task, Wake, sleep
@@ -27,6 +27,7 @@ class Calls:
     def __init__(self, node: Node, controller: ControllerNode) -> None:
         self._node, self._controller, self._opaque = node, controller, 0
         self.line: Line | None = None
+        self._timeouts = 0
 
     def _connected(self) -> Line | None:
         if self.line is None or self.line.closed:
@@ -42,10 +43,16 @@ class Calls:
         line.send((self._opaque, code, fields, body))
         while (answer := await line.answer(max(0.0, deadline - world.seconds))) is not None:
             if answer.opaque == self._opaque:
+                self._timeouts = 0
                 if answer.code and answer.code not in also:
                     raise RemoteRefused(answer.code, None)
                 return cast(Answer, answer)
         world.sometimes["a proposal got no answer"] += bool(body)
+        if not line.closed:
+            self._timeouts += 1
+        if self._timeouts >= TIMEOUTS_MAX:  # so the controller replaces a master whose links are too slow for its answers
+            self._timeouts = 0
+            line.close()
         raise RequestTimeout("the controller does not answer")
 
     async def tell(self, _address: str, _code: int, fields: object) -> None:

@@ -255,3 +255,23 @@ async def test_a_member_that_cannot_serve_leaves_the_role_to_a_master_without_ro
         await trio.sleep(15)
         assert made[old].failover.assignment.epoch <= epoch + 2
         assert await made.read(old) == [b"1"]
+
+
+async def test_a_master_with_very_slow_links_is_replaced_although_its_heartbeats_arrive(autojump_clock):
+    """Each round trip takes longer than a send waits for its slaves. The delay is too short to look like a gap in the heartbeats."""
+
+    async def keep_sending():
+        client = await lab.client(slow)
+        while True:
+            nursery.start_soon(client.send)
+            await trio.sleep(0.5)
+
+    async with group("controller") as lab, trio.open_nursery() as nursery:
+        slow = await lab.master()
+        await lab.settled()
+        lab.world.net.delay = lambda *link: 1.6 if f"broker-{slow}" in link and {"client", "names"}.isdisjoint(link) else 0.0
+        nursery.start_soon(keep_sending)
+        successor = await lab.master(but=slow, within=20)
+        await until(lambda: len(lab[successor].failover.serving.rule.members) == 2, 10)
+        assert await lab.send(successor, b"in time") == [OK]
+        nursery.cancel_scope.cancel()
