@@ -115,6 +115,17 @@ class SyncSet(Machine):
         self.propose(fate, polls=False)
         self.write(then, then_copy=others)
 
+    @rule(slave=SLAVES, fate=FATES, polls=st.booleans(), arrives=st.booleans())
+    def lose_a_slave_that_is_proposed(self, slave, fate, polls, arrives):
+        """The proposal is held up, and the slave disconnects. The master looks again, and writes. Only then the proposal `arrives`."""
+        self.report(slave, behind=0)
+        self.propose("is held up", polls=True)
+        self.disconnect(slave)
+        self.propose(fate, polls)
+        self.write(1, then_copy=[other for other in SLAVE_IDS if other != slave])
+        while arrives and self.held_up:
+            self.let_a_proposal_arrive(is_oldest=True)
+
     @precondition(lambda self: self.held_up)
     @rule(is_oldest=st.booleans())
     def let_a_proposal_arrive(self, is_oldest):
@@ -150,10 +161,11 @@ class SyncSet(Machine):
     # --- helpers
 
     def accept(self, proposal, set_epoch):
-        is_current = set_epoch == self.set_epoch
-        if is_current:
+        """The controller refuses a stale proposal, and one that changes nothing."""
+        is_accepted = set_epoch == self.set_epoch and proposal != self.members
+        if is_accepted:
             self.change_the_set(proposal)
-        return is_current
+        return is_accepted
 
     def change_the_set(self, members):
         self.members = members

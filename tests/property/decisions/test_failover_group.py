@@ -15,4 +15,4 @@ def test_a_failover_loses_nothing_and_ends(check_machine, profile):
 
 @checks("P-EL-7", "P-EL-14", "P-EL-16")
 def test_a_slave_is_in_the_set_only_with_all_acknowledged_records(check_machine, profile):
-    check_machine(SyncSet, examples=20_000 if profile == "long" else 300)
+    check_machine(SyncSet, examples=20_000 if profile == "long" else 500)
