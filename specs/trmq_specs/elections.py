@@ -126,7 +126,8 @@ class LogCommitted(FeatureEvent):
 class MajorityServed(FeatureEvent):
     """Since `began`, only the brokers of a `minority` have had a fault. After `seconds`, the group had taken a send and delivered it.
 
-    `unready` has the voters that had never reached all others, or had heard of no commit since a power cut under ASYNC_FLUSH.
+    `unready` has the voters that had never reached all others, or had not caught up with a commit since their last power cut
+    under ASYNC_FLUSH.
     """
 
     minority: frozenset[str]
@@ -590,7 +591,7 @@ def has_no_heir(history: History, served: MajorityServed) -> bool:
     sets = [one for one in history.all(SyncStateSetChanged) if one.at <= served.began + min(served.seconds, HEALS_S)]
     epoch = max((one.master_epoch for one in sets if one.at <= served.began), default=0)
     of_that_master = [one for one in sets if one.master_epoch == epoch]
-    return bool(of_that_master) and served.minority.issuperset(of_that_master[-1].members)
+    return served.fault != "slow" and epoch > 0 and served.minority.issuperset(of_that_master[-1].members)
 
 
 @clause(
@@ -598,8 +599,8 @@ def has_no_heir(history: History, served: MajorityServed) -> bool:
     f"Whatever faults came before, a group takes a send and delivers it within {HEALS_S:g} s after the faults of a majority of its brokers"
     " and of its controller have ended, although the other brokers stay dead, paused, cut off or slow. A slow one may remain the master."
     " Exceptions: a broker of that majority is a new voter that has not reached all others yet; it has lost data since the group was"
-    " whole, or is a voter that has heard of no commit since such a loss; or the last master has left no broker of that majority in"
-    " the SyncStateSet.",
+    " whole; it is a voter that has not caught up with a commit since its last power cut under ASYNC_FLUSH; or the last master is dead,"
+    " paused or cut off, and has left no broker of that majority in the SyncStateSet.",
     source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
     kind="eventually",
     upstream="not compared",

@@ -252,8 +252,8 @@ def a_repeat_is_stored_once(history: History) -> Witnesses:
 
 @clause(
     "P-ONCE-7",
-    "With its defaults, no send of trmq's producer fails if a whole group of three voters loses its master, or the producer loses its "
-    "connection to that master. This requires that the group has answered a heartbeat of this client before, and that its "
+    "With its defaults, no send of trmq's producer fails if a whole group of three voters loses its master, or if the producer's "
+    "connection to that master is reset. This requires that the group has answered a heartbeat of this client before, and that its "
     "election ends within the send's timeout.",
     source=SOURCE,
     kind="eventually",

@@ -291,7 +291,8 @@ def one_lease_across_masters(history: History) -> Witnesses:
 @clause(
     "P-LCK-5",
     "Once the slave of a manual master has copied the log after a grant, no later master grants that lock to another member while the"
-    " lease runs. The lease ends with a release, or after 30 s. This requires that each later master has that part of the log.",
+    " lease runs. The lease ends with a release, or after 30 s. This requires that the slave was connected during the grant, that the"
+    " master could write its log, and that each later master has that part of the log.",
     source=f"{LOCKS}; ref:client#6",
     upstream="broken: each new master has forgotten all locks",
     modes=PAIRS,
@@ -317,7 +318,8 @@ def a_copied_lease_outlives_its_master(history: History) -> Witnesses:
     "P-LCK-6",
     "A master refuses a queue's lock only while another member holds it: that member has got or renewed it in the last 60 s, and has not"
     " released it. Exception: for 60 s after its start, a master may keep a lock that an earlier one has granted to another member,"
-    " until that one releases it. This requires a master that can write its log, and has fewer than 200,000 locks.",
+    " until that one releases it. This requires a master that can write its log, has all earlier releases in it, and has fewer than"
+    " 200,000 locks.",
     source=LOCKS,
     upstream="not compared",
     modes=("single", "async-pair"),
