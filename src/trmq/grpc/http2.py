@@ -488,10 +488,15 @@ class Channel:
             return
         if not self._spoke:  # a stop may precede the peer's first bytes, which tell whether it speaks TLS; their read writes the GOAWAY
             return
-        if self._blocked:
-            self._account()
-        if not self._to_write.is_set() and (self._h2.want_write or self._counted or self._h2.queued_body_size()):
-            self._to_write.set()
+        try:
+            if self._blocked:
+                self._account()
+            if not self._to_write.is_set() and (self._h2.want_write or self._counted or self._h2.queued_body_size()):
+                self._to_write.set()
+        except ngh2.NGH2Error:
+            # A fatal frame, such as too large headers, has just ended HTTP/2. `run` needs some steps to close the connection. Meanwhile
+            # other tasks finish their calls, and must not get this error.
+            pass
 
     def _hold_ping_ack(self, frame: bytes) -> None:
         """Java and Go send a ping after each response, to measure the bandwidth. Its answer can share the next response's write."""

@@ -201,3 +201,39 @@ async def test_the_answer_to_a_ping_shares_the_next_response_or_leaves_alone(aut
             await trio.sleep(wait_s)
             assert writes == [{ngh2.PingAcknowledged}]
         nursery.cancel_scope.cancel()
+
+
+def too_large_headers(stream):
+    """A HEADERS frame that a client library refuses to send. One field of 100 bytes enters HPACK's table, and is named 1,000 times."""
+    block = b"\x83\x86\x84\x01\x01x" + b"\x40\x01a\x64" + b"x" * 100 + b"\xbe" * 1000
+    return len(block).to_bytes(3) + b"\x01\x04" + stream.to_bytes(4) + block
+
+
+@pytest.mark.parametrize("steps", range(6))
+async def test_a_call_can_be_answered_while_a_fatal_frame_ends_its_connection(autojump_clock, caplog, steps):
+    """Headers that are too large make HTTP/2 unusable at once. The connection ends some steps later, and other tasks run meanwhile."""
+
+    class Link:
+        async def receive_some(self, size):
+            return await incoming.receive()
+
+        def send_now(self, stream, data):
+            return len(data)
+
+    caplog.set_level("INFO")
+    (outgoing, incoming), link, taken = trio.open_memory_channel(99), Link(), []
+    channel = Channel(link, {b"/call": Method(taken.extend, 9)}, Budget(), link, ("a", 1), ("b", 2))
+    client = ngh2.Connection(ngh2.Role.CLIENT)
+    client.initiate_connection()
+    headers = [(b":method", b"POST"), (b":scheme", b"http"), (b":authority", b"x"), (b":path", b"/call")]
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(channel.run, 1000)
+        client.send_data(client.send_request(headers), EMPTY, end_stream=True)
+        outgoing.send_nowait(client.data_to_send())
+        await trio.sleep(1)
+        outgoing.send_nowait(too_large_headers(stream=3))
+        for _ in range(steps):
+            await trio.lowlevel.checkpoint()
+        ((call, _),) = taken
+        call.put_framed(EMPTY, last=True)
+    assert "header list exceeds" in caplog.text
