@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -12,7 +13,7 @@ from simulated.failover.group import OK, Group, group, until
 from trmq.broker.membership.failover.roles import ElectedRoles
 from trmq.broker.service import Broker
 from trmq.config import BrokerConfig
-from trmq.errors import ConfigError
+from trmq.errors import ConfigError, ConnectionLost
 from trmq.wire.codes import ResponseCode
 
 
@@ -260,10 +261,14 @@ async def test_a_member_that_cannot_serve_leaves_the_role_to_a_master_without_ro
 async def test_a_master_with_very_slow_links_is_replaced_although_its_heartbeats_arrive(autojump_clock):
     """Each round trip takes longer than a send waits for its slaves. The delay is too short to look like a gap in the heartbeats."""
 
+    async def send(client):
+        with suppress(ConnectionLost):  # the former master closes it when it changes its role
+            await client.send()
+
     async def keep_sending():
         client = await lab.client(slow)
         while True:
-            nursery.start_soon(client.send)
+            nursery.start_soon(send, client)
             await trio.sleep(0.5)
 
     async with group("controller") as lab, trio.open_nursery() as nursery:
