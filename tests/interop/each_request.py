@@ -228,6 +228,9 @@ def each_request(cluster: WholeMachines) -> None:
     app, operator = (Peer(cluster, load_client(file, {}).config.client_user) for file in (cluster.applications_file, cluster.operator_file))
     for machine in cluster:
         assert operator.ask(machine.name, NAME_SERVER, Code.PUT_KV_CONFIG, FIELDS | {"value": "green"}).code == ResponseCode.SUCCESS
+    if cluster.master_of("a") == "mq1":  # then `PROXY_SLAVE`, the port of mq1's broker, would lead to the master
+        cluster.type(f"{as_operator}trmq ha transfer mq2:{BROKER}")
+        cluster.wait_until_healthy()
     master = cluster.master_of("a")
     slave = next(machine.name for machine in cluster if machine.name != master)
     of_brokers = BROKER, VIP, PROXY_MASTER, PROXY_SLAVE
