@@ -43,8 +43,8 @@ async def test_a_real_connection_both_ways(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(os.name == "nt", reason="a socket is no file there")
 async def test_the_last_descriptors_are_for_files(disk: RealDisk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    gc.collect()  # no descriptor of an earlier test may close meanwhile
-    free = [os.dup(0) for _ in range(60)]  # their numbers may have gaps
+    gc.collect()  # closes what earlier tests have left open
+    free = sorted(os.dup(0) for _ in range(60))  # the numbers may have gaps, and an earlier test's thread may free a low one meanwhile
     for descriptor in free:
         os.close(descriptor)
     monkeypatch.setattr(limits, "FILES_MAX", free[-1] - free[20])
