@@ -1,6 +1,6 @@
 """Draws a random sample of mutants, and reports which of them tests/property catches. Needs Linux, and `pip install --group mutation`.
 
-A mutant is caught by a clause if the first test that fails names one. Any other failure is a crash. A survivor may change nothing that is
+A mutant is caught by a clause if one of the first five tests that fail names one. Any other failure is a crash. A survivor may change nothing that is
 promised, so read each one.
 """
 

@@ -15,6 +15,9 @@ RESULTS, TESTS = "MUTATION_RESULTS", "MUTATION_TESTS"
 REACHED: set[str] = set()
 AT_IMPORT: set[str] = set()
 """A constant can change each test."""
+FAILED: list[str] = []
+CRASHES_MAX = 5
+"""A mutant that crashes one test may break a clause in another. So a trial goes on until so many tests have failed."""
 BEGAN = pytest.StashKey[float]()
 
 
@@ -49,14 +52,17 @@ def _is_about_the_search(failure: pytest.ExceptionInfo[BaseException]) -> bool:
 
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> None:
     causes = [] if call.excinfo is None or _is_about_the_search(call.excinfo) else list(_causes(call.excinfo.value))
+    clauses = sorted({clause for cause in causes for clause in getattr(cause, "clauses", ())})
     if causes:
+        FAILED.append(item.nodeid)
+    if clauses or len(FAILED) >= CRASHES_MAX:
         item.session.shouldfail = "caught"
     if call.when == "call" or causes:
         result = {
             "test": item.nodeid,
             "seconds": time.process_time() - item.stash.get(BEGAN, 0.0),
             "reached": sorted(REACHED | AT_IMPORT),
-            "clauses": sorted({clause for cause in causes for clause in getattr(cause, "clauses", ())}),
+            "clauses": clauses,
             "error": repr(causes[-1])[:200] if causes else "",
         }
         REACHED.clear()

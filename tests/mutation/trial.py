@@ -85,7 +85,7 @@ def _hangs(pytest: subprocess.Popen[bytes], folder: Path, tests: Sequence[Result
 
 
 def trial(mutant: Mutant, without: Sequence[Result]) -> Outcome:
-    """Run the tests that reach the mutant's line until one fails. The machines of single decisions come first, then the quickest."""
+    """Run the tests that reach the mutant's line until a clause breaks. The machines of single decisions come first, then the quickest."""
     reaching = [one for one in without if f"{mutant.module}:{mutant.line}" in one["reached"]]
     tests = sorted(reaching, key=lambda one: ("/decisions/" not in one["test"], one["seconds"]))
     if not tests:
@@ -99,7 +99,8 @@ def trial(mutant: Mutant, without: Sequence[Result]) -> Outcome:
             finally:
                 pytest.kill()
         results = _results(folder)
-        if failed := next((one for one in results if one["error"]), None):
+        if failures := [one for one in results if one["error"]]:
+            failed = next((one for one in failures if one["clauses"]), failures[0])
             return Outcome(CLAUSE if failed["clauses"] else CRASH, f"{', '.join(failed['clauses']) or failed['error']} in {failed['test']}")
         if hangs:
             return Outcome(HANG, f"in {names[min(len(results), len(names) - 1)]}")

@@ -21,12 +21,22 @@ from trmq.wire.command import Command, fields_of
 from trmq.wire.headers import Header
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
 from trmq.wire.headers.send import SendMessageV2
-from trmq.wire.signature import NONCE, Signer
+from trmq.wire.signature import ACCESS_KEY, NONCE, SIGNATURE, Signer
 from trmq_lab.features.play import Feature, Run
 from trmq_lab.taps.network_tap import PORT
 from trmq_lab.testbed.settings import NAMES
 from trmq_specs.features import access
-from trmq_specs.features.access import ChangeAsked, Consumed, Inspected, RightChanging, RightConfirmed, SendBegan, SendEnded
+from trmq_specs.features.access import (
+    ChangeAsked,
+    Consumed,
+    Guessed,
+    Inspected,
+    Overreached,
+    RightChanging,
+    RightConfirmed,
+    SendBegan,
+    SendEnded,
+)
 
 TOPIC, SECRET = "Vault", "-secret"
 SEND = SendMessageV2("p", TOPIC, "TBW102", 1, 0, 0, 0, 0, "")
@@ -48,6 +58,7 @@ CHANGES = {
     RequestCode.PUT_KV_CONFIG: {"namespace": "ORDER_TOPIC_CONFIG", "key": TOPIC, "value": "a:1"},
 }
 ASK_S, HOLD_MS = 8.0, 5_000
+GUESSES = 30
 
 
 class Story:
@@ -125,6 +136,24 @@ class Story:
             fields = signer.sign(RequestCode.SEND_MESSAGE_V2, fields_of(SEND), b"original" if kind == "altered" else body)
             await self.ask("", RequestCode.SEND_MESSAGE_V2, SEND if kind == "unsigned" else fields, body)
 
+    async def overreach(self) -> None:
+        """The writer tries to make itself a Super user."""
+        body = encode_body(UserInfo(user_type="Super"))
+        if (answer := await self.ask("writer", RequestCode.AUTH_UPDATE_USER, {"username": "writer"}, body)) is not None:
+            self.run.note(Overreached("AUTH_UPDATE_USER", "writer", refused=answer.code == ResponseCode.NO_PERMISSION))
+
+    async def guess(self) -> None:
+        """A stranger tries passwords on one connection."""
+        if (master := self._master()) is None:
+            return
+        fields = fields_of(SEND) | {ACCESS_KEY: "root", SIGNATURE: "a guess"}
+        with suppress(TrmqError):
+            conn = await self._pools[""].connection(master)
+            began = trio.current_time()
+            for _ in range(GUESSES):
+                await conn.request(RequestCode.SEND_MESSAGE_V2, fields, timeout=ASK_S)
+            self.run.note(Guessed(GUESSES, trio.current_time() - began))
+
     async def change_routes(self) -> None:
         """A stranger, and a user of the brokers, ask the name server for changes."""
         while True:
@@ -184,6 +213,8 @@ async def story(run: Run) -> None:
         await run.strike()
         await trio.sleep(10)
         nursery.cancel_scope.cancel()
+    await told.overreach()
+    await told.guess()
     await told.read("root", 0)
     await told.inspect()
 

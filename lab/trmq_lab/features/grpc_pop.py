@@ -47,11 +47,14 @@ class GrpcStory(Story):
                 run.nursery.start_soon(self._consume_pushed, client, servers.name)
             return
         while True:
+            since = trio.current_time()
             try:
                 messages = await client.receive(TOPIC, group, 1 if group == "orderly" else 4, invisible=INVISIBLE_S)
             except TrmqError:
                 await trio.sleep(0.5)
                 continue
+            if group != "orderly":  # a message group also waits for the others in its queue
+                self.waited(group, since)
             for message in messages:
                 id = self._note_received(group, message)
                 run.nursery.start_soon(self.work, group, id, partial(client.change, group, message), partial(client.ack, group, message))

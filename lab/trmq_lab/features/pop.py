@@ -57,11 +57,20 @@ class Story:
         options = self.mq.simple_consumer(TOPIC, group=group, invisible=INVISIBLE_S, orderly=group == "orderly", from_where="first")
         async with options as consumer, trio.open_nursery() as nursery:
             while True:
-                for message in await consumer.receive(1 if group == "orderly" else 4):
+                since = trio.current_time()
+                messages = await consumer.receive(1 if group == "orderly" else 4)
+                self.waited(group, since)
+                for message in messages:
                     place = int(message.body), queue_number(message.queue.broker_name, message.queue.queue_id)
                     self.received(group, *place, message.reconsume_times, message.handle)
                     change = partial(consumer.change_invisible_time, message, timeout=1.0)
                     nursery.start_soon(self.work, group, int(message.body), change, partial(consumer.ack, message))
+
+    def waited(self, group: str, since: float) -> None:
+        """Note a wait for messages before the first fault. A group's first wait may include the start of its consumer."""
+        run = self.run
+        if self.calm == 1 and self.done[group] and len(run.groups) == 1 and not run.others:
+            run.note(pop.JobsAwaited(trio.current_time(), since, group, group == "orderly", RETRIES_MAX[group], self.calm))
 
     def received(self, group: str, id: int, queue_id: int, times: int, handle: Handle) -> None:
         self.broker_group[id] = handle.broker_name

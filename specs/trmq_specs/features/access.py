@@ -28,6 +28,7 @@ from trmq_specs.history.event import FeatureEvent
 
 SIGNATURES = "ref:features#5.1"
 POLICIES = "ref:features#5.2"
+FREE_GUESSES, GUESSES_A_SECOND = 21, 10
 
 
 @dataclass(frozen=True)
@@ -64,6 +65,31 @@ class SendEnded(FeatureEvent):
 class Consumed(FeatureEvent):
     id: str
     user: str
+
+
+@dataclass(frozen=True)
+class PullEnded(FeatureEvent):
+    """The newest master has answered a pull, and no change of its user was under way. `refused`: with NO_PERMISSION."""
+
+    user: str
+    refused: bool
+
+
+@dataclass(frozen=True)
+class Overreached(FeatureEvent):
+    """A broker has answered a `request` that none of the user's policy entries allows."""
+
+    request: str
+    user: str
+    refused: bool
+
+
+@dataclass(frozen=True)
+class Guessed(FeatureEvent):
+    """One connection has tried `count` wrong passwords, each after the answer to the one before. That took `seconds`."""
+
+    count: int
+    seconds: float
 
 
 @dataclass(frozen=True)
@@ -158,8 +184,8 @@ def revoked_stays_revoked(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-3",
-    "After a user's right to send was given and that was confirmed, no later master refuses its sends with NO_PERMISSION. This holds "
-    "until the next change of that user begins.",
+    "After a user's right to send or to consume was given and that was confirmed, no later master refuses its sends or its pulls with "
+    "NO_PERMISSION. This holds until the next change of that user begins.",
     source=POLICIES,
     mutants=("users_are_not_replicated",),
     upstream="each broker has its own users, so a new master may have other ones",
@@ -167,7 +193,10 @@ def revoked_stays_revoked(history: History) -> Witnesses:
     visible="client",
 )
 def granted_stays_granted(history: History) -> Witnesses:
-    return ((event, not event.refused) for event in ended_with(history, allowed=True))
+    yield from ((event, not event.refused) for event in ended_with(history, allowed=True))
+    for event, rights in steps(history):
+        if isinstance(event, PullEnded) and rights.known.get(event.user):
+            yield event, not event.refused
 
 
 @clause(
@@ -210,3 +239,30 @@ def nothing_after_revocation(history: History) -> Witnesses:
 )
 def routes_stay_protected(history: History) -> Witnesses:
     return ((event, event.refused) for event in history.events if isinstance(event, ChangeAsked))
+
+
+@clause(
+    "P-ACC-7",
+    "A broker refuses a user who is not a Super user any change of users and policies, and any read of its internal topics. It refuses a "
+    "change of a topic or of a consumer group, unless an entry of that user's policies allows it.",
+    source=POLICIES,
+    mutants=("each_user_is_a_super_user",),
+    upstream="not compared",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def no_right_without_an_entry(history: History) -> Witnesses:
+    return ((event, event.refused) for event in history.all(Overreached))
+
+
+@clause(
+    "P-ACC-8",
+    "After its first 21 wrong passwords, a connection that waits for each refusal can try at most ten passwords a second.",
+    source=SIGNATURES,
+    mutants=("a_guess_is_refused_at_once",),
+    upstream="delays no refusal",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def guessing_is_slow(history: History) -> Witnesses:
+    return ((event, event.count <= FREE_GUESSES + GUESSES_A_SECOND * event.seconds) for event in history.all(Guessed))

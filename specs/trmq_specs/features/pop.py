@@ -91,6 +91,18 @@ class JobAcked(FeatureEvent):
 
 
 @event
+class JobsAwaited(FeatureEvent):
+    """The group's only waiting pop has waited from `since`, all in the period without faults `calm`. Its messages follow."""
+
+    at: float
+    since: float
+    group: str
+    orderly: bool
+    retries_max: int
+    calm: int
+
+
+@event
 class JobsEnded(FeatureEvent):
     """The faults are healed, and the group has had time for all its attempts. `dead` has the ids of its dead letters."""
 
@@ -253,3 +265,40 @@ def a_slave_serves_pops(history: History) -> Witnesses:
     for away, jobs in steps(history):
         if isinstance(away, MasterWasAway) and away.at >= away.since + BY_SLAVE_S:
             yield from (((away.group, sent), (away.group, sent.id) in jobs.done) for sent in jobs.sent if sent.at < away.since)
+
+
+def visible_since(jobs: Jobs, wait: JobsAwaited, sent: JobSent) -> float | None:
+    """Since when the waiting group can certainly get this message. None if that is unknown, or if it cannot."""
+    key = wait.group, sent.id
+    if key in jobs.done:
+        return None
+    since = sent.at
+    if (last := jobs.last.get(key)) is not None:
+        if last.calm != wait.calm or last.times >= wait.retries_max or key not in jobs.visible:
+            return None
+        since = jobs.visible[key]
+    for earlier in jobs.sent if wait.orderly else ():
+        if earlier.queue_id == sent.queue_id and earlier.id < sent.id:
+            before = wait.group, earlier.id
+            if before not in jobs.acked or jobs.last[before].calm != wait.calm:
+                return None
+            since = max(since, jobs.acked[before][0].at)
+    return since
+
+
+@clause(
+    "P-POP-7",
+    "Without a fault, a waiting pop is answered within half a second after a message has become visible: it was sent, its invisible time "
+    "has ended, or an orderly group has acked the one before.",
+    source=POP,
+    mutants=("a_visible_message_wakes_no_pop",),
+    upstream="not compared",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def a_waiting_pop_is_woken(history: History) -> Witnesses:
+    for wait, jobs in steps(history):
+        if isinstance(wait, JobsAwaited):
+            for sent in jobs.sent:
+                if (since := visible_since(jobs, wait, sent)) is not None:
+                    yield (wait, sent), wait.at <= max(wait.since, since) + LATE_S

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from support.patching import wrap
 from support.seeded import Patch, bug
-from trmq.broker.services.access import guard, seal, users
+from trmq.broker.services.access import guard, policy, seal, users
 from trmq.remoting import authenticator
 from trmq.route import service
 from trmq.wire import signature
@@ -64,3 +65,13 @@ def held_pull_outlives_its_right(patch: Patch) -> None:
 @bug("P-ACC-6")
 def name_server_checks_no_change(patch: Patch) -> None:
     patch.setattr(service, "is_public", lambda command: True)
+
+
+@bug("P-ACC-7")
+def each_user_is_a_super_user(patch: Patch) -> None:
+    wrap(patch, policy.Policy, "allows", lambda allows, self, need, ip: need is policy.SUPER or allows(self, need, ip))
+
+
+@bug("P-ACC-8")
+def a_guess_is_refused_at_once(patch: Patch) -> None:
+    patch.setattr(authenticator, "_delay", lambda *args, **options: None)

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from support.seeded import Patch, bug
 from trmq.broker.features.pop.journal import Replay
 from trmq.broker.features.pop.progress import Lease, Progress
+from trmq.broker.features.pop.service import Pops
 
 
 @bug("P-POP-1")
@@ -48,3 +49,8 @@ def an_orderly_queue_is_never_locked(patch: Patch) -> None:
 @bug("P-POP-6", seeds=(1,))
 def a_slave_serves_no_pops(patch: Patch) -> None:
     patch.setattr("trmq.broker.serving.server.refusals.stands_in", lambda _: False)
+
+
+@bug("P-POP-7")
+def a_visible_message_wakes_no_pop(patch: Patch) -> None:
+    patch.setattr(Pops, "wake", lambda pops, place: None)

@@ -105,8 +105,10 @@ class BrokerPair(SimulatedMachine):
 
     async def read_queue(self, client, topic):
         """All messages in queue 0 of the topic."""
+        queue = self.broker.store.queue(topic, 0)
+        offset = 0 if queue is None else queue.min_offset
         messages = []
-        while found := list(decode_records((await client.pull(topic, len(messages))).body)):
+        while found := list(decode_records((await client.pull(topic, offset + len(messages))).body)):
             messages += found
         return messages
 

@@ -17,23 +17,25 @@ from trmq_specs.order import LEASE_S, LOCK_S, LocksCopied, QueuesRefused
 MEMBERS = st.sampled_from(["ann", "bob", "ann", "cat"])
 GROUPS = st.sampled_from(["g", "g", "g", "h"])
 QUEUE_IDS = (0, 1, 2)
+MANY_QUEUE_IDS = range(1010)
 QUEUES = st.lists(st.sampled_from(QUEUE_IDS), min_size=1, unique=True)
 RENEWAL_S = 20
 PAUSES_S = st.sampled_from([0, 0.5, 9, RENEWAL_S, LEASE_S - 6, LOCK_S - 1, LOCK_S + 1])
 
 
 class Locks(BrokerPair):
-    ALWAYS = {
+    ALWAYS = {}
+    IN_THE_END = {
         "A queue has one holder": ("P-LCK-1", "P-LCK-3"),
         "The next master knows the holders": ("P-LCK-5",),
         "A free queue is given to the member that asks": ("P-LCK-6",),
     }
-    IN_THE_END = {}
     CLAUSES = ("P-LCK-1", "P-LCK-3", "P-LCK-5", "P-LCK-6")
 
     @initialize(seed=SEEDS, has_slave=st.sampled_from([True, True, True, False]), store=STORES)
     def start(self, seed, has_slave, store):
         self.open(seed, has_slave=has_slave, **store)
+        self.queue_ids = QUEUE_IDS
         self.run(self.catch_up)
         self.lock("ann", "g", [0, 1], pause_s=0)
 
@@ -51,6 +53,14 @@ class Locks(BrokerPair):
         """Ask for the same locks again and again. A master writes no record for most renewals."""
         for _ in range(times):
             self.lock(member, "g", queues, every_s)
+
+    @precondition(lambda self: self.queue_ids == QUEUE_IDS)
+    @rule(member=MEMBERS, rival=MEMBERS, pause_s=PAUSES_S)
+    def lock_a_large_topic(self, member, rival, pause_s):
+        """The locks need several records. The broker then looks for expired ones, which it does only in a large table."""
+        self.queue_ids = MANY_QUEUE_IDS
+        self.lock(member, "g", self.queue_ids, pause_s)
+        self.lock(rival, "g", self.queue_ids, pause_s=0)
 
     @rule(member=MEMBERS, group=GROUPS, queues=QUEUES)
     def unlock(self, member, group, queues):
@@ -80,13 +90,13 @@ class Locks(BrokerPair):
 
         self.run(self.change_master, how)
         self.run(trio.sleep, pause_s)
-        self.lock(rival, "g", QUEUE_IDS, pause_s=0)
+        self.lock(rival, "g", self.queue_ids, pause_s=0)
 
     async def recover(self):
         """A newcomer is refused what is held, and gets everything once the leases have ended."""
         for pause_s in (0, LOCK_S + 1):
             await trio.sleep(pause_s)
-            await self.ask_for("newcomer", "g", QUEUE_IDS, self.master)
+            await self.ask_for("newcomer", "g", self.queue_ids, self.master)
 
     # --- helpers
 

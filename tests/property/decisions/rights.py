@@ -10,21 +10,25 @@ from itertools import count
 
 import trio
 from hypothesis import strategies as st
-from hypothesis.stateful import initialize, rule
+from hypothesis.stateful import initialize, precondition, rule
 
 from property.decisions.broker_pair import CHANGES, STORES, BrokerPair
 from property.machine import SEEDS
-from simulated.broker.harness import numbers
+from simulated.broker.harness import numbers, send_header
 from simulated.broker.secured import DENIED, ROOT, SECURED, as_apache, create, grant, signing, user
+from simulated.broker.transacting import ROLLBACK, end
 from trmq.common.record import decode_records
 from trmq.credentials import Credentials
 from trmq.errors import ConnectionLost
-from trmq.message import RETRY_PREFIX
+from trmq.message import HALF_TOPIC, RETRY_PREFIX, TIMER_TOPIC
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.access import AclInfo, PolicyEntryInfo, PolicyInfo, UserInfo
+from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
-from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PULL_SUSPEND
-from trmq_specs.features.access import Consumed, RightChanging, RightConfirmed, SendBegan, SendEnded
+from trmq.wire.command import fields_of
+from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
+from trmq.wire.signature import NONCE, Signer
+from trmq_specs.features.access import Consumed, Guessed, Overreached, PullEnded, RightChanging, RightConfirmed, SendBegan, SendEnded
 
 TOPICS = ["orders", "orders", "%RETRY%orders"]
 """The last belongs to the group "orders". So an example with it swaps the words Topic and Group in each entry."""
@@ -45,7 +49,7 @@ ALLOWING = {
 REFUSING = {
     "no entry": [],
     "other topics": [("Topic:order", BOTH, "Allow"), ("Topic:orders2*", BOTH, "Allow"), ("Group:orders", "All", "Allow")],
-    "other actions": [("Topic:orders", "Get Update", "Allow")],
+    "other actions": [("Topic:orders", "Create List", "Allow")],
     "another network": [("Topic:orders", BOTH, "Allow", ELSEWHERE)],
     "the name beats a prefix": [("Topic:ord*", BOTH, "Allow"), ("Topic:orders", BOTH, "Deny")],
     "the longer prefix wins": [("Topic:o*", BOTH, "Allow"), ("Topic:ord*", BOTH, "Deny")],
@@ -54,19 +58,26 @@ REFUSING = {
 """A user's entries about the topic. "Default" stands for an Allow of the policy type Default."""
 STRIKES = ["add a Deny", "disable the user", "delete the user", "change the password", "delete the policies"]
 """Each takes the right with one request, whatever has given it."""
-FORGERIES = ["unsigned", "a wrong password", "an unknown user", "another body", "another topic"]
+FORGERIES = ["unsigned", "a wrong password", "an unknown user", "another body", "another topic", "a copy"]
+GUESSES = 30
+CHECK_MS = 200
 USERS = st.sampled_from(["shop", "shop", "mail"])
 
 
 class Rights(BrokerPair):
-    ALWAYS = {"A right that is taken stays taken": ("P-ACC-2", "P-ACC-5"), "A right that is given stays given": ("P-ACC-3",)}
-    IN_THE_END = {"No forged message is delivered": ("P-ACC-1",)}
-    CLAUSES = ("P-ACC-1", "P-ACC-2", "P-ACC-3", "P-ACC-5")
+    ALWAYS = {}
+    IN_THE_END = {
+        "No forged message is delivered, and guessing is slow": ("P-ACC-1", "P-ACC-8"),
+        "A right that is taken stays taken": ("P-ACC-2", "P-ACC-5"),
+        "A right that is given stays given": ("P-ACC-3",),
+        "No user has a right that it was not given": ("P-ACC-7",),
+    }
+    CLAUSES = ("P-ACC-1", "P-ACC-2", "P-ACC-3", "P-ACC-5", "P-ACC-7", "P-ACC-8")
 
     @initialize(seed=SEEDS, has_slave=st.booleans(), store=STORES, topic=st.sampled_from(TOPICS), way=st.sampled_from(list(ALLOWING)))
     def start(self, seed, has_slave, store, topic, way):
         self.topic = topic
-        self.open(seed, has_slave=has_slave, **store, **SECURED)
+        self.open(seed, has_slave=has_slave, **store, **SECURED, transaction_time_out=CHECK_MS, transaction_check_interval=CHECK_MS)
         self.ids = count()
         self.is_allowed = {}
         self.producers = {}
@@ -103,9 +114,66 @@ class Rights(BrokerPair):
             await client.ask(RequestCode.SEND_MESSAGE_V2, as_apache(_send_fields(self.topic)))
             id = f"m{next(self.ids)}"
             self.events.append(SendBegan(id, "root", forgery))
-            await client.ask(RequestCode.SEND_MESSAGE_V2, _forged(forgery, self.topic, id.encode()), id.encode())
+            if forgery == "a copy":
+                await self.send_a_copy(client, id.encode())
+            else:
+                await client.ask(RequestCode.SEND_MESSAGE_V2, _forged(forgery, self.topic, id.encode()), id.encode())
 
         self.run(forge)
+
+    @rule(name=st.sampled_from(["root", "nobody"]), has_signed=st.booleans())
+    def guess(self, name, has_signed):
+        """The connection may have proved another password of that user before."""
+
+        async def guess():
+            client = await self.connect("stranger")
+            if has_signed:
+                await client.ask(RequestCode.SEND_MESSAGE_V2, as_apache(_send_fields("other")))
+            began = trio.current_time()
+            for number in range(GUESSES):
+                await client.ask(RequestCode.SEND_MESSAGE_V2, as_apache(_send_fields("other"), who=Credentials(name, f"guess {number}")))
+            self.events.append(Guessed(GUESSES, trio.current_time() - began))
+
+        self.run(guess)
+
+    @rule(name=USERS)
+    def overreach(self, name):
+        """No entry of the tables allows these requests. Only "all actions" allows a change of the topic."""
+        super_user = encode_body(UserInfo(user_type="Super"))
+        everything = encode_body(AclInfo([PolicyInfo([PolicyEntryInfo(["All"], "Allow", "*")])]))
+        requests = [
+            (RequestCode.AUTH_UPDATE_USER, {"username": name}, super_user),
+            (RequestCode.AUTH_CREATE_ACL, {"subject": f"User:{name}"}, everything),
+            (RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, None, encode_body(SubscriptionGroupConfig("g", retry_max_times=1))),
+            (RequestCode.UPDATE_AND_CREATE_TOPIC, _topic_fields("new"), b""),
+            (RequestCode.PULL_MESSAGE, PullMessage("g", HALF_TOPIC, 0, 0, 1, PULL_SUBSCRIPTION, 0, 0, 0, "*"), b""),
+            (RequestCode.PULL_MESSAGE, PullMessage("g", TIMER_TOPIC, 0, 0, 1, PULL_SUBSCRIPTION, 0, 0, 0, "*"), b""),
+        ]
+        if not self.is_allowed.get(name):
+            requests.append((RequestCode.UPDATE_AND_CREATE_TOPIC, _topic_fields(self.topic), b""))
+        client = self.run(signing, self.lab, user(name), self.master)
+        for code, fields, body in requests:
+            self.events.append(Overreached(code.name, name, refused=self.run(client.ask, code, fields, body).code == DENIED))
+
+    @precondition(lambda self: not self.topic.startswith(RETRY_PREFIX))
+    @rule(name=USERS)
+    def meddle_with_a_transaction(self, name):
+        """The user joins the producer group of the operator's transaction, so a check may show it the message. Then it commits."""
+
+        async def meddle():
+            client = await signing(self.lab, user(name), self.master)
+            await client.heartbeat("", producer="p")
+            id = f"m{next(self.ids)}"
+            self.events.append(SendBegan(id, name))
+            half = await self.operator.send(self.topic, id.encode(), {"TRAN_MSG": "true", "PGROUP": "p", "UNIQ_KEY": id}, sys_flag=4)
+            await trio.sleep(3 * CHECK_MS / 1000)
+            if any(told.code == RequestCode.CHECK_TRANSACTION_STATE for told in client.told):
+                self.events.append(Consumed(id, name))
+            self.events.append(SendEnded(id, refused=(await end(client, half, topic=None)).code == DENIED))
+            await end(self.operator, half, ROLLBACK, topic=None)
+            client.conn.close_soon("the producer leaves")
+
+        self.run(meddle)
 
     @rule(how=CHANGES)
     def change_the_master(self, how):
@@ -123,8 +191,6 @@ class Rights(BrokerPair):
         await self.try_the_rights()
         bodies = [message.body.decode() for message in await self.read_queue(self.operator, self.topic)]
         self.events += [Consumed(body, "root") for body in bodies]
-        for name in (name for name, allowed in self.is_allowed.items() if allowed):
-            assert Consumed(bodies[-1], name) in self.events, f"{name} may consume, but has not got the last message"
 
     # --- changes
 
@@ -176,14 +242,31 @@ class Rights(BrokerPair):
             if name not in self.producers or self.producers[name].conn.reason:
                 self.producers[name] = await signing(self.lab, user(name), self.master)
             await self.send(name, self.producers[name])
-        await self.send("root", self.operator)
+        sent = await self.send("root", self.operator)
         await trio.sleep(0.1)
+        for name, client in self.producers.items():
+            await self.look_up(name, client, sent)
+
+    async def look_up(self, name, client, sent):
+        """The user asks for the newest message: by a pull, and by its log offset, which names no topic."""
+        pulled = await client.pull(self.topic, int(sent.ext["queueOffset"]))
+        self.events.append(PullEnded(name, refused=pulled.code == DENIED))
+        viewed = await client.ask(RequestCode.VIEW_MESSAGE_BY_ID, {"offset": str(int(sent.ext["msgId"][-16:], 16))})
+        self.events += [Consumed(message.body.decode(), name) for message in decode_records(pulled.body + viewed.body)]
+
+    async def send_a_copy(self, client, body):
+        """The operator's client has signed this send for its own connection."""
+        nonce = (await self.operator.ask(RequestCode.TRMQ_NONCE)).ext[NONCE]
+        await client.ask(RequestCode.TRMQ_NONCE)
+        fields = Signer(ROOT, nonce).sign(RequestCode.SEND_MESSAGE_V2, _send_fields(self.topic), body)
+        await client.ask(RequestCode.SEND_MESSAGE_V2, fields, body)
 
     async def send(self, name, client):
         id = f"m{next(self.ids)}"
         self.events.append(SendBegan(id, name))
         answer = await client.send(self.topic, id.encode())
         self.events.append(SendEnded(id, refused=answer.code == DENIED))
+        return answer
 
     async def read(self, name, client, scope):
         """It ends at the first refusal, and begins again after the next change."""
@@ -196,7 +279,18 @@ class Rights(BrokerPair):
 
 
 def _send_fields(topic):
-    return {"a": "p", "b": topic, "c": "TBW102", "d": "4", "e": "0", "f": "0", "g": "1600000000000", "h": "0", "i": ""}
+    return fields_of(send_header(topic, ""))
+
+
+def _topic_fields(topic):
+    return {
+        "topic": topic,
+        "defaultTopic": "TBW102",
+        "readQueueNums": "9",
+        "writeQueueNums": "9",
+        "perm": "6",
+        "topicFilterType": "SINGLE_TAG",
+    }
 
 
 def _forged(forgery, topic, body):

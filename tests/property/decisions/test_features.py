@@ -19,11 +19,11 @@ def test_each_committed_transaction_is_delivered_once(check_machine, profile):
     check_machine(Transactions, examples=3000 if profile == "long" else 50, steps=10)
 
 
-@checks("P-POP-1", "P-POP-2", "P-POP-3", "P-POP-4", "P-POP-5")
+@checks("P-POP-1", "P-POP-2", "P-POP-3", "P-POP-4", "P-POP-5", "P-POP-6", "P-POP-7", "P-APP-2")
 def test_a_popped_message_comes_again_until_it_is_acked(check_machine, profile):
     check_machine(Pops, examples=3000 if profile == "long" else 50, steps=14)
 
 
-@checks("P-ACC-1", "P-ACC-2", "P-ACC-3", "P-ACC-5")
+@checks("P-ACC-1", "P-ACC-2", "P-ACC-3", "P-ACC-5", "P-ACC-7", "P-ACC-8")
 def test_a_request_is_served_only_while_its_user_has_the_right(check_machine, profile):
     check_machine(Rights, examples=3000 if profile == "long" else 30, steps=10)

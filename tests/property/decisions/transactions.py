@@ -6,6 +6,7 @@ which the next master must make again.
 
 from __future__ import annotations
 
+import errno
 from contextlib import closing, suppress
 from itertools import count
 
@@ -18,9 +19,10 @@ from property.machine import SEEDS
 from simulated.broker.harness import numbers
 from simulated.broker.transacting import COMMIT, ROLLBACK, begin, end
 from trmq.broker.base.queue_unit import unit_at
+from trmq.broker.features.transactions.service import ORPHANS_A_STEP
 from trmq.common.record import decode_records
 from trmq.errors import ConnectionLost
-from trmq.message import OP_HALF_TOPIC
+from trmq.message import CHECK_MAX_TOPIC, OP_HALF_TOPIC, encode_host, message_id
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PULL_SUSPEND
 from trmq_lab.testbed.nodes import until
@@ -29,6 +31,7 @@ from trmq_specs.features.transactions import TransactionDelivered, TransactionsD
 UNKNOWN = 0
 QUEUE_ID = 1
 DELAY_S = 3
+ENDLESS = 10_000
 ENDS = st.sampled_from(["is told", "is told", "is told twice", "is not told"])
 """What the broker hears of the outcome before it asks."""
 OUTCOMES = st.tuples(st.sampled_from([COMMIT, COMMIT, ROLLBACK]), ENDS)
@@ -38,20 +41,23 @@ CHECKS = st.fixed_dictionaries(
     {
         "transaction_time_out": st.sampled_from([6000, 1000, 200]),
         "transaction_check_interval": st.sampled_from([2000, 500]),
-        "transaction_check_max": st.just(10_000),
+        "transaction_check_max": st.sampled_from([ENDLESS, ENDLESS, 2]),
     }
 )
-"""No transaction runs out of checks, because nothing is promised for it then."""
+"""If transactions can run out of checks, an operator resumes them."""
+KINDS = {"plain": {}, "delayed": {"TIMER_DELAY_SEC": str(DELAY_S)}, "checked late": {"CHECK_IMMUNITY_TIME_IN_SECONDS": "5"}}
+"""The properties of a half message."""
 DRAINS_S = 180
 
 
 class Transactions(BrokerPair):
-    ALWAYS = {
+    ALWAYS = {}
+    IN_THE_END = {
         "Only a committed transaction is delivered": ("P-TXN-1",),
+        "No committed transaction stays open": ("P-TXN-2",),
         "A transaction ends once": ("P-TXN-3",),
         "A delay begins with the commit": ("P-TXN-4",),
     }
-    IN_THE_END = {"No committed transaction stays open": ("P-TXN-2",)}
     CLAUSES = ("P-TXN-1", "P-TXN-2", "P-TXN-3", "P-TXN-4")
 
     @initialize(seed=SEEDS, has_slave=st.booleans(), store=STORES, checks=CHECKS)
@@ -67,18 +73,18 @@ class Transactions(BrokerPair):
         self.is_producer_away = False
         self.run(self.begin_term)
         self.run(self.client.send, "T", b"", queue_id=QUEUE_ID)
-        self.begin_some(3, is_delayed=False)
+        self.begin_some(3, "plain")
 
     # --- the producer
 
-    @rule(many=st.integers(1, 4), is_delayed=st.sampled_from([False, False, False, True]))
-    def begin_some(self, many, is_delayed):
+    @rule(many=st.integers(1, 4), kind=st.sampled_from(["plain", "plain", *KINDS]))
+    def begin_some(self, many, kind):
         async def begin_all():
             for _ in range(many):
                 id = f"t{next(self.numbers)}"
-                answer = await begin(self.client, id, **({"TIMER_DELAY_SEC": str(DELAY_S)} if is_delayed else {}))
+                answer = await begin(self.client, id, **KINDS[kind])
                 assert not answer.code, answer.remark
-                self.at_work[id] = answer, DELAY_S if is_delayed else 0
+                self.at_work[id] = answer, DELAY_S if kind == "delayed" else 0
             await self.secure()
 
         self.run(begin_all)
@@ -103,11 +109,48 @@ class Transactions(BrokerPair):
         self.run(self.begin_term)
         self.run(trio.sleep, pause_s)
 
-    # --- faults
+    @precondition(lambda self: len(self.outcomes) < ORPHANS_A_STEP and self.config["transaction_check_max"] == ENDLESS)
+    @rule(away_s=st.sampled_from([9, 15]), meanwhile=st.sampled_from(["nothing", "the log expires"]))
+    def leave_many_behind(self, away_s, meanwhile):
+        """A producer commits the work of many transactions, and dies before it has told the broker. Another one comes later."""
+        self.begin_some(ORPHANS_A_STEP + 2, "plain")
+        self.is_producer_away = False
+        self.leave_or_return(pause_s=0)
+        self.finish_some([(COMMIT, "is not told")] * len(self.at_work), skips=0, pause_s=away_s)
+        if meanwhile == "the log expires":
+            self.delete_the_old_files()
+        self.leave_or_return(pause_s=3)
+
+    # --- the operator
+
+    @precondition(lambda self: self.config["transaction_check_max"] != ENDLESS)
+    @rule(pause_s=PAUSES_S)
+    def resume_the_discarded(self, pause_s):
+        self.run(self.resume_all)
+        self.run(trio.sleep, pause_s)
 
     @rule()
     def delete_the_old_files(self):
+        """Retention does not keep a discarded transaction, so the operator resumes them first."""
+        self.run(self.resume_all)
         self.run(self.expire_the_log)
+
+    # --- faults
+
+    @precondition(lambda self: self.at_work)
+    @rule(outcomes=st.lists(OUTCOMES, min_size=1, max_size=3), seconds=st.sampled_from([0.1, 3]), pause_s=PAUSES_S)
+    def fill_the_disk(self, outcomes, seconds, pause_s):
+        """The log refuses the ends of transactions, and the copies of checks."""
+
+        async def fill():
+            disk = self.host(self.master).disk
+            disk.fail("write", errno.ENOSPC, path="commitlog/*", times=10_000)
+            await self.finish(outcomes, skips=0)
+            await trio.sleep(seconds)
+            disk.stop_failing()
+            await trio.sleep(pause_s)
+
+        self.run(fill)
 
     @rule(
         how=st.sampled_from(["kill", "power", "close"]),
@@ -167,7 +210,10 @@ class Transactions(BrokerPair):
         await self.begin_term()
         await self.finish([(COMMIT, "is not told")] * len(self.at_work), skips=0)
         committed = {id for id, outcome in self.outcomes.items() if outcome == COMMIT}
-        await until(lambda: committed <= self.delivered, DRAINS_S)
+        with trio.move_on_after(DRAINS_S):
+            while not await until(lambda: committed <= self.delivered, 5):
+                await self.resume_all()
+        await self.resume_all()
         await trio.sleep(self.config["transaction_time_out"] / 1000 + 1)  # a transaction that is open again gets its check
         self.events.append(TransactionsDrained(DRAINS_S, trio.current_time()))
 
@@ -180,6 +226,14 @@ class Transactions(BrokerPair):
             self.events.append(WorkDone(id, outcome == COMMIT, delay_s, trio.current_time()))
             for _ in range({"is told": 1, "is told twice": 2, "is not told": 0}[heard]):
                 await end(self.client, self.answers[id], outcome)
+
+    async def resume_all(self):
+        """Resume each discarded transaction, also one that was resumed before and has ended since. The broker may refuse that."""
+        if self.config["transaction_check_max"] != ENDLESS:
+            await self.secure()
+            for discarded in await self.read_queue(self.client, CHECK_MAX_TOPIC):
+                id = message_id(encode_host(discarded.store_host), discarded.phy_offset)
+                await self.client.ask(RequestCode.RESUME_CHECK_HALF_MESSAGE, {"msgId": id})
 
     async def begin_term(self):
         """Connect to the present master."""
