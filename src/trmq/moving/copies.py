@@ -24,12 +24,12 @@ from trmq.message import MessageQueue, StoredMessage, encode_properties
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.limits import MOVED
 from trmq.wire.names import INNER_PRODUCER_GROUP
-from trmq.wire.recall import FIRST_OFFSET
+from trmq.wire.recall import ASKED_DELAY, FIRST_OFFSET
 
 from .broker_group import BrokerGroup
 from .lease import Lease
 
-NOT_COPIED = (CONTROL | names.TIMER_PROPERTIES | {FIRST_OFFSET}) - {
+NOT_COPIED = (CONTROL | names.TIMER_PROPERTIES | {FIRST_OFFSET, ASKED_DELAY}) - {
     names.DEAD_LETTER_REASON,
     names.DEAD_LETTER_ID,
     names.DEAD_LETTER_ORIGINAL,

@@ -19,6 +19,8 @@ CLOCK_ALONE = "trmqClockAlone"
 """A field beside `CLOCK_STEPS`: they are a single broker's, and delay no timer."""
 FIRST_OFFSET = "TRMQ_TIMER_FIRST"
 """In the copy of a timer or recall that was rolled out of an old log file: the queue offset of the original."""
+ASKED_DELAY = "TRMQ_TIMER_DELAY"
+"""In the copy of a timer that names a delay: the original's TIMER_DELAY_SEC and TIMER_DELAY_MS, with a comma between them."""
 MOVED_TIMERS = "trmq.state.timers.moved"
 """A topic's attribute with its `MovedTimers`."""
 

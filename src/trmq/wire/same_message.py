@@ -21,7 +21,7 @@ from typing import Protocol
 
 from trmq import message as names
 from trmq.message import DELAY, HALF_TOPIC, SCHEDULE_TOPIC, TIMER_OUT_MS, TIMER_TOPIC, TRANSACTION_MASK, StoredMessage
-from trmq.wire.recall import CLOCK_AHEAD, FIRST_OFFSET
+from trmq.wire.recall import ASKED_DELAY, CLOCK_AHEAD, FIRST_OFFSET
 from trmq.wire.transaction import OF_A_COPY, RELEASED, TRANSACTION_ID, renamed
 
 HALF_TOPICS = HALF_TOPIC, names.CHECK_MAX_TOPIC
@@ -30,7 +30,7 @@ WAITING_TOPICS = HALF_TOPICS + DELAY_TOPICS
 CHANGED_ON_THE_WAY = frozenset(
     {names.MSG_REGION, names.TRACE_ON, names.CLUSTER, names.WAIT, names.POP_CK}
     | {names.REAL_TOPIC, names.REAL_QID, names.INNER_NUM, names.INNER_BASE, names.LITE_QUEUE, names.LITE_OFFSET, names.LITE_SINCE}
-    | {*names.TIMER_PROPERTIES.difference(names.TIMERS), FIRST_OFFSET, CLOCK_AHEAD}
+    | {*names.TIMER_PROPERTIES.difference(names.TIMERS), FIRST_OFFSET, CLOCK_AHEAD, ASKED_DELAY}
     | {TRANSACTION_ID, *OF_A_COPY}
 )
 """The properties that brokers and clients add, change or remove. They say nothing about which message it is."""

@@ -28,7 +28,7 @@ from trmq_specs.features.timer import RecallAccepted, RecallSent, TimerAccepted,
 from trmq_specs.history import FaultBegan, FaultEnded, History
 
 HOUR_MS = 3_600_000
-DELAYS_S = st.sampled_from([0.3, 1.7, 2.4, 4.0, 4.1, 9.0, 16.0, 30.0])
+DELAYS_S = st.sampled_from([0.3, 1.7, 2.4, 4.0, 4.1, 9.2, 16.3, 30.0])
 FATES = st.sampled_from(["stays", "stays", "names a date", "is recalled", "is recalled and sent again", "has a twin"])
 """A twin has the same key and time, and another body."""
 PAUSES_S = st.sampled_from([0, 0.05, 0.9, 2.5, 6])
@@ -58,7 +58,7 @@ class Timers(BrokerPair):
         self.run(self.begin_term)
         self.run(self.client.send, "T", b"")
         self.run(self.secure)
-        self.send([(0.3, "stays"), (9.0, "stays"), (16.0, "is recalled"), (16.0, "names a date")], 0.9)
+        self.send([(0.3, "stays"), (9.2, "stays"), (16.0, "is recalled"), (16.0, "names a date")], 0.9)
 
     # --- the application
 

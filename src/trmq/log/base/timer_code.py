@@ -43,7 +43,7 @@ def timer_code(properties: Mapping[str, str], store_ms: int) -> int | None:
         out_ms, asked = int(properties[TIMER_OUT_MS]), asked_ms(properties, store_ms)
     except (KeyError, ValueError):
         return None
-    latest = out_ms + SLOT_MS_MAX  # a rolled copy has a later store time, so its delay ends too late
+    latest = out_ms + SLOT_MS_MAX  # a rolled copy may have the whole delay, which then ends too late
     due_ms = latest if asked is None or asked > latest else asked if asked > out_ms else out_ms + 1
     kind = RECALL if TIMER_DEL_UNIQKEY in properties else ROLLED if TIMER_ROLL_TIMES in properties else TIMER
     return (CODE_MIN if due_ms < CODE_MIN else DUE_MS_MAX if due_ms > DUE_MS_MAX else due_ms) << KIND_BITS | kind

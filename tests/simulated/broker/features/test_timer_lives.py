@@ -166,3 +166,20 @@ async def test_a_recall_cancels_only_what_was_sent_before_it(autojump_clock: Moc
         await trio.sleep(30)
         (message,) = messages(lab.broker)
         assert (message.properties["try"], FIRST_OFFSET in message.properties) == ("second", False)
+
+
+@pytest.mark.parametrize("delay", [{"TIMER_DELAY_MS": "7000"}, {"TIMER_DELAY_SEC": "7"}, {"TIMER_DELAY_SEC": "7", "TIMER_DELAY_MS": "1,2"}])
+async def test_a_rolled_timer_keeps_its_time_and_the_delay_that_it_asked_for(autojump_clock, delay):
+    async with running(World(7)) as lab:
+        client = await lab.client()
+        await trio.sleep((1100 - lab.broker.now_ms() % 1000) / 1000)  # it is due early in its slot
+        due_ms = lab.broker.now_ms() + 7000
+        await client.send("T", b"x", delay)
+        for _ in range(2):
+            await trio.sleep(2.5)
+            lab.broker.timers.roll(lab.broker.store.max_phy)
+        await trio.sleep(5)
+        (message,) = messages(lab.broker)
+        assert message.properties["TIMER_ROLL_TIMES"] == "2"
+        assert due_ms <= message.store_ms < due_ms + 50
+        assert {name: value for name, value in message.properties.items() if "DELAY" in name} == delay

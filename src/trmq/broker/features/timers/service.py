@@ -44,7 +44,8 @@ from .admission import QUEUE, checked_ms, slot_ms, timer_request
 from .pending import Pending
 from .queue import PROGRESS_QUEUE, TimerQueue, decoded
 from .wheel import Checkpoint
-from .worker import BATCH_MAX, PRIVATE, TimerSink, Worker
+from .rolled_copies import PRIVATE
+from .worker import BATCH_MAX, TimerSink, Worker
 
 if TYPE_CHECKING:
     from trmq._kernel import TimerRules

@@ -22,7 +22,7 @@ from trmq.errors import DiskFull, MessageIllegal
 from trmq.log import StoreService
 from trmq.log.base.cold_reads import loaded, read_nowait
 from trmq.log.base.index_files import UNUSABLE
-from trmq.log.base.timer_code import SLOT_MS_MAX, names_a_date
+from trmq.log.base.timer_code import KIND_BITS, SLOT_MS_MAX, names_a_date, timer_code
 from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_ROLL_TIMES, TIMER_TOPIC, StoredMessage
 from trmq.wire.recall import CLOCK_AHEAD, FIRST_OFFSET, first_offset
 
@@ -31,6 +31,7 @@ from .eras import Era
 from .heap import BLOCK, TimerHeap
 from .pending import CANCELS_FOR_MS, Pending
 from .queue import OWED_MAX, PROGRESS_QUEUE, TimerQueue, decoded, owe
+from .rolled_copies import own_properties, with_remaining_delay
 
 logger = logging.getLogger("trmq.broker")
 
@@ -39,7 +40,6 @@ ROLL_AGE_MIN_S, ROLL_AGE_MAX_S = 600.0, 86_000.0
 """A timer is rolled at half the log's retention, within these limits. An Apache slave expects the copy of a long timer after a day."""
 OWED_RETRY_S = 10.0
 OLDEST_FRESH_S = 1.0
-PRIVATE = frozenset({FIRST_OFFSET, CLOCK_AHEAD})
 SMALL_STEP_MS = 1000
 """A correction up to this size is not worth a copy, or a clock of its own for a copy."""
 
@@ -58,11 +58,6 @@ class TimerSink:
     rolled: int = 0
     lost: int = 0
     """The record was gone or damaged, or its topic was deleted."""
-
-
-def _own_properties(message: StoredMessage) -> Mapping[str, str]:
-    found = message.properties
-    return found if PRIVATE.isdisjoint(found) else {name: value for name, value in found.items() if name not in PRIVATE}
 
 
 class Worker:
@@ -164,7 +159,7 @@ class Worker:
             outlet.cancelled += 1
             return
         try:
-            delivered = outlet.real_topics.deliver(message, _own_properties(message))
+            delivered = outlet.real_topics.deliver(message, own_properties(message.properties))
         except (DiskFull, *UNUSABLE) as error:  # the batch must go on to its progress, or each attempt would repeat its first copies
             owe(self._pending, message.queue_offset, error)
         else:
@@ -250,13 +245,19 @@ class Worker:
     def _has_stepped(self, era: Era) -> bool:
         return abs(self._pending.eras.lead_ms(era)) > SMALL_STEP_MS
 
-    def _clock_of_copy(self, message: StoredMessage) -> dict[str, str]:
-        """Under the present clock, the copy would be early or late. Its own store time makes it due anywhere in its slot."""
+    def _properties_that_keep_the_time(self, message: StoredMessage) -> Mapping[str, str]:
+        """The properties of a copy that is due when the message is."""
         eras = self._pending.eras
-        if not self._has_stepped(era := eras.at(message.queue_offset, message.queue_offset + 1)[0]):
-            return {}
-        self._pending.progress.own_clocks_below = self._queue.next_offset() + 1
-        return {CLOCK_AHEAD: str(eras.lead_ms(era) - (0 if era.ahead_ms else SLOT_MS_MAX))}
+        era, _ = eras.at(message.queue_offset, message.queue_offset + 1)
+        own = own_properties(message.properties)
+        if self._has_stepped(era):
+            # Under the present clock, the copy would be early or late. Its own store time makes it due anywhere in its slot.
+            self._pending.progress.own_clocks_below = self._queue.next_offset() + 1
+            return {**own, CLOCK_AHEAD: str(eras.lead_ms(era) - (0 if era.ahead_ms else SLOT_MS_MAX))}
+        code = timer_code(message.properties, message.store_ms)
+        if code is None or names_a_date(own):
+            return own
+        return with_remaining_delay(own, (code >> KIND_BITS) - eras.now_ms(era))
 
     async def _redate(self) -> bool:
         """After a correction, copy a batch of the timers that name a date, so that they follow the corrected clock. Each copy cancels its
@@ -278,25 +279,25 @@ class Worker:
                         break
             progress.redated_below = end
             if dated:
-                await self.write([partial(self._put_copy, message, {}) for message in dated])
+                await self.write([partial(self._put_copy, message, own_properties(message.properties)) for message in dated])
             return True
         return False
 
     def _put_again(self, message: StoredMessage) -> None:
-        self._put_copy(message, self._clock_of_copy(message))
+        self._put_copy(message, self._properties_that_keep_the_time(message))
 
-    def _put_copy(self, message: StoredMessage, clock: Mapping[str, str]) -> None:
+    def _put_copy(self, message: StoredMessage, properties: Mapping[str, str]) -> None:
         if self._outlet.real_topics.was_deleted(message):
             self._outlet.lost += TIMER_DEL_UNIQKEY not in message.properties
             return
         times = message.properties.get(TIMER_ROLL_TIMES, "")
-        properties = {**_own_properties(message), TIMER_ROLL_TIMES: str(int(times) + 1 if times.isdecimal() else 1)}
+        rolls = {TIMER_ROLL_TIMES: str(int(times) + 1 if times.isdecimal() else 1)}
         self._store.look_at_clock()
         first = {} if (offset := first_offset(message)) is None else {FIRST_OFFSET: str(offset)}
         try:
-            self._outlet.put(PutRequest.copy_of(message, TIMER_TOPIC, QUEUE, {**properties, **first, **clock}))
-        except MessageIllegal:  # the properties have no room for it
-            self._outlet.put(PutRequest.copy_of(message, TIMER_TOPIC, QUEUE, properties))
+            self._outlet.put(PutRequest.copy_of(message, TIMER_TOPIC, QUEUE, {**properties, **rolls, **first}))
+        except MessageIllegal:  # the properties have no room for the private ones
+            self._outlet.put(PutRequest.copy_of(message, TIMER_TOPIC, QUEUE, {**own_properties(properties), **rolls}))
         self._outlet.rolled += 1
 
     # --- the log

@@ -16,7 +16,7 @@ from trmq.broker.features.lite.service import LiteTopics
 from trmq.broker.features.pop.service import Pops
 from trmq.broker.features.timers.admission import QUEUE, slot_ms
 from trmq.broker.features.timers.service import TimerService
-from trmq.broker.features.timers.worker import PRIVATE
+from trmq.broker.features.timers.rolled_copies import own_properties
 from trmq.broker.features.transactions.ledger import State
 from trmq.broker.features.transactions.recovery import FOR_EVER
 from trmq.broker.features.transactions.service import Transactions
@@ -129,8 +129,11 @@ def _take(broker: Resending, message: StoredMessage, queue_count: int, tail_star
         return STORED
     broker.topics.adopt(topic, max(1, queue_count))
     queue_id = RealTopics(broker.topics, broker.deleted, broker.put).read_queue(topic, queue_id)
-    dropped = OF_A_COPY if is_half else PRIVATE
-    request = PutRequest.copy_of(message, topic, queue_id, {key: value for key, value in message.properties.items() if key not in dropped})
+    if is_half:
+        properties = {key: value for key, value in message.properties.items() if key not in OF_A_COPY}
+    else:
+        properties = dict(own_properties(message.properties))
+    request = PutRequest.copy_of(message, topic, queue_id, properties)
     if _is_pop_retry(topic):  # the group's offset there may have been lost too
         group, _, origin = topic.removeprefix(names.RETRY_PREFIX).partition("+")
         broker.pops.check()
