@@ -173,7 +173,9 @@ class OffsetTable(Table):
         self._now_ms = now_ms
         self.elects = elects
         self.on_back: Callable[[str, str, int, int], None] = lambda group, topic, queue_id, offset: None
-        """Called when a commit or a clone has lowered an offset."""
+        """Called when a commit or a clone has lowered an offset, and for each reset."""
+        self.on_first: Callable[[str, str, int], None] = lambda group, topic, queue_id: None
+        """Called when a commit or a clone gives a group its first offset in a queue."""
         self._lowered: dict[str, set[int]] = {}
         """The keys and queue ids that `end_with` has changed, and that this broker has not written into the log."""
         self._soon = soon
@@ -251,6 +253,7 @@ class OffsetTable(Table):
                 queues = self.table[key] = {}
             # If a crash lost this first offset, the group would start at the queue's end, and skip what arrived meanwhile.
             self._soon()
+            self.on_first(group, topic, queue_id)
         if before != offset:
             queues[queue_id] = offset
             self.changed(key, before is not None and offset > before)
@@ -472,6 +475,8 @@ class OffsetTable(Table):
         self.note_rewind(key)
         self._moved(key, moved)
         self._soon()
+        for queue_id, offset in moved.items():
+            self.on_back(group, topic, queue_id, offset)
 
     def reserve_room(self, group: str, topic: str, queues: dict[int, int]) -> bool:
         """Reserve room for these offsets. Returns False if the table is full."""
@@ -584,6 +589,8 @@ class OffsetTable(Table):
             self.note_rewind(key)
             for queue_id in [queue_id for queue_id, offset in queues.items() if offset < former.get(queue_id, 0)]:
                 self.on_back(target, topic, queue_id, queues[queue_id])
+            for queue_id in queues.keys() - former.keys():
+                self.on_first(target, topic, queue_id)
             return True
         return not queues
 

@@ -202,6 +202,37 @@ async def test_earlier_acks_and_handles_do_not_count_after_a_new_beginning(autoj
         assert seen(await pop(await lab.client())) == everything
 
 
+async def test_a_new_group_that_commits_first_gets_what_its_deleted_namesake_has_acked(autojump_clock):
+    async with running(World(3)) as lab:
+        client = await lab.client()
+        await fill(client, 4)
+        await ack(client, (await pop(client))[2])
+        await delete_group(client)
+        await client.heartbeat("g")
+        fields = {"consumerGroup": "g", "topic": "T", "queueId": "0", "commitOffset": "1"}
+        assert (await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, fields)).code == 0
+        assert seen(await pop(client)) == [(1, 0), (2, 0), (3, 0)]
+
+
+@pytest.mark.parametrize(("resets_again", "expected"), [(False, [2, 3]), (True, [0, 1, 2, 3])])
+async def test_a_reset_that_a_pop_has_followed_is_not_repeated_after_a_kill(autojump_clock, resets_again, expected):
+    world = World(3)
+    async with running(world) as lab:
+        client = await lab.client()
+        await fill(client, 4)
+        await pop(client)
+        await reset(client)
+        await trio.sleep(1)
+        for one in await pop(client, maxMsgNums=2):
+            assert await ack(client, one) == 0
+        if resets_again:
+            await reset(client)
+            await trio.sleep(1)
+        world.host("broker").crash("kill")
+    async with running(world) as lab:
+        assert [number for number, _ in seen(await pop(await lab.client()))] == expected
+
+
 async def test_a_commit_by_another_consumer_moves_the_group(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client = await lab.client()

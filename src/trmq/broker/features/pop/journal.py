@@ -32,6 +32,7 @@ from trmq.common.record import decode_records
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, Unreadable
 from trmq.host import WouldBlock
 from trmq.log import Store
+from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import RETRY_PREFIX
 from trmq.runtime.signals import paced
@@ -81,6 +82,8 @@ class Span(msgspec.Struct, array_like=True, gc=False):
     end: int
     lent: list[InFlight] = []
     anew: bool = False
+    rewound_ms: int = 0
+    """With `anew`: when the group was last reset or moved back (`OffsetTable.rewound`). It tells one reset from the next."""
 
 
 _encode = msgspec.json.Encoder().encode
@@ -171,6 +174,18 @@ class Journal:
             self.deferred.clear()
         return None
 
+    def notice_refusals(self) -> None:
+        """Count a gap if a full disk has refused the last records. Raises `WouldBlock` or one of `UNUSABLE`.
+
+        Otherwise only the next `append` notices that. A snapshot without spans would begin beyond the queue's end, and a reader would
+        skip the next records.
+        """
+        queue = read_nowait(self._store.disk, partial(self._store.find_queue, self.topic, QUEUE_ID))
+        end = 0 if queue is None else queue.next_offset
+        if end != self.end:
+            self.gaps += 1
+            self.end = end
+
     def _append_each_deferred(self) -> None:
         rest, self.deferred = self.deferred, []
         try:
@@ -201,8 +216,12 @@ class Replay:
         self.dropped_kept = False
         self.holders: set[tuple[str, int]] = set()
         """Each group and holder that a lease of the journal names."""
+        self._begun_after_rewind: set[Place] = set()
+        self.popped_after_rewind: set[Place] = set()
+        """A pop has followed the group's last reset here. If the table has that as pending, the master died before it saved the table."""
         self._found: dict[Place, Progress] = {}
         self._first_phy: dict[tuple[str, int], int] = {}
+        self._min_offset: dict[tuple[str, int], int] = {}
 
     async def read(self, topic: str, end: int) -> dict[Place, Progress]:
         store, offset = self._store, self._offsets.query(READER, topic, QUEUE_ID) or 0
@@ -232,6 +251,7 @@ class Replay:
             queue = await must_read(self._store.disk, partial(self._store.queue, *key))
             if queue is not None and (first := await must_read(self._store.disk, partial(queue.unit, queue.min_offset))):
                 self._first_phy[key] = first[0]
+                self._min_offset[key] = queue.min_offset
         return self._first_phy[key]
 
     def _opens_resends(self, one: Span, phy: int) -> bool:
@@ -244,15 +264,20 @@ class Replay:
         place = one.place
         if self._deleted.covers(GROUP + place.group, phy):
             return
-        if self._on_slave and store_ms <= self._offsets.rewound.get(f"{place.topic}@{place.group}", -1):
+        rewound_ms = self._offsets.rewound.get(f"{place.topic}@{place.group}", -1)
+        if self._on_slave and store_ms <= rewound_ms:
             return  # the group was reset since. Only the master knows that the reset is pending, and this span would undo it.
+        if one.anew and one.rewound_ms == rewound_ms:
+            self._begun_after_rewind.add(place)
+        if one.lent and place in self._begun_after_rewind:
+            self.popped_after_rewind.add(place)
         progress = self._found.get(place)
         if progress is None or one.anew:
             start = one.start if one.anew else self._offsets.query(*place)
             if start is None:
                 return
             progress = self._found[place] = Progress(place, start)
-        if one.start > progress.next:
+        if self._follows_a_gap(one, progress):
             return
         leases, covered = progress.leases, range(one.start, one.end)
         for offset in covered if len(covered) <= len(leases) else [offset for offset in leases if offset in covered]:
@@ -265,6 +290,11 @@ class Replay:
             lease = lent.lease(self._now + (lent.left_ms - passed_ms) / 1000, may_be_kept=self._keeps(lent))
             leases.update(dict.fromkeys(lent.offsets, lease))
         progress.next = max(progress.next, one.end)
+
+    def _follows_a_gap(self, one: Span, progress: Progress) -> bool:
+        """Whether the journal lacks offsets before this span. Expired ones do not count, but a slave's master may still have them."""
+        expired_below = 0 if self._on_slave else self._min_offset.get((one.place.topic, one.place.queue_id), 0)
+        return one.start > max(progress.next, expired_below)
 
     def _complete(self, progress: Progress) -> None:
         """The consumer offset may be newer than the journal: pull consumers and tools move it too."""

@@ -117,6 +117,7 @@ class Pops(Feature):
         """When this broker last ceased to stand in."""
         self._lacks_master: Callable[[], bool] = lambda: False
         self.offsets.on_back = self._moved_back
+        self.offsets.on_first = self._drop_former_progress
 
     # --- for requests
 
@@ -206,7 +207,7 @@ class Pops(Feature):
             return known
         start = min(stored, queue.index.max_offset)
         if not self.broker.is_slave:
-            self.journal.append([Span(place, start, start, anew=True)])
+            self.journal.append([self._beginning(place, start)])
             self.batcher.commit_soon()
         self.table.drop(place)
         offsets.take_reset(*place)
@@ -217,8 +218,12 @@ class Pops(Feature):
         """Start the `Progress` of a group that has none in this queue."""
         if not self.offsets.commit(*place, start):
             raise RemoteProtocolError("there is no room for more consumer offsets: delete unused groups", ResponseCode.SYSTEM_BUSY)
-        self.note([Span(place, start, start, anew=True)])
+        self.note([self._beginning(place, start)])
         return self._add(Progress(place, start, queue.number))
+
+    def _beginning(self, place: Place, start: int) -> Span:
+        rewound_ms = self.offsets.rewound.get(f"{place.topic}@{place.group}", 0)
+        return Span(place, start, start, anew=True, rewound_ms=rewound_ms)
 
     def times_max(self, group: str) -> int:
         return self.retries.times_max(group)
@@ -321,7 +326,11 @@ class Pops(Feature):
             if self._lowered is not None:
                 self._lowered.add(place)
         elif self._serving or self._lowered is not None:
-            self.note([Span(place, offset, offset, anew=True)])
+            self.note([self._beginning(place, offset)])
+
+    def _drop_former_progress(self, group: str, topic: str, queue_id: int) -> None:
+        """A group gets its first offset. If a deleted group had its name, it must not skip the messages that that one has acked."""
+        self.table.drop(Place(group, topic, queue_id))
 
     def _is_void(self, place: Place, phy: int) -> bool:
         return self.deleted.covers(GROUP + place.group, phy) or self.deleted.covers(place.topic, phy) or self.offsets.reset_pending(*place)
@@ -412,8 +421,10 @@ class Pops(Feature):
             if self.broker.is_slave and not self._lacks_master():  # the master is back, and its offsets may be newer than the journal
                 break
             queue = self.store.find_queue(place.topic, place.queue_id)
+            if place in replay.popped_after_rewind and not self.broker.is_slave:
+                self.offsets.take_reset(*place)
             if place in lowered and (offset := self.offsets.query(*place)) is not None:
-                self.note([Span(place, offset, offset, anew=True)])
+                self.note([self._beginning(place, offset)])
             elif queue is not None and progress.next <= queue.next_offset and self.offsets.commit(*place, progress.floor):
                 progress.number, progress.committed = queue.number, progress.floor
                 self._add(progress)
@@ -558,13 +569,14 @@ class Pops(Feature):
             if not progress.leases:
                 self._changed.set()
             for part, one in enumerate(restated(progress, trio.current_time), 1):
-                if self.table.get(progress.place) is not progress:
+                if self.table.get(progress.place) is not progress or self.offsets.reset_pending(*progress.place):
                     break
                 self.journal.append([one])
                 if not part % 16:
                     await self._commit()
         self.decisions = Decisions()  # their consumers may be gone, and their cursors keep dropped leases in memory
         await self._commit()
+        self.journal.notice_refusals()
 
     async def _commit(self) -> None:
         await self.batcher.commit()
