@@ -66,6 +66,8 @@ HELD_S = 10.0
 """With a slow disk, the operating system may block a write and the previous write for this long."""
 RECOVERS_S = 200.0
 """Mostly a few seconds. A master waits longest if the name servers still list an interim master that lost power (P-RT-8)."""
+SPARES_S = 60.0
+"""A master counts a silent slave as in sync until it closes its connection, after haHousekeepingInterval."""
 
 ROUNDING_S = 1e-6
 TIMEOUTS = ("FLUSH_SLAVE_TIMEOUT", "FLUSH_DISK_TIMEOUT")
@@ -128,6 +130,16 @@ class WaitSeen(FeatureEvent):
 
     end: int
     waits: bool
+
+
+@history_event
+class ServedWithoutSlave(FeatureEvent):
+    """A whole group's quorum could do without one slave, and that slave got a `fault` that stayed. After `seconds`, a send had got SEND_OK,
+    and a consumer had got its message."""
+
+    slave: str
+    fault: str
+    seconds: float
 
 
 class Reports:
@@ -722,6 +734,21 @@ def waiting_requests_are_known(history: History) -> Witnesses:
             unanswered.pop(one.id, None)
         elif isinstance(one, WaitSeen):
             yield one, one.waits == any(end <= one.end for end in unanswered.values())
+
+
+@clause(
+    "P-ACK-17",
+    "While one slave stays dead, paused, cut off or slow, a SYNC_MASTER whose quorum can do without it gives SEND_OK and delivers the "
+    f"message within {SPARES_S:g} s. That holds for two copies of three, and for enableAutoInSyncReplicas.",
+    source=NEED,
+    kind="eventually",
+    mutants=("the_quorum_is_never_lowered",),
+    upstream="not compared",
+    modes=SYNC_PAIR,
+    faults=("kill", "pause", "cut", "link"),
+)
+def a_spare_slave_is_not_missed(history: History) -> Witnesses:
+    return ((one, one.seconds <= SPARES_S) for one in history.all(ServedWithoutSlave))
 
 
 @reachable(

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
 from property.machine import SEEDS, SimulatedMachine, among
+from property.settings import SETTINGS
 from simulated.failover.sites.two_sites import SILENCE_S, two_sites
 from trmq_specs import SITES
 
@@ -30,9 +31,9 @@ class StandbySite(SimulatedMachine):
     IN_THE_END = {"A switch finishes, and loses only what it tells and sends again": ("P-SITE-2", "P-SITE-3")}
     CLAUSES = (*SITES, "P-EL-3", "P-HEAL-1")
 
-    @initialize(seed=SEEDS, standbys=st.sampled_from([3, 1]), sync_flush=st.sampled_from([True, False]))
-    def start(self, seed, standbys, sync_flush):
-        self.group = self.boot(seed, two_sites(seed, standbys=standbys, sync_flush=sync_flush))
+    @initialize(seed=SEEDS, standbys=st.sampled_from([3, 1]), sync_flush=st.sampled_from([True, False]), settings=SETTINGS)
+    def start(self, seed, standbys, sync_flush, settings=None):
+        self.group = self.boot(seed, two_sites(seed, standbys=standbys, sync_flush=sync_flush, **(settings or {})))
         self.bed = self.group.bed
         self.repairs = 0
 

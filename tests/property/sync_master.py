@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, consumes, initialize, precondition, rule
 
 from property.machine import SEEDS, SimulatedMachine, among
-from property.settings import SETTINGS
+from property.settings import LASTING, SETTINGS
 from trmq_lab.cluster import running
 from trmq_lab.manual_group import ManualGroup
 from trmq_lab.verbs.lasting import LastingFaults
@@ -31,6 +31,7 @@ QUORUMS = {
     "three, else two": {"groups": {"a": 2}, "in_sync_replicas": "3", "enable_auto_in_sync_replicas": True, "min_in_sync_replicas": 2},
 }
 """The copies that SEND_OK needs. "never alone" refuses sends without a slave in sync. "else two" asks for less while one slave is away."""
+HAVE_A_SPARE_SLAVE = "two of three", "three, else two"
 WINDOW = {"duplicate_window_keys": 1000, "duplicate_window_ms": 3_600_000}
 """A broker with a window remembers the keys of its latest messages, and answers a retry with the place of the first copy."""
 PARTITIONS = st.sampled_from(["cut", "one-way", "reset", "slow"])
@@ -51,7 +52,7 @@ class SyncMaster(SimulatedMachine):
         "No acknowledged message is lost while one promised copy is left": ("P-LOSS-1",),
         "Only a retry makes a duplicate": ("P-DUP-1",),
         "Each send is answered in time": ("P-ACK-4",),
-        "The slaves catch up, and sends succeed again": ("P-HA-5", "P-ACK-12"),
+        "The slaves catch up, and sends succeed again, also while a spare slave stays away": ("P-HA-5", "P-ACK-12", "P-ACK-17"),
         "The consumer gets every message": ("P-HIS-8",),
     }
     CLAUSES = CLUSTER  # the teardown also checks every other clause about clusters
@@ -68,12 +69,14 @@ class SyncMaster(SimulatedMachine):
         window=among(lambda self: self.WINDOWS),
         consumer=st.booleans(),
         settings=SETTINGS,
+        lasting=LASTING,
     )
-    def start(self, seed, quorum, flush, window, consumer, settings=None):
+    def start(self, seed, quorum, flush, window, consumer, settings=None, lasting=None):
         keys = QUORUMS[quorum] | (WINDOW if window else {}) | (settings or {})
         self.cluster = self.boot(seed, running(seed, sync=True, flush=flush, **keys))
         self.group, self.lasting = ManualGroup(self.cluster), LastingFaults(self.cluster)
         self.has_lost_a_disk = False
+        self.last_fault = lasting if quorum in HAVE_A_SPARE_SLAVE else None
         self.run(self.cluster.create_topic)
         self.run(partial(self.cluster.clients.producer, repeats=self.REPEATS))
         if consumer:
@@ -163,6 +166,9 @@ class SyncMaster(SimulatedMachine):
         await self.group.promote_a_slave_that_is_ahead()
         if not self.group.needs_repair():
             await self.cluster.clients.send_until_ok()
+            if self.last_fault:
+                await self.lasting.outlast(self.cluster.random.choice(self.group.slaves), self.last_fault)
+                await self.group.start_all()
         await self.cluster.settle(16)
         await self.cluster.finish()
 

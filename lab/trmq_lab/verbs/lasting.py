@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 from typing import Literal
 
 import trio
 
 from trmq_lab.cluster import Cluster
 from trmq_lab.testbed.in_force import Fault, InForce
-from trmq_specs.history import FaultsHealed
+from trmq_specs.ack import SPARES_S, ServedWithoutSlave
+from trmq_specs.history import FaultsHealed, MessageHandled
 
 Partition = Literal["cut", "one-way", "reset", "slow"]
 """Bytes wait in both directions; they wait in one; the connections break and no new one opens; each piece takes `SLOW_LINK_S`."""
 Hindrance = Literal["pause", "write-fails", "slow-disk", "sync-fails"]
+Lasting = Literal["dead", "cut off", "paused", "slow"]
 SLOW_LINK_S, SLOW_SYNC_S = 0.5, 4.0
 
 
@@ -47,6 +50,35 @@ class LastingFaults:
         else:
             cluster.sync_fails(node)
         return self._in_force.begin(Fault(how, (node,), partial(self._repair_disk, node)))
+
+    async def outlast(self, slave: str, fault: Lasting) -> None:
+        """Give this slave a fault, and send until a consumer has got a message with SEND_OK. Only then does the fault end (P-ACK-17)."""
+        cluster = self._cluster
+        if not cluster.clients.consuming:
+            await cluster.nursery.start(cluster.clients.consume, "consumer")
+        if fault == "dead":
+            cluster.kill(slave)
+        elif fault == "paused":
+            self.hinder(slave, "pause")
+        else:
+            for master in cluster.masters.values():
+                self.partition(slave, master, "cut" if fault == "cut off" else "slow")
+        began = trio.current_time()
+        with trio.move_on_after(SPARES_S) as patience:
+            await self._send_until_delivered()
+        cluster.note(ServedWithoutSlave(slave, fault, inf if patience.cancelled_caught else trio.current_time() - began))
+        self.mend_all()
+
+    async def _send_until_delivered(self) -> None:
+        cluster = self._cluster
+        first_event = len(cluster.events)
+        acknowledged = set[str]()
+        while not any(isinstance(one, MessageHandled) and one.id in acknowledged for one in cluster.events[first_event:]):
+            with trio.CancelScope(shield=True):  # each send must have an outcome in the history
+                id = await cluster.clients.send()
+            if cluster.clients.outcomes[id].status == "OK":
+                acknowledged.add(id)
+            await trio.sleep(1)
 
     def _resume(self, node: str) -> None:
         if self._cluster.world.hosts[node].paused:  # a crash or a promotion also ends a pause

@@ -116,11 +116,14 @@ class JobsEnded(FeatureEvent):
 @event
 class MasterWasAway(FeatureEvent):
     """The master of a manual group was killed at `since`, and is about to start again. Its slave had copied everything, and was up.
-    `group` is not orderly. Its first member started after the kill, and has worked on each message that it got."""
+    `group` is not orderly. Its first member started after the kill, and has worked on each message that it got.
+
+    With `may_lack_older`, the group starts at the slave's first message, and retention has removed earlier ones."""
 
     at: float
     since: float
     group: str
+    may_lack_older: bool = False
 
 
 class Jobs:
@@ -253,7 +256,8 @@ def orderly_pops_keep_the_order(history: History) -> Witnesses:
 
 @clause(
     "P-POP-6",
-    "While the killed master of a manual group is away, its slave gives a group that is not orderly its messages within 10 s.",
+    "While the killed master of a manual group is away, its slave gives a group that is not orderly its messages within 10 s. "
+    "Exception: the group would start at the slave's first message after retention has removed older ones, which the master may still have.",
     source=POP,
     kind="eventually",
     mutants=("a_slave_serves_no_pops",),
@@ -263,7 +267,7 @@ def orderly_pops_keep_the_order(history: History) -> Witnesses:
 )
 def a_slave_serves_pops(history: History) -> Witnesses:
     for away, jobs in steps(history):
-        if isinstance(away, MasterWasAway) and away.at >= away.since + BY_SLAVE_S:
+        if isinstance(away, MasterWasAway) and away.at >= away.since + BY_SLAVE_S and not away.may_lack_older:
             yield from (((away.group, sent), (away.group, sent.id) in jobs.done) for sent in jobs.sent if sent.at < away.since)
 
 

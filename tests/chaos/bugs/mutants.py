@@ -57,6 +57,12 @@ def lowered_to_one(patch: Patch) -> None:
     patch.setattr(quorum, "lowered", lambda need, in_sync, minimum: 1)
 
 
+@bug("P-ACK-17", stories=("a_spare_slave_stays_away",))
+def the_quorum_is_never_lowered(patch: Patch) -> None:
+    """enableAutoInSyncReplicas has no effect."""
+    patch.setattr(quorum, "lowered", lambda need, in_sync, minimum: need)
+
+
 @bug("P-ACK-7", stories=("not_enough_in_sync",))
 def gap_ignored(patch: Patch) -> None:
     patch.setattr(Replicas, "in_sync", lambda self, max_phy, gap: 1 + self.present)

@@ -16,6 +16,7 @@ from property.decisions.pair import Pair
 from property.decisions.repeating_producer import RepeatingProducer
 from trmq_lab.cluster import Cluster, Flush
 from trmq_lab.testbed.settings import SEGMENT
+from trmq_lab.verbs.lasting import Lasting, LastingFaults
 from trmq_specs.history import BrokerStarted, History
 
 __all__ = ["SCENARIOS"]
@@ -183,6 +184,19 @@ def ack_is_lost_in_one_group(seed: str, patient: bool) -> Iterator[History]:
         await lab.finish()
 
     yield cluster({"a": 1}, story, seed, patient, sync=True)
+
+
+@scenario
+def a_spare_slave_stays_away(seed: str, patient: bool) -> Iterator[History]:
+    """A master asks for three copies, else two. One slave stays dead or cut off."""
+    for fault in ("dead", "cut off"):
+
+        async def story(lab: Cluster, fault: Lasting = fault) -> None:
+            await lab.create_topic()
+            await LastingFaults(lab).outlast("a2", fault)
+
+        quorum = {"in_sync_replicas": "3", "enable_auto_in_sync_replicas": True, "min_in_sync_replicas": 2}
+        yield cluster({"a": 2}, story, f"{seed}/{fault}", patient, sync=True, **quorum)
 
 
 @scenario

@@ -118,11 +118,12 @@ class BrokerPair(SimulatedMachine):
             await client.send("Other", bytes(self.broker.store.log.segment_size * 2 // 3))
 
     async def expire_the_log(self):
-        """All files of the master's log become old. Retention takes those that nothing needs any more."""
+        """All files of the log become old. Retention takes those that nothing needs any more."""
         await self.begin_a_new_file()
         await self.secure()
         later_ms = self.broker.now_ms() + (self.broker.config.file_reserved_time + 1) * 3_600_000
-        await self.broker.store_service.cleaner.clean(later_ms, due=True)
+        for node in self.nodes:
+            await self.lab.brokers[node].store_service.cleaner.clean(later_ms, due=True)
 
     # --- the slave
 

@@ -19,12 +19,14 @@ from simulated.broker.timed import messages
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import UpdateConsumerOffset
 from trmq_specs.delivery import QUIET_S
+from trmq_specs.healing import SAVED_S, MasterShowedOffset, SlaveTookCommit
 from trmq_specs.healthy_day import PlannedChange
 from trmq_specs.history import ConsumerJoined, FinalRead, History, SendAnswered
 
 WHO = st.one_of(st.just(list(KINDS)), st.lists(st.sampled_from(list(KINDS)), min_size=1, max_size=4, unique=True))
 STORED = st.sampled_from([6, 0, 1, 3])
 AFTER_A_LOSS = [(), ("the former master returns",), ("new members read",), ("the former master returns", "new members read")]
+AFTER_AN_ABSENCE = ["returns", "returns after the slave's restart", "is replaced", "returns, and resets the groups"]
 ALL = 100
 COPIES_S = 11
 """A slave copies its master's offsets within this time, and each broker saves them."""
@@ -33,8 +35,8 @@ PULLS_MAX = 6
 
 class Offsets(BrokerPair):
     ALWAYS = {"Between two faults, no consumer is moved or gets a message again": ("P-DAY-1", "P-DAY-3")}
-    IN_THE_END = {"No consumer skips a message": ("P-ALO-1",)}
-    CLAUSES = ("P-DAY-1", "P-DAY-3", "P-ALO-1")
+    IN_THE_END = {"No consumer skips a message": ("P-ALO-1",), "A commit at a slave reaches its master": ("P-HEAL-3",)}
+    CLAUSES = ("P-DAY-1", "P-DAY-3", "P-ALO-1", "P-HEAL-3")
 
     @initialize(
         seed=SEEDS, has_slave=st.sampled_from([True, True, False]), read=st.sampled_from([2, ALL]), ends_with_a_change=st.booleans()
@@ -177,28 +179,37 @@ class Offsets(BrokerPair):
         self.run(lose)
 
     @precondition(lambda self: self.slave)
-    @rule(who=WHO, most=st.sampled_from([2, ALL]), ending=st.sampled_from(["returns", "is replaced", "returns, and resets the groups"]))
+    @rule(who=WHO, most=st.sampled_from([2, ALL]), ending=st.sampled_from(AFTER_AN_ABSENCE))
     def read_without_a_master(self, who, most, ending):
         """The slave owes these commits to its master."""
 
         async def read():
+            await self.store(2)
             await self.catch_up()
             self.end_days()
             await self.disconnect_all()
             await self.stop_broker(self.master, "kill")
+            before = self.offsets_at(self.slave)
             await self.let_read(who, self.slave, most, commits=True)
+            owed = {group: offset for group, offset in self.offsets_at(self.slave).items() if offset > before.get(group, 0)}
             await self.disconnect_all()
             if ending == "is replaced":
                 await self.promote_the_slave()
                 return
-            if ending == "returns":
-                await self.start_broker(self.master)
-            else:
+            if ending == "returns after the slave's restart":
+                await trio.sleep(SAVED_S)
+                await self.restart(self.slave, "kill")
+            if ending == "returns, and resets the groups":
                 await self.stop_broker(self.slave, "close")
                 await self.start_broker(self.master)
                 await self.reset([group for group in who if not KINDS[group].keeps_its_offset])
+                owed.clear()
+            else:
+                await self.start_broker(self.master)
             await self.catch_up()
             await trio.sleep(COPIES_S)
+            for group, offset in owed.items():
+                self.record += [SlaveTookCommit(offset, SAVED_S), MasterShowedOffset(self.offsets_at(self.master).get(group))]
 
         self.run(read)
 
@@ -215,6 +226,10 @@ class Offsets(BrokerPair):
         self.record.append(FinalRead(tuple(one.body.decode() for one in messages(self.broker)), at=trio.current_time() + QUIET_S + 1))
 
     # --- helpers
+
+    def offsets_at(self, node):
+        table = self.lab.brokers[node].offsets
+        return {group: offset for group in KINDS if (offset := table.query(group, "T", 0)) is not None}
 
     async def store(self, many):
         client = await self.connect()

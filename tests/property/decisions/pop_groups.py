@@ -80,10 +80,13 @@ class PopGroup:
 
     def _keep(self, popped):
         """The attempt has failed, unless a later step acks the message."""
-        began = HandlerBegan("member", self.label, self.is_orderly, _id_of(popped), ("a", popped.handle.queue_id), trio.current_time())
-        self.machine.events.append(HandlerEnded(began, "failure", began.at))
+        self._note_failure(popped)
         if not self.is_orderly:
             self.kept.append(popped)
+
+    def _note_failure(self, popped):
+        began = HandlerBegan("member", self.label, self.is_orderly, _id_of(popped), ("a", popped.handle.queue_id), trio.current_time())
+        self.machine.events.append(HandlerEnded(began, "failure", began.at))
 
     async def finish(self, popped):
         """Do the work, and ack the message. The ack counts as confirmed only if the next master will have it."""
@@ -95,6 +98,7 @@ class PopGroup:
                 self.note(JobAcked, id)
             else:
                 self.unsure_acks.append(id)
+                self._note_failure(popped)  # for a master that lacks the ack, this attempt has failed
 
     async def extend(self, at, invisible_s):
         popped = self.kept[at]

@@ -62,6 +62,7 @@ class Pops(BrokerPair):
         self.sent = set()
         self.calm = 1
         self.records_acks = True
+        self.has_expired = False
         self.groups = {}
         self.run(self.begin_term)
         for name in PLAIN, ORDERLY:
@@ -134,8 +135,9 @@ class Pops(BrokerPair):
                 await self.create_group(name)
             for queue_id in () if how == "a new group" else QUEUE_IDS:
                 starts[queue_id] = start = self.offset_behind(queue_id, share)
-                if how == "a lower commit" and start < stored[queue_id]:
-                    await self.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset(name, "T", queue_id, start))
+                takes_commits = not self.broker.offsets.reset_pending(name, "T", queue_id)
+                if how == "a lower commit" and takes_commits and start < stored[queue_id]:
+                    await self.commit(name, queue_id, start)
                 else:
                     fields = {"topic": "T", "group": name, "timestamp": "-1", "isForce": "true", "queueId": str(queue_id)}
                     await self.ask(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, fields | {"offset": str(start)})
@@ -152,7 +154,7 @@ class Pops(BrokerPair):
         async def commit():
             middle = self.offset_behind(queue_id, 0.5)
             if middle > self.stored_offsets(name)[queue_id]:
-                await self.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset(name, "T", queue_id, middle))
+                await self.commit(name, queue_id, middle)
                 self.groups[name].waive(self.below({queue_id: middle}))
                 await self.groups[name].take(["keep"], invisible_s=1)
 
@@ -167,6 +169,8 @@ class Pops(BrokerPair):
             self.places.clear()
             if how == "the log expires":
                 await self.expire_the_log()
+                self.has_expired = True
+                self.pop_fields = self.pop_fields | {"initMode": FROM_FIRST}  # the queues are not young any more
             else:
                 await self.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
             self.calm += 1
@@ -244,7 +248,7 @@ class Pops(BrokerPair):
             for _ in range(len(self.sent) // 32 + 2):
                 await late.take(["ack"] * 32, INVISIBLE_MAX_S)
             await trio.sleep_until(since + BY_SLAVE_S)
-            self.events.append(MasterWasAway(trio.current_time(), since, late.label))
+            self.events.append(MasterWasAway(trio.current_time(), since, late.label, may_lack_older=self.has_expired))
             await self.groups[PLAIN].take(work, invisible_s=5)
             await self.start_broker(self.master)
             await self.begin_term_after_a_loss()
@@ -272,6 +276,12 @@ class Pops(BrokerPair):
     async def ask(self, code, fields, body=b""):
         answer = await self.client.ask(code, fields, body)
         assert not answer.code, answer.remark
+
+    async def commit(self, name, queue_id, offset):
+        """After a loss, the broker refuses the first commit of an offset that may be of the lost messages."""
+        header = UpdateConsumerOffset(name, "T", queue_id, offset)
+        if (await self.client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, header)).code:
+            await self.ask(RequestCode.UPDATE_CONSUMER_OFFSET, header)
 
     async def create_group(self, name):
         settings = encode_body(SubscriptionGroupConfig(name, retry_max_times=self.retries_max))

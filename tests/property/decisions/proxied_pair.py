@@ -97,6 +97,8 @@ class ProxiedPair(BrokerPair):
             link.from_client(link.request("send", code, header, body, ids=ids)[1])
 
     def new_send(self, shape):
+        if shape == "a large batch" and self.broker.store.log.segment_size < BLOCK_BYTES:
+            shape = "a batch"  # a large one would not fit into a file
         ids = [f"m{next(self.ids)}" for _ in range({"one": 1, "a large batch": DECODED_A_STEP + 2}.get(shape, 2))]
         if shape == "one":
             return ids, one(ids[0], born_timestamp=self.lab.world.host("client").wall_ms() // 1000)

@@ -62,7 +62,8 @@ class Ring(Machine):
             pass
         for hashed in [hashed for hashed, id in self.latest.items() if id in self.lost]:
             del self.latest[hashed]
-            assert self.window.find(hashed) == ABSENT, "the window names a record that the log has lost"
+            if self.window.find(hashed) != ABSENT:  # a new message with this key would get the place of the lost one
+                self.receive(f"m{next(self.numbers)}", hashed)
 
     def receive(self, id, hashed):
         self.events += [SendAttempted(id, "p", "a", 0), SendReceived(id, "a", at=self.now)]

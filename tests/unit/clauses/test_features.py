@@ -72,8 +72,8 @@ def popped_beyond(*, dead=(), orderly=True):
     return [pop.JobSent(0, 1, 0), pop.JobReceived(1, "g", 2, 0, 2, 1), pop.JobsEnded(99, "g", orderly, 1, frozenset(dead))]
 
 
-def no_pop_at_the_slave(away_s):
-    return [pop.JobSent(0, 1, 0), pop.MasterWasAway(1 + away_s, 1, "g")]
+def no_pop_at_the_slave(away_s=11, *, may_lack_older=False):
+    return [pop.JobSent(0, 1, 0), pop.MasterWasAway(1 + away_s, 1, "g", may_lack_older)]
 
 
 def left_over(*, log_start=1, by_slave=True, slaves_log_start=0):
@@ -186,6 +186,7 @@ EDGES = [
     Edge("P-POP-3", "a slave", popped_again(20, by_slave=True), popped_again(20)),
     Edge("P-POP-4", "an orderly group", popped_beyond(orderly=True), popped_beyond(orderly=False)),
     Edge("P-POP-6", "a short absence", no_pop_at_the_slave(away_s=9), no_pop_at_the_slave(away_s=11)),
+    Edge("P-POP-6", "older messages have expired", no_pop_at_the_slave(may_lack_older=True), no_pop_at_the_slave()),
     Edge("P-RATE-1", "a burst", burst(20), burst(21)),
     Edge("P-RATE-3", "a burst", burst(20), burst(21)),
     Edge("P-RATE-3", "a large batch", singles_after_a_large_batch(0.2), singles_after_a_large_batch(0.19)),

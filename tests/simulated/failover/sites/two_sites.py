@@ -194,12 +194,12 @@ class TwoSites:
 
 
 @asynccontextmanager
-async def two_sites(seed: int, *, standbys: int = 3, sync_flush: bool = True) -> AsyncIterator[TwoSites]:
-    """A settled group with one message and a consumer."""
+async def two_sites(seed: int, *, standbys: int = 3, sync_flush: bool = True, **config) -> AsyncIterator[TwoSites]:
+    """A settled group with one message and a consumer. `config` has further keys for the brokers."""
     plan = Plan(seed, brokers=len(MAIN) + standbys, sync_flush=sync_flush)
     peers = [f"n{number}-10.0.1.{number + 1}:{VOTE_PORT}" for number in range(plan.brokers)]
     keys = {"dleger_peers": ";".join(peers[: len(MAIN)]), "standby_peers": ";".join(peers[len(MAIN) :])}
-    async with running(plan, **keys) as bed:
+    async with running(plan, **keys, **config) as bed:
         made = TwoSites(bed)
         assert await bed.whole(plan.patience_s), bed.failures
         await made.clients.create_topic()
