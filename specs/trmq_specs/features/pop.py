@@ -257,7 +257,7 @@ def orderly_pops_keep_the_order(history: History) -> Witnesses:
 @clause(
     "P-POP-6",
     "While the killed master of a manual group is away, its slave gives a group that is not orderly its messages within 10 s. "
-    "Exception: the group would start at the slave's first message after retention has removed older ones, which the master may still have.",
+    "Exception: the group would start at the slave's first message, and retention has removed older ones. The master may still have those.",
     source=POP,
     kind="eventually",
     mutants=("a_slave_serves_no_pops",),

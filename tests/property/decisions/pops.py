@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from itertools import count
+from unittest.mock import patch
 
 import trio
 from hypothesis import strategies as st
@@ -230,6 +231,29 @@ class Pops(BrokerPair):
         if how is not None:
             self.change_the_master(how)
 
+    @rule(work=WORK, how=st.sampled_from([None, "kill", "switch"]))
+    def block_a_write(self, work, how):
+        """The operating system holds one write of the log for 3 s. No record has room behind it, but both groups work."""
+
+        async def block():
+            disk = self.host(self.master).disk
+            other = await self.connect("other")
+            await trio.sleep_until(self.serves_at)
+            self.calm += 1
+            with patch("trmq.log.commitlog.commit_log.HELD_BYTES_MAX", 0):
+                async with trio.open_nursery() as nursery:
+                    disk.hold = lambda: 3.0
+                    nursery.start_soon(other.send, "Other", b"")
+                    await trio.sleep(0.1)
+                    disk.hold = None
+                    await self.work_for(0, work)
+            await trio.sleep(0.1)
+            self.calm += 1
+
+        self.run(block)
+        if how is not None:
+            self.change_the_master(how)
+
     @precondition(lambda self: self.slave)
     @rule(work=WORK)
     def let_the_slave_stand_in(self, work):
@@ -288,16 +312,16 @@ class Pops(BrokerPair):
         await self.ask(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, None, settings)
 
     async def send_jobs(self, queue_ids):
-        """All have one key. If the groups filter, a message that they reject comes before each third job."""
+        """All have one key. If the groups filter, a message that they reject follows most jobs."""
         for queue_id in queue_ids:
             id = next(self.ids)
-            if "exp" in self.pop_fields and id % 3 == 0:
-                await self.client.send("T", b"no job", {"TAGS": "other"}, queue_id=queue_id)
             answer = await self.client.send("T", b"%d" % id, {"UNIQ_KEY": "K", "TAGS": "job"}, queue_id=queue_id)
             assert not answer.code, answer.remark
             self.sent.add(id)
             self.places[id] = queue_id, int(answer.ext["queueOffset"])
             self.events.append(JobSent(trio.current_time(), id, queue_id))
+            if "exp" in self.pop_fields and id % 3 != 1:
+                await self.client.send("T", b"no job", {"TAGS": "other"}, queue_id=queue_id)
         await self.secure()
 
     async def work_for(self, seconds, work):

@@ -21,7 +21,7 @@ def test_each_committed_transaction_is_delivered_once(check_machine, profile):
 
 @checks("P-POP-1", "P-POP-2", "P-POP-3", "P-POP-4", "P-POP-5", "P-POP-6", "P-POP-7", "P-APP-2")
 def test_a_popped_message_comes_again_until_it_is_acked(check_machine, profile):
-    check_machine(Pops, examples=3000 if profile == "long" else 50, steps=14)
+    check_machine(Pops, examples=3000 if profile == "long" else 70, steps=14)
 
 
 @checks("P-ACC-1", "P-ACC-2", "P-ACC-3", "P-ACC-5", "P-ACC-7", "P-ACC-8")

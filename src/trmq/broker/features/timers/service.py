@@ -43,8 +43,8 @@ from trmq.wire.recall import RecallHandle, clock_ahead_ms
 from .admission import QUEUE, checked_ms, slot_ms, timer_request
 from .pending import Pending
 from .queue import PROGRESS_QUEUE, TimerQueue, decoded
-from .wheel import Checkpoint
 from .rolled_copies import PRIVATE
+from .wheel import Checkpoint
 from .worker import BATCH_MAX, TimerSink, Worker
 
 if TYPE_CHECKING:

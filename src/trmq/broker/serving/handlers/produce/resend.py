@@ -15,8 +15,8 @@ from trmq.broker.base.commit.pending_acks import Stored
 from trmq.broker.features.lite.service import LiteTopics
 from trmq.broker.features.pop.service import Pops
 from trmq.broker.features.timers.admission import QUEUE, slot_ms
-from trmq.broker.features.timers.service import TimerService
 from trmq.broker.features.timers.rolled_copies import own_properties
+from trmq.broker.features.timers.service import TimerService
 from trmq.broker.features.transactions.ledger import State
 from trmq.broker.features.transactions.recovery import FOR_EVER
 from trmq.broker.features.transactions.service import Transactions
