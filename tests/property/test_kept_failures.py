@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from property.consumer_groups import ConsumerGroups
+from property.decisions.pops import Pops
 from property.electing_group import ElectingGroup
 from property.sync_master import SyncMaster
 
@@ -517,4 +518,35 @@ def test_a_broker_reads_the_commit_of_a_dead_member_behind_its_heartbeat():
     state.restart()
     state.send(kind="fine", messages=1)
     state.pop()
+    state.teardown()
+
+
+def test_acks_behind_a_snapshot_without_spans_survive_a_kill():
+    """The product was wrong. After a full disk, that snapshot began beyond the journal's end."""
+    state = Pops()
+    state.start(seed=811, has_slave=False, store={"flush_disk_type": "SYNC_FLUSH"}, retries_max=2, pop_fields={})
+    state.send(queue_ids=[0, 1, 1, 0, 0])
+    state.fill_the_disk(work=["ack", "ack", "keep", "keep"], seconds=1, how=None)
+    state.fill_the_disk(work=["ack", "ack"], seconds=12, how="kill")
+    state.lose_a_tail(how="kill", kept=None, work=["ack", "ack", "ack", "ack"], tail_s=2, returns=True)
+    state.teardown()
+
+
+def test_acks_behind_expired_messages_survive_a_kill():
+    """The product was wrong. It took the expired messages for a gap in the journal."""
+    state = Pops()
+    state.start(seed=71189, has_slave=False, store={"mapped_file_size_commit_log": 4096}, retries_max=1, pop_fields={})
+    state.keep_waiting(group="in-order", works=[["ack", "keep", "ack"]], invisible_s=12, send_after_s=0.5)
+    state.remove_the_messages(how="the log expires", queue_ids=[0, 1, 0, 1, 0])
+    state.lose_a_tail(how="kill", kept="none", work=["ack", "ack", "ack", "ack"], tail_s=0, returns=True)
+    state.teardown()
+
+
+def test_a_reset_outlasts_the_loss_of_the_pop_that_followed_it():
+    """The product was wrong. Only that pop told the journal of the reset, and the former master had saved the reset as complete."""
+    state = Pops()
+    state.start(seed=221, has_slave=True, store={}, retries_max=2, pop_fields={})
+    state.keep_more_than_a_span(work=["keep", "ack", "keep", "ack"], how="switch")
+    state.move_a_group(name="g", how="a reset", share=0)
+    state.lose_a_tail(how="kill", kept="none", work=["keep", "keep"], tail_s=0, returns=True)
     state.teardown()

@@ -233,6 +233,16 @@ async def test_a_reset_that_a_pop_has_followed_is_not_repeated_after_a_kill(auto
         assert [number for number, _ in seen(await pop(await lab.client()))] == expected
 
 
+async def test_a_commit_back_counts_also_if_no_pop_has_seen_the_one_before(autojump_clock):
+    async with running(World(3)) as lab:
+        client = await lab.client()
+        await fill(client, 4)
+        await ack(client, (await pop(client))[2])
+        for offset in 4, 1:
+            lab.broker.offsets.commit("g", "T", 0, offset)
+        assert seen(await pop(client)) == [(1, 0), (2, 0), (3, 0)]
+
+
 async def test_a_commit_by_another_consumer_moves_the_group(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client = await lab.client()

@@ -22,6 +22,9 @@ import msgspec
 
 from trmq.wire.pop import flag_of
 
+MOVED_BACK = 1 << 63
+"""`Progress.committed` after somebody has moved the group back or reset it. It is above each offset, so the group begins anew."""
+
 
 class Place(NamedTuple):
     group: str

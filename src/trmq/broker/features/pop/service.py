@@ -46,7 +46,7 @@ from trmq.wire.retry_policy import with_reason
 from .decisions import Cursor, Decisions
 from .journal import QUEUE_ID, READER, UNUSABLE_PAUSE_S, UNWRITABLE, InFlight, Journal, Replay, Span, record_at, restated
 from .lease_table import LeaseTable
-from .progress import Lease, Place, Progress
+from .progress import MOVED_BACK, Lease, Place, Progress
 from .resends import Resends
 from .retries import GroupRetries
 from .revival import APACHE_QUEUES_MAX, Revival
@@ -322,10 +322,15 @@ class Pops(Feature):
 
     def _moved_back(self, group: str, topic: str, queue_id: int, offset: int) -> None:
         """The journal must say so at once. A start would take the lower offset for one that was saved before the last acks."""
-        if (place := Place(group, topic, queue_id)) not in self.table:
+        place = Place(group, topic, queue_id)
+        known = self.table.get(place)
+        if known is None:
             if self._lowered is not None:
                 self._lowered.add(place)
-        elif self._serving or self._lowered is not None:
+            return
+        # Two commits, from 5 to 10 and back to 7, must not look like one from 5 to 7.
+        known.committed = MOVED_BACK
+        if self._serving or self._lowered is not None:
             self.note([self._beginning(place, offset)])
 
     def _drop_former_progress(self, group: str, topic: str, queue_id: int) -> None:
@@ -569,7 +574,7 @@ class Pops(Feature):
             if not progress.leases:
                 self._changed.set()
             for part, one in enumerate(restated(progress, trio.current_time), 1):
-                if self.table.get(progress.place) is not progress or self.offsets.reset_pending(*progress.place):
+                if self.table.get(progress.place) is not progress or progress.committed == MOVED_BACK:
                     break
                 self.journal.append([one])
                 if not part % 16:
