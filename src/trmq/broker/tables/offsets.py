@@ -172,8 +172,8 @@ class OffsetTable(Table):
     def __init__(self, now_ms: Callable[[], int], soon: Callable[[], None] = lambda: None, *, elects: bool = False) -> None:
         self._now_ms = now_ms
         self.elects = elects
-        self.on_back: Callable[[str, str, int, int], None] = lambda group, topic, queue_id, offset: None
-        """Called when a commit or a clone has lowered an offset, and for each reset."""
+        self.on_back: Callable[[str, str, dict[int, int]], None] = lambda group, topic, offsets: None
+        """Called when a commit or a clone has lowered offsets, and for each reset. It gets the new offsets by queue id."""
         self.on_first: Callable[[str, str, int], None] = lambda group, topic, queue_id: None
         """Called when a commit or a clone gives a group its first offset in a queue."""
         self._lowered: dict[str, set[int]] = {}
@@ -264,7 +264,7 @@ class OffsetTable(Table):
                 if hand_back:
                     self.owed.setdefault(key, {})[queue_id] = offset
             if before is not None and offset < before:
-                self.on_back(group, topic, queue_id, offset)
+                self.on_back(group, topic, {queue_id: offset})
         return True
 
     def note_choice(self, key: str, queue_id: int, log_end: int, *, is_rewind: bool) -> None:
@@ -475,8 +475,7 @@ class OffsetTable(Table):
         self.note_rewind(key)
         self._moved(key, moved)
         self._soon()
-        for queue_id, offset in moved.items():
-            self.on_back(group, topic, queue_id, offset)
+        self.on_back(group, topic, moved)
 
     def reserve_room(self, group: str, topic: str, queues: dict[int, int]) -> bool:
         """Reserve room for these offsets. Returns False if the table is full."""
@@ -587,8 +586,7 @@ class OffsetTable(Table):
             self.settle(key, former)
             self._moved(key, former | queues)
             self.note_rewind(key)
-            for queue_id in [queue_id for queue_id, offset in queues.items() if offset < former.get(queue_id, 0)]:
-                self.on_back(target, topic, queue_id, queues[queue_id])
+            self.on_back(target, topic, {queue_id: offset for queue_id, offset in queues.items() if offset < former.get(queue_id, 0)})
             for queue_id in queues.keys() - former.keys():
                 self.on_first(target, topic, queue_id)
             return True

@@ -162,8 +162,8 @@ async def test_a_pop_that_reads_from_the_disk_waits_for_a_log_that_pauses_meanwh
         assert pauses
 
 
-async def reset(client: Client) -> None:
-    fields = {"topic": "T", "group": "g", "timestamp": "0", "isForce": "true"}
+async def reset(client: Client, timestamp: str = "0") -> None:
+    fields = {"topic": "T", "group": "g", "timestamp": timestamp, "isForce": "true"}
     assert (await client.ask(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, fields)).code == 0
 
 
@@ -231,6 +231,24 @@ async def test_a_reset_that_a_pop_has_followed_is_not_repeated_after_a_kill(auto
         world.host("broker").crash("kill")
     async with running(world) as lab:
         assert [number for number, _ in seen(await pop(await lab.client()))] == expected
+
+
+async def test_a_reset_that_replaces_a_pending_one_after_a_restart_outlasts_the_next(autojump_clock):
+    world = World(3)
+    async with running(world) as lab:
+        client = await lab.client()
+        await fill(client, 10)
+        await ack(client, (await pop(client, maxMsgNums=1))[0])
+        await reset(client, timestamp="-1")
+    async with running(world) as lab:
+        client = await lab.client()
+        await trio.sleep(1)
+        await reset(client)
+        for offset in 5, 0:  # a consumer that pulls is told of the reset, and follows it
+            await client.pull("T", offset)
+        await client.commit("g", "T", 0, 2)
+    async with running(world) as lab:
+        assert [number for number, _ in seen(await pop(await lab.client()))] == list(range(2, 10))
 
 
 async def test_a_commit_back_counts_also_if_no_pop_has_seen_the_one_before(autojump_clock):

@@ -183,3 +183,12 @@ async def test_a_rolled_timer_keeps_its_time_and_the_delay_that_it_asked_for(aut
         assert message.properties["TIMER_ROLL_TIMES"] == "2"
         assert due_ms <= message.store_ms < due_ms + 50
         assert {name: value for name, value in message.properties.items() if "DELAY" in name} == delay
+
+
+async def test_a_producer_cannot_pass_its_timer_off_as_a_rolled_one(autojump_clock):
+    async with running(World(7)) as lab:
+        await later(await lab.client(), 10, TRMQ_TIMER_DELAY="x,")
+        lab.broker.timers.roll(lab.broker.store.max_phy)
+        await trio.sleep(11)
+        (message,) = messages(lab.broker)
+        assert {name: value for name, value in message.properties.items() if "DELAY" in name} == {"TIMER_DELAY_MS": "10000"}

@@ -83,7 +83,7 @@ class Span(msgspec.Struct, array_like=True, gc=False):
     lent: list[InFlight] = []
     anew: bool = False
     rewound_ms: int = 0
-    """With `anew`: when the group was last reset or moved back (`OffsetTable.rewound`). It tells one reset from the next."""
+    """With `anew`: the group's entry in `OffsetTable.rewound`, or 0 without one. Each reset raises that, so it tells one from the next."""
 
 
 _encode = msgspec.json.Encoder().encode
@@ -244,7 +244,10 @@ class Replay:
         return self._found
 
     async def _begins_at(self, place: Place) -> int:
-        """The log offset of the queue's first message. Earlier spans speak of expired messages, or of a topic that was deleted."""
+        """The log offset of the queue's first message. Earlier spans speak of expired messages, or of a topic that was deleted.
+
+        The first call for a queue also notes that message's queue offset, for `_follows_a_gap`.
+        """
         key = place.topic, place.queue_id
         if key not in self._first_phy:
             self._first_phy[key] = 1 << 63
@@ -264,8 +267,8 @@ class Replay:
         place = one.place
         if self._deleted.covers(GROUP + place.group, phy):
             return
-        rewound_ms = self._offsets.rewound.get(f"{place.topic}@{place.group}", -1)
-        if self._on_slave and store_ms <= rewound_ms:
+        rewound_ms = self._offsets.rewound.get(f"{place.topic}@{place.group}")
+        if self._on_slave and rewound_ms is not None and store_ms <= rewound_ms:
             return  # the group was reset since. Only the master knows that the reset is pending, and this span would undo it.
         if one.anew and one.rewound_ms == rewound_ms:
             self._begun_after_rewind.add(place)

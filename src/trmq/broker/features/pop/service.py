@@ -12,7 +12,7 @@ from __future__ import annotations
 import logging
 import math
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from itertools import takewhile
 from typing import Any
@@ -64,6 +64,7 @@ DEFERRED_S, DEFERRED_SPANS_MAX = 0.05, 32
 """Deferred spans get a record of their own after this time, or when they are so many."""
 BLOCKED_SPANS_MAX = 256
 """When so many spans wait for a blocked log, requests wait too."""
+BEGINNINGS_A_RECORD = 32
 EXPIRED_A_STEP = 1_000
 SLAVE_IDS = 1 << 30
 """A broker id has 64 bits, and a `revive_qid` 32."""
@@ -104,6 +105,8 @@ class Pops(Feature):
         self._serving, self._loaded, self._loading_until = False, trio.Event(), 0.0
         self._lowered: set[Place] | None = None
         """While the journal is read: the queues in which a consumer has lowered its group's offset."""
+        self._only_in_journal: dict[Place, int] = {}
+        """The queues that are not in `table`, but that a start would find in the journal. Each has the journal's end at its last span."""
         self._spent: deque[tuple[Progress, int, Lease]] = deque()
         self._inherited_ms = 0
         """The store time at which the log ended when the journal was read."""
@@ -320,18 +323,27 @@ class Pops(Feature):
         elif queue_id < APACHE_QUEUES_MAX:
             self._revival.arrival.notify_all()
 
-    def _moved_back(self, group: str, topic: str, queue_id: int, offset: int) -> None:
-        """The journal must say so at once. A start would take the lower offset for one that was saved before the last acks."""
-        place = Place(group, topic, queue_id)
-        known = self.table.get(place)
-        if known is None:
-            if self._lowered is not None:
-                self._lowered.add(place)
-            return
-        # Two commits, from 5 to 10 and back to 7, must not look like one from 5 to 7.
-        known.committed = MOVED_BACK
+    def _moved_back(self, group: str, topic: str, offsets: Mapping[int, int]) -> None:
+        """Write into the journal at once that a group was reset or moved back to these offsets, which are given by queue id.
+
+        Otherwise a start would take the lower offset for one that was saved before the last acks, and would raise it again.
+        """
+        spans = []
+        for queue_id, offset in offsets.items():
+            place = Place(group, topic, queue_id)
+            if place in self.table:
+                # Two commits, from 5 to 10 and back to 7, must not look like one from 5 to 7.
+                self.table[place].committed = MOVED_BACK
+            elif place in self._only_in_journal:
+                self._only_in_journal[place] = self.journal.end
+            else:
+                if self._lowered is not None:
+                    self._lowered.add(place)
+                continue
+            spans.append(self._beginning(place, offset))
         if self._serving or self._lowered is not None:
-            self.note([self._beginning(place, offset)])
+            for first in range(0, len(spans), BEGINNINGS_A_RECORD):
+                self.note(spans[first : first + BEGINNINGS_A_RECORD])
 
     def _drop_former_progress(self, group: str, topic: str, queue_id: int) -> None:
         """A group gets its first offset. If a deleted group had its name, it must not skip the messages that that one has acked."""
@@ -395,6 +407,7 @@ class Pops(Feature):
     def _forget(self) -> None:
         self._refuse_requests()
         self.table, self.decisions, self._spent, self.defers = LeaseTable(), Decisions(), deque(), False
+        self._only_in_journal = {}
 
     def stop(self) -> None:
         self._refuse_requests()
@@ -427,12 +440,14 @@ class Pops(Feature):
                 break
             queue = self.store.find_queue(place.topic, place.queue_id)
             if place in replay.popped_after_rewind and not self.broker.is_slave:
-                self.offsets.take_reset(*place)
+                self.offsets.take_reset(*place)  # it would refuse the commit below
             if place in lowered and (offset := self.offsets.query(*place)) is not None:
                 self.note([self._beginning(place, offset)])
             elif queue is not None and progress.next <= queue.next_offset and self.offsets.commit(*place, progress.floor):
                 progress.number, progress.committed = queue.number, progress.floor
                 self._add(progress)
+            if place not in self.table:  # for example, a reset is pending
+                self._only_in_journal[place] = self.journal.end
             await trio.lowlevel.checkpoint()
         if replay.dropped_kept:  # else a second restart would read them as kept again
             self._urgent.set()
@@ -555,6 +570,7 @@ class Pops(Feature):
                 self._changed.set()
             else:
                 self.offsets.commit(READER, self.topic, QUEUE_ID, start)
+                self._only_in_journal = {place: end for place, end in self._only_in_journal.items() if end >= start}
             journal.gaps -= gaps
 
     async def _snapshot(self) -> None:
@@ -566,6 +582,7 @@ class Pops(Feature):
                 continue
             if not progress.used and not progress.leases:
                 self.table.drop(progress.place)
+                self._only_in_journal[progress.place] = self.journal.end
                 continue
             queue = self.store.queue(progress.place.topic, progress.place.queue_id)
             if queue is not None:

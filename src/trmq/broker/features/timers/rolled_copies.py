@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from trmq.message import TIMER_DELAY_MS, TIMER_DELAY_SEC
+from trmq.message import TIMER_DELAY_MS, TIMER_DELAY_SEC, TIMER_ROLL_TIMES
 from trmq.wire.recall import ASKED_DELAY, CLOCK_AHEAD, FIRST_OFFSET
 
 PRIVATE = frozenset({FIRST_OFFSET, CLOCK_AHEAD, ASKED_DELAY})
@@ -27,7 +27,7 @@ def own_properties(properties: Mapping[str, str]) -> Mapping[str, str]:
     if PRIVATE.isdisjoint(properties):
         return properties
     own = {name: value for name, value in properties.items() if name not in PRIVATE}
-    if ASKED_DELAY in properties:
+    if ASKED_DELAY in properties and TIMER_ROLL_TIMES in properties:  # a producer can set the first, but not the second
         own.pop(TIMER_DELAY_MS, None)
         asked = zip(_DELAYS, properties[ASKED_DELAY].split(",", 1), strict=False)
         own.update((name, value) for name, value in asked if value)

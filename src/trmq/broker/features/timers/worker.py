@@ -245,8 +245,8 @@ class Worker:
     def _has_stepped(self, era: Era) -> bool:
         return abs(self._pending.eras.lead_ms(era)) > SMALL_STEP_MS
 
-    def _properties_that_keep_the_time(self, message: StoredMessage) -> Mapping[str, str]:
-        """The properties of a copy that is due when the message is."""
+    def _prepare_copy(self, message: StoredMessage) -> Mapping[str, str]:
+        """Return the properties of a copy that is due when the message is. If it gets a clock of its own, note that in the progress."""
         eras = self._pending.eras
         era, _ = eras.at(message.queue_offset, message.queue_offset + 1)
         own = own_properties(message.properties)
@@ -254,7 +254,7 @@ class Worker:
             # Under the present clock, the copy would be early or late. Its own store time makes it due anywhere in its slot.
             self._pending.progress.own_clocks_below = self._queue.next_offset() + 1
             return {**own, CLOCK_AHEAD: str(eras.lead_ms(era) - (0 if era.ahead_ms else SLOT_MS_MAX))}
-        code = timer_code(message.properties, message.store_ms)
+        code = timer_code(message.properties, message.store_ms)  # an earlier copy has only the rest of its delay
         if code is None or names_a_date(own):
             return own
         return with_remaining_delay(own, (code >> KIND_BITS) - eras.now_ms(era))
@@ -284,7 +284,7 @@ class Worker:
         return False
 
     def _put_again(self, message: StoredMessage) -> None:
-        self._put_copy(message, self._properties_that_keep_the_time(message))
+        self._put_copy(message, self._prepare_copy(message))
 
     def _put_copy(self, message: StoredMessage, properties: Mapping[str, str]) -> None:
         if self._outlet.real_topics.was_deleted(message):
@@ -297,7 +297,7 @@ class Worker:
         try:
             self._outlet.put(PutRequest.copy_of(message, TIMER_TOPIC, QUEUE, {**properties, **rolls, **first}))
         except MessageIllegal:  # the properties have no room for the private ones
-            self._outlet.put(PutRequest.copy_of(message, TIMER_TOPIC, QUEUE, {**own_properties(properties), **rolls}))
+            self._outlet.put(PutRequest.copy_of(message, TIMER_TOPIC, QUEUE, own_properties({**properties, **rolls})))
         self._outlet.rolled += 1
 
     # --- the log
