@@ -134,8 +134,8 @@ class WaitSeen(FeatureEvent):
 
 @history_event
 class ServedWithoutSlave(FeatureEvent):
-    """A whole group's quorum could do without one slave, and that slave got a `fault` that stayed. After `seconds`, a send had got SEND_OK,
-    and a consumer had got its message."""
+    """A whole group's quorum could do without one slave, and that slave got a `fault` that stayed. After `seconds`, several sends had got
+    SEND_OK, and a consumer had got their messages."""
 
     slave: str
     fault: str
@@ -738,8 +738,8 @@ def waiting_requests_are_known(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-17",
-    "While one slave stays dead, paused, cut off or slow, a SYNC_MASTER whose quorum can do without it gives SEND_OK and delivers the "
-    f"message within {SPARES_S:g} s. That holds for two copies of three, and for enableAutoInSyncReplicas.",
+    "While one slave stays dead, paused, cut off or slow, a producer that keeps sending gets SEND_OK again, and consumers get those "
+    f"messages, within {SPARES_S:g} s. That holds if the quorum can spare that slave: two copies of three, or enableAutoInSyncReplicas.",
     source=NEED,
     kind="eventually",
     mutants=("the_quorum_is_never_lowered",),

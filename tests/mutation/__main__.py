@@ -1,7 +1,7 @@
 """Draws a random sample of mutants, and reports which of them tests/property catches. Needs Linux, and `pip install --group mutation`.
 
-A mutant is caught by a clause if one of the first five tests that fail names one. Any other failure is a crash. A survivor may change
-nothing that is promised, so read each one.
+A mutant is caught by a clause if a failure names one. Any other failure is a crash, after which up to four more tests may fail.
+A survivor may change nothing that is promised, so read each one.
 """
 
 from __future__ import annotations

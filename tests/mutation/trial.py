@@ -19,7 +19,8 @@ from mutation.sample import PRODUCT, ROOT, Mutant, with_probes
 
 CLAUSE, CRASH, HANG, SURVIVED, UNREACHED = "caught by a clause", "caught by a crash", "caught by a hang", "SURVIVED", "NOT REACHED"
 NO_RESULT = "NO RESULT"
-CAUGHT = (CLAUSE, CRASH, HANG)
+CLAUSE_AFTER_CRASH = "caught by a crash, and in a later test by a clause"
+CAUGHT = (CLAUSE, CLAUSE_AFTER_CRASH, CRASH, HANG)
 SLOWER_MAX, START_S = 3, 30
 """A test hangs if it takes so many times its CPU time without the mutant, and so many seconds more."""
 MEMORY_MAX = 4 << 30
@@ -84,6 +85,14 @@ def _hangs(pytest: subprocess.Popen[bytes], folder: Path, tests: Sequence[Result
             return True
 
 
+def _outcome_of(failures: Sequence[Result]) -> Outcome:
+    first = failures[0]
+    judged = next((one for one in failures if one["clauses"]), None)
+    if judged is None:
+        return Outcome(CRASH, f"{first['error']} in {first['test']}")
+    return Outcome(CLAUSE if judged is first else CLAUSE_AFTER_CRASH, f"{', '.join(judged['clauses'])} in {judged['test']}")
+
+
 def trial(mutant: Mutant, without: Sequence[Result]) -> Outcome:
     """Run the tests that reach the mutant's line until a clause breaks. The machines of single decisions come first, then the quickest."""
     reaching = [one for one in without if f"{mutant.module}:{mutant.line}" in one["reached"]]
@@ -100,8 +109,7 @@ def trial(mutant: Mutant, without: Sequence[Result]) -> Outcome:
                 pytest.kill()
         results = _results(folder)
         if failures := [one for one in results if one["error"]]:
-            failed = next((one for one in failures if one["clauses"]), failures[0])
-            return Outcome(CLAUSE if failed["clauses"] else CRASH, f"{', '.join(failed['clauses']) or failed['error']} in {failed['test']}")
+            return _outcome_of(failures)
         if hangs:
             return Outcome(HANG, f"in {names[min(len(results), len(names) - 1)]}")
         if len(results) < len(tests):

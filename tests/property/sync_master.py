@@ -167,6 +167,7 @@ class SyncMaster(SimulatedMachine):
         if not self.group.needs_repair():
             await self.cluster.clients.send_until_ok()
             if self.last_fault:
+                await self.cluster.settle(16)  # P-ACK-12 and P-HA-5 judge the faults so far
                 await self.lasting.outlast(self.cluster.random.choice(self.group.slaves), self.last_fault)
                 await self.group.start_all()
         await self.cluster.settle(16)

@@ -18,6 +18,7 @@ Partition = Literal["cut", "one-way", "reset", "slow"]
 Hindrance = Literal["pause", "write-fails", "slow-disk", "sync-fails"]
 Lasting = Literal["dead", "cut off", "paused", "slow"]
 SLOW_LINK_S, SLOW_SYNC_S = 0.5, 4.0
+DELIVERIES = 3
 
 
 class LastingFaults:
@@ -52,7 +53,10 @@ class LastingFaults:
         return self._in_force.begin(Fault(how, (node,), partial(self._repair_disk, node)))
 
     async def outlast(self, slave: str, fault: Lasting) -> None:
-        """Give this slave a fault, and send until a consumer has got a message with SEND_OK. Only then does the fault end (P-ACK-17)."""
+        """Give this slave a fault, and send until a consumer has got some messages with SEND_OK (P-ACK-17).
+
+        Only then does the fault end. A dead slave stays down.
+        """
         cluster = self._cluster
         if not cluster.clients.consuming:
             await cluster.nursery.start(cluster.clients.consume, "consumer")
@@ -73,12 +77,14 @@ class LastingFaults:
         cluster = self._cluster
         first_event = len(cluster.events)
         acknowledged = set[str]()
-        while not any(isinstance(one, MessageHandled) and one.id in acknowledged for one in cluster.events[first_event:]):
+        delivered = set[str]()
+        while len(acknowledged & delivered) < DELIVERIES:
             with trio.CancelScope(shield=True):  # each send must have an outcome in the history
                 id = await cluster.clients.send()
             if cluster.clients.outcomes[id].status == "OK":
                 acknowledged.add(id)
             await trio.sleep(1)
+            delivered = {one.id for one in cluster.events[first_event:] if isinstance(one, MessageHandled)}
 
     def _resume(self, node: str) -> None:
         if self._cluster.world.hosts[node].paused:  # a crash or a promotion also ends a pause

@@ -177,7 +177,7 @@ def no_popped_message_is_lost(history: History) -> Witnesses:
 @clause(
     "P-POP-2",
     "A message does not come again more than half a second before the end of its invisible time, as last changed, unless there was a "
-    "fault since its delivery.",
+    "fault since its delivery. A switch or a restart of the master counts as a fault only if it loses records, or within 0.1 s of the pop.",
     source=POP,
     mutants=("a_change_keeps_the_old_deadline",),
     modes=FEATURE_MODES,
@@ -257,7 +257,7 @@ def orderly_pops_keep_the_order(history: History) -> Witnesses:
 @clause(
     "P-POP-6",
     "While the killed master of a manual group is away, its slave gives a group that is not orderly its messages within 10 s. "
-    "Exception: the group would start at the slave's first message, and retention has removed older ones. The master may still have those.",
+    "Exception: the group would start at the slave's first message, after retention has removed older ones that the master may still have.",
     source=POP,
     kind="eventually",
     mutants=("a_slave_serves_no_pops",),
@@ -293,7 +293,7 @@ def visible_since(jobs: Jobs, wait: JobsAwaited, sent: JobSent) -> float | None:
 @clause(
     "P-POP-7",
     "Without a fault, a waiting pop is answered within half a second after a message has become visible: it was sent, its invisible time "
-    "has ended, or an orderly group has acked the one before.",
+    "has ended, or an orderly group has acked the one before. Faults count as in P-POP-2.",
     source=POP,
     mutants=("a_visible_message_wakes_no_pop",),
     upstream="not compared",

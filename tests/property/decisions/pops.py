@@ -63,7 +63,6 @@ class Pops(BrokerPair):
         self.sent = set()
         self.calm = 1
         self.records_acks = True
-        self.has_expired = False
         self.groups = {}
         self.run(self.begin_term)
         for name in PLAIN, ORDERLY:
@@ -134,14 +133,14 @@ class Pops(BrokerPair):
             if how == "a new group":
                 await self.ask(RequestCode.DELETE_SUBSCRIPTIONGROUP, {"groupName": name, "cleanOffset": "true"})
                 await self.create_group(name)
-            for queue_id in () if how == "a new group" else QUEUE_IDS:
-                starts[queue_id] = start = self.offset_behind(queue_id, share)
-                takes_commits = not self.broker.offsets.reset_pending(name, "T", queue_id)
-                if how == "a lower commit" and takes_commits and start < stored[queue_id]:
-                    await self.commit(name, queue_id, start)
-                else:
-                    fields = {"topic": "T", "group": name, "timestamp": "-1", "isForce": "true", "queueId": str(queue_id)}
-                    await self.ask(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, fields | {"offset": str(start)})
+            else:
+                for queue_id in QUEUE_IDS:
+                    starts[queue_id] = start = self.offset_behind(queue_id, share)
+                    takes_commits = not self.broker.offsets.reset_pending(name, "T", queue_id)
+                    if how == "a lower commit" and takes_commits and start < stored[queue_id]:
+                        await self.commit(name, queue_id, start)
+                    else:
+                        await self.reset(name, queue_id, start)
             await self.end_life(self.groups[name])
             self.groups[name] = group = await self.begin_life(name)
             group.waive(self.below(starts))
@@ -170,7 +169,6 @@ class Pops(BrokerPair):
             self.places.clear()
             if how == "the log expires":
                 await self.expire_the_log()
-                self.has_expired = True
                 self.pop_fields = self.pop_fields | {"initMode": FROM_FIRST}  # the queues are not young any more
             else:
                 await self.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
@@ -269,14 +267,16 @@ class Pops(BrokerPair):
             self.records_acks = False
             late = PopGroup(self, f"late-{next(self.lives)}", 0, is_orderly=False)
             late.waive(self.sent - self.places.keys())
-            for _ in range(len(self.sent) // 32 + 2):
-                await late.take(["ack"] * 32, INVISIBLE_MAX_S)
+            await self.take_all(late)
             await trio.sleep_until(since + BY_SLAVE_S)
-            self.events.append(MasterWasAway(trio.current_time(), since, late.label, may_lack_older=self.has_expired))
+            may_lack_older = any(self.lab.brokers[self.slave].store.queue("T", queue_id).min_offset for queue_id in QUEUE_IDS)
+            self.events.append(MasterWasAway(trio.current_time(), since, late.label, may_lack_older))
             await self.groups[PLAIN].take(work, invisible_s=5)
             await self.start_broker(self.master)
             await self.begin_term_after_a_loss()
             await trio.sleep_until(self.serves_at)
+            await self.take_all(late)
+            late.end()
 
         self.run(stand_in)
 
@@ -307,6 +307,10 @@ class Pops(BrokerPair):
         if (await self.client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, header)).code:
             await self.ask(RequestCode.UPDATE_CONSUMER_OFFSET, header)
 
+    async def reset(self, name, queue_id, offset):
+        fields = {"topic": "T", "group": name, "timestamp": "-1", "isForce": "true", "queueId": str(queue_id), "offset": str(offset)}
+        await self.ask(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, fields)
+
     async def create_group(self, name):
         settings = encode_body(SubscriptionGroupConfig(name, retry_max_times=self.retries_max))
         await self.ask(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, None, settings)
@@ -323,6 +327,10 @@ class Pops(BrokerPair):
             if "exp" in self.pop_fields and id % 3 != 1:
                 await self.client.send("T", b"no job", {"TAGS": "other"}, queue_id=queue_id)
         await self.secure()
+
+    async def take_all(self, group):
+        for _ in range(len(self.sent) // 32 + 2):
+            await group.take(["ack"] * 32, INVISIBLE_MAX_S)
 
     async def work_for(self, seconds, work):
         for group in self.groups.values():

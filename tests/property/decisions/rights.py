@@ -139,6 +139,8 @@ class Rights(BrokerPair):
     @rule(name=USERS)
     def overreach(self, name):
         """No entry of the tables allows these requests. Only "all actions" allows a change of the topic."""
+        if name not in self.is_allowed:
+            self.give_too_little(name, next(iter(REFUSING)))  # an unknown user would be refused anyway
         super_user = encode_body(UserInfo(user_type="Super"))
         everything = encode_body(AclInfo([PolicyInfo([PolicyEntryInfo(["All"], "Allow", "*")])]))
         requests = [

@@ -62,8 +62,7 @@ class Ring(Machine):
             pass
         for hashed in [hashed for hashed, id in self.latest.items() if id in self.lost]:
             del self.latest[hashed]
-            if self.window.find(hashed) != ABSENT:  # a new message with this key would get the place of the lost one
-                self.receive(f"m{next(self.numbers)}", hashed)
+            assert self.window.find(hashed) == ABSENT, "the window names a record that the log has lost"
 
     def receive(self, id, hashed):
         self.events += [SendAttempted(id, "p", "a", 0), SendReceived(id, "a", at=self.now)]
