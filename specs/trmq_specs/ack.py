@@ -738,7 +738,7 @@ def waiting_requests_are_known(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-17",
-    "While one slave stays dead, paused, cut off or slow, a producer that keeps sending gets SEND_OK again, and consumers get those "
+    "While one slave stays dead, paused, cut off or slow, a producer that keeps sending gets SEND_OK again, and a consumer gets three such "
     f"messages, within {SPARES_S:g} s. That holds if the quorum can spare that slave: two copies of three, or enableAutoInSyncReplicas.",
     source=NEED,
     kind="eventually",

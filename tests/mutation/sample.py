@@ -72,13 +72,14 @@ def _source(module: str) -> str:
 
 
 def _decides_nothing(tree: ast.AST) -> Iterator[ast.AST]:
-    """Annotations, decorators, type aliases, assertions, and the texts of logs and errors."""
+    """Annotations, imports for them, decorators, type aliases, assertions, and the texts of logs and errors."""
     for node in ast.walk(tree):
         yield from filter(None, (getattr(node, "annotation", None), getattr(node, "returns", None)))
         yield from getattr(node, "decorator_list", ())
         is_log_call = isinstance(node, ast.Call) and ast.unparse(node.func).startswith("logger.")
         is_alias = isinstance(node, ast.Assign) and node.col_offset == 0 and not ast.unparse(node.targets[0]).isupper()
-        if is_log_call or is_alias or isinstance(node, ast.Assert | ast.JoinedStr):
+        is_for_types = isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING"
+        if is_log_call or is_alias or is_for_types or isinstance(node, ast.Assert | ast.JoinedStr):
             yield node
 
 

@@ -243,8 +243,8 @@ def routes_stay_protected(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-7",
-    "Only a Super user may make a Super user, or read a broker's internal topics. Any other user may change a user, a policy, a topic or a "
-    "consumer group only if an entry of its policies allows that.",
+    "Only a Super user may make a Super user, or pull from a broker's internal topics. Any other user may change a user, a policy, a topic "
+    "or a consumer group only if an entry of its policies allows that.",
     source=POLICIES,
     mutants=("each_user_is_a_super_user",),
     upstream="not compared",

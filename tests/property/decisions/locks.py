@@ -54,6 +54,17 @@ class Locks(BrokerPair):
         for _ in range(times):
             self.lock(member, "g", queues, every_s)
 
+    @rule(member=MEMBERS, meanwhile=st.sampled_from(["others come and go", "the log expires"]), how=CHANGES, rival=MEMBERS)
+    def renew_for_more_than_a_lease(self, member, meanwhile, how, rival):
+        """The record of the first grant becomes too old for the next master, or is deleted."""
+        for number in range(int(LOCK_S // RENEWAL_S) + 2):
+            if meanwhile == "the log expires":
+                self.run(self.expire_the_log)
+            else:
+                self.lock("cat", f"other-{number}", [0], pause_s=0)
+            self.lock(member, "g", QUEUE_IDS, RENEWAL_S)
+        self.change_the_master(how, rival, pause_s=0)
+
     @precondition(lambda self: self.queue_ids == QUEUE_IDS)
     @rule(member=MEMBERS, rival=MEMBERS, pause_s=PAUSES_S)
     def lock_a_large_topic(self, member, rival, pause_s):

@@ -157,6 +157,20 @@ class Rights(BrokerPair):
         for code, fields, body in requests:
             self.events.append(Overreached(code.name, name, refused=self.run(client.ask, code, fields, body).code == DENIED))
 
+    @rule(code=st.sampled_from([RequestCode.AUTH_UPDATE_USER, RequestCode.AUTH_CREATE_USER]))
+    def overreach_as_an_administrator(self, code):
+        """A user who may do everything with the cluster asks for a Super user."""
+
+        async def overreach():
+            await create(self.operator, "admin")
+            await grant(self.operator, "admin", "Cluster:C", "All")
+            client = await signing(self.lab, user("admin"), self.master)
+            name = "admin" if code == RequestCode.AUTH_UPDATE_USER else "new"
+            answer = await client.ask(code, {"username": name}, encode_body(UserInfo(password="a-long-secret", user_type="Super")))
+            self.events.append(Overreached(code.name, "admin", refused=answer.code == DENIED))
+
+        self.run(overreach)
+
     @precondition(lambda self: not self.topic.startswith(RETRY_PREFIX))
     @rule(name=USERS)
     def meddle_with_a_transaction(self, name):

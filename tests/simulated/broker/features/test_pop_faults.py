@@ -251,6 +251,24 @@ async def test_a_reset_that_replaces_a_pending_one_after_a_restart_outlasts_the_
         assert [number for number, _ in seen(await pop(await lab.client()))] == list(range(2, 10))
 
 
+async def test_a_reset_whose_span_a_full_disk_has_refused_outlasts_a_restart(autojump_clock):
+    world = World(3)
+    async with running(world) as lab:
+        client = await lab.client()
+        await fill(client, 10)
+        await ack(client, (await pop(client, maxMsgNums=1))[0])
+        await trio.sleep(60)  # the snapshots forget the idle queue
+        await reset(client, timestamp="-1")
+        lab.broker.store.refuse_writes = "full"
+        await reset(client)
+        lab.broker.store.refuse_writes = None
+        for offset in 5, 0:
+            await client.pull("T", offset)
+        await trio.sleep(30)
+    async with running(world) as lab:
+        assert [number for number, _ in seen(await pop(await lab.client()))] == list(range(10))
+
+
 async def test_a_commit_back_counts_also_if_no_pop_has_seen_the_one_before(autojump_clock):
     async with running(World(3)) as lab:
         client = await lab.client()

@@ -119,7 +119,7 @@ def restated(progress: Progress, now: Callable[[], float]) -> Iterator[Span]:
 class Journal:
     """The writing end. One per round of a master."""
 
-    def __init__(self, store: Store, topic: str, now_ms: Callable[[], int], is_void: Callable[[Place, int], bool]) -> None:
+    def __init__(self, store: Store, topic: str, now_ms: Callable[[], int], is_void: Callable[[Span, int], bool]) -> None:
         """`is_void` says whether a deletion or a reset has ended what a span at that log offset states."""
         self.topic = topic
         self.visible = Watermark()
@@ -200,7 +200,7 @@ class Journal:
 
     def _drop_void(self) -> None:
         """Behind a deletion, a span that has waited could finish messages of the next group or topic with that name."""
-        valid = [one for one in self.deferred if not self._is_void(one.place, self._blocked_at_phy - 1)]
+        valid = [one for one in self.deferred if not self._is_void(one, self._blocked_at_phy - 1)]
         self.gaps += len(valid) < len(self.deferred)
         self.deferred = valid
 

@@ -344,13 +344,21 @@ class Pops(Feature):
         if self._serving or self._lowered is not None:
             for first in range(0, len(spans), BEGINNINGS_A_RECORD):
                 self.note(spans[first : first + BEGINNINGS_A_RECORD])
+        if spans:  # a full disk may refuse them, and then only a snapshot replaces the earlier spans
+            self._changed.set()
+            if self.journal.gaps:
+                self._urgent.set()
 
     def _drop_former_progress(self, group: str, topic: str, queue_id: int) -> None:
         """A group gets its first offset. If a deleted group had its name, it must not skip the messages that that one has acked."""
         self.table.drop(Place(group, topic, queue_id))
 
-    def _is_void(self, place: Place, phy: int) -> bool:
-        return self.deleted.covers(GROUP + place.group, phy) or self.deleted.covers(place.topic, phy) or self.offsets.reset_pending(*place)
+    def _is_void(self, span: Span, phy: int) -> bool:
+        place = span.place
+        if self.deleted.covers(GROUP + place.group, phy) or self.deleted.covers(place.topic, phy):
+            return True
+        states_the_reset = span.anew and span.start == self.offsets.query(*place)
+        return self.offsets.reset_pending(*place) and not states_the_reset
 
     def _add(self, progress: Progress) -> Progress:
         self.table.add(progress)
