@@ -72,11 +72,13 @@ class ConsumerCache(Machine):
                 self.hand_out(self.cache.pending.popleft())
 
     @precondition(lambda self: self.in_hand)
-    @rule(which=st.integers(0, 3))
-    def finish(self, which):
+    @rule(which=st.integers(0, 3), times=st.sampled_from([1, 1, 2]))
+    def finish(self, which, times=1):
+        """An application may ack a message twice."""
         cache, message = self.in_hand.pop(which % len(self.in_hand))
         self.events.append(MessageHandled(self.member, GROUP, f"m{message.offset}", QUEUE, BROKER, message.offset, good=True))
-        cache.finish(message)
+        for _ in range(times):
+            cache.finish(message)
         cache.free()
         self.commit(cache)
 

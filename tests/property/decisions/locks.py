@@ -57,6 +57,8 @@ class Locks(BrokerPair):
     @rule(member=MEMBERS, meanwhile=st.sampled_from(["others come and go", "the log expires"]), how=CHANGES, rival=MEMBERS)
     def renew_for_more_than_a_lease(self, member, meanwhile, how, rival):
         """The record of the first grant becomes too old for the next master, or is deleted."""
+        for _ in range(3):
+            self.fill_a_file()  # as in a real log, the offsets are then larger than the times
         for number in range(int(LOCK_S // RENEWAL_S) + 2):
             if meanwhile == "the log expires":
                 self.run(self.expire_the_log)
