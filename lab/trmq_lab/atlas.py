@@ -82,8 +82,10 @@ def draw(
     Each concern has its own generator. Its label is part of the seed: a new label changes the scenario of every recorded seed.
     """
     rng = random.Random(f"swarm/{seed}")
-    drawn_mode, drawn_flush = rng.choice(MODES), rng.choice(FLUSHES)
-    mode, flush = mode or drawn_mode, flush or drawn_flush
+    drawn_mode = rng.choice(MODES)
+    drawn_flush = rng.choice(FLUSHES)
+    mode = mode or drawn_mode
+    flush = flush or drawn_flush
     changes_master = faults is None and mode in PAIRS
     failover = changes_master and random.Random(f"switch/{seed}").random() < FAILOVER_SHARE
     if faults is None:
@@ -114,7 +116,10 @@ class _StepGenerator:
     """Draws steps in time order. `lost`: groups that have lost a machine or disk. `rotten`: groups with a corrupted copy."""
 
     def __init__(self, rng: random.Random, input_rng: random.Random, mode: Mode, faults: Sequence[str]) -> None:
-        self.rng, self.input_rng, self.mode, self.faults = rng, input_rng, mode, list(faults)
+        self.rng = rng
+        self.input_rng = input_rng
+        self.mode = mode
+        self.faults = list(faults)
         self.nodes = Scenario(mode, "async", 0).nodes
         self.at = 0.0
         self.lost: set[str] = set()
@@ -148,7 +153,8 @@ class _StepGenerator:
         return one, other
 
     def _strike(self, fault: str) -> list[Step]:
-        rng, node = self.rng, self.rng.choice(self.nodes)
+        rng = self.rng
+        node = self.rng.choice(self.nodes)
         group = node[0]
         match fault:
             case "machine" | "disk":
@@ -184,7 +190,8 @@ class _StepGenerator:
         return self._step("garbage", port, draw_input(self.input_rng, port_of(port)[1]))
 
     def _link(self, node: str) -> Step:
-        rng, ends = self.rng, self._ends()
+        rng = self.rng
+        ends = self._ends()
         match rng.choice(("reset", "drop", "slow", "clog", "split", "slow-disk")):
             case "drop":
                 return self._step("drop", *ends, str(rng.choice((0, 1, 7, 8, 100, 1000))))

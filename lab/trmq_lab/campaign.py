@@ -31,7 +31,8 @@ from trmq_specs.history import RecordRead
 
 Plan = TypeVar("Plan")
 Run = TypeVar("Run")
-VIOLATED, NEVER = 1, 3
+VIOLATED = 1
+NEVER = 3
 VIOLATIONS_MAX = 20
 """A search stops after so many."""
 
@@ -125,7 +126,8 @@ class Campaign(ABC, Generic[Plan, Run]):
 
     def search(self, seeds: Iterable[int]) -> Tally:
         """Play and judge these seeds in this process."""
-        tally, began = Tally(), time.process_time()
+        tally = Tally()
+        began = time.process_time()
         for seed in seeds:
             tally.merge(self._try_seed(seed))
             gc.collect(0)  # cheapest now, while the objects of this run are still in the CPU cache
@@ -133,7 +135,8 @@ class Campaign(ABC, Generic[Plan, Run]):
         return tally
 
     def _try_seed(self, seed: int) -> Tally:
-        plan, began = self.draw(seed), time.process_time()
+        plan = self.draw(seed)
+        began = time.process_time()
         try:
             run = self.play(plan)
             played_s = time.process_time() - began
@@ -177,7 +180,8 @@ def _parts(campaign: Campaign[Any, Any], seeds: Sequence[int], jobs: int) -> Gen
 
 def search_all(campaign: Campaign[Any, Any], seeds: Sequence[int], jobs: int) -> Tally:
     """Search in `jobs` processes. Prints each violation at once, and the progress every ten seconds."""
-    tally, said = Tally(), time.monotonic()
+    tally = Tally()
+    said = time.monotonic()
     with closing(_parts(campaign, seeds, jobs)) as parts:
         for part in parts:
             tally.merge(part)
@@ -206,7 +210,8 @@ def conduct(campaign: Campaign[Any, Any], seeds: Sequence[int], jobs: int, out: 
     """Search, print the result, and write it to `out` with the `labels`."""
     began = time.monotonic()
     tally = search_all(campaign, seeds, jobs)
-    wall_s, missed = time.monotonic() - began, campaign.missed_goals(tally)
+    wall_s = time.monotonic() - began
+    missed = campaign.missed_goals(tally)
     say(f"{campaign.level}: {tally.seeds} seeds, {tally.events} events, {tally.simulated_s:.0f} simulated s in {wall_s:.1f} s")
     say(f"{tally.judged_by_all} judged by all clauses; {tally.seeds / max(tally.busy_s, 1e-9):.2f} seeds a second on one core")
     say(f"fault hits: {counts(tally.hits)}\ncoverage goals reached: {counts(tally.sometimes)}\nwitnesses: {counts(tally.witnesses)}")
@@ -239,7 +244,9 @@ class _Lines(logging.Handler):
 
 def show(campaign: Campaign[Any, Any], seed: int) -> None:
     """Print the events of a run between the lines of its servers' log."""
-    logger, log, plan = logging.getLogger("trmq"), _Lines(), campaign.draw(seed)
+    logger = logging.getLogger("trmq")
+    log = _Lines()
+    plan = campaign.draw(seed)
     say(campaign.describe(plan))
     logger.setLevel(logging.INFO)
     logger.addHandler(log)

@@ -183,7 +183,8 @@ def keep(judged: Judged, play: Play, level: Level) -> Path:
     folder = home if Path("src/trmq").is_dir() and KEPT.parent.is_dir() else Path()
     folder.mkdir(exist_ok=True)
     stem = f"{broken[0].lower()}-seed-{judged.scenario.seed}"
-    path, text = folder / f"{stem}.txt", short.render()
+    path = folder / f"{stem}.txt"
+    text = short.render()
     number = 2
     while path.exists() and path.read_text(encoding="utf-8") != text:
         path = folder / f"{stem}-{number}.txt"
@@ -194,7 +195,8 @@ def keep(judged: Judged, play: Play, level: Level) -> Path:
 
 def facts(judged: Judged, level: Level) -> dict[str, Any]:
     """The result of a run, for `-o json`."""
-    run, scenario = judged.run, judged.scenario
+    run = judged.run
+    scenario = judged.scenario
     found: dict[str, Any] = {
         "seed": scenario.seed,
         "mode": scenario.mode,
@@ -229,7 +231,8 @@ def show(judged: Judged, level: Level, *, story: bool) -> None:
             print(line)
         print()
     verdict(judged)
-    run, report = judged.run, judged.report
+    run = judged.run
+    report = judged.report
     if run is None:
         return
     print(f"\nfaults that hit: {counts(run.hits) or 'none'}")
@@ -241,7 +244,8 @@ def show(judged: Judged, level: Level, *, story: bool) -> None:
 
 def verdict(judged: Judged) -> None:
     """Print whether each clause held, and how many cases it checked."""
-    broken, witnesses = judged.broken(), judged.witnesses()
+    broken = judged.broken()
+    witnesses = judged.witnesses()
     silent = [id for id, count in witnesses.items() if not count]
     for id, count in witnesses.items():
         if id not in broken and count:

@@ -21,7 +21,10 @@ class Clients:
     """Starts each client on a host of its own, at its first use."""
 
     def __init__(self, world: World, nursery: trio.Nursery, names_address: str, note: Callable[[Event], None]) -> None:
-        self.world, self.nursery, self.names_address, self.note = world, nursery, names_address, note
+        self.world = world
+        self.nursery = nursery
+        self.names_address = names_address
+        self.note = note
         self.choices: dict[str, Choices] = {}  # by producer
         self.named: set[str] = set()  # ids of messages whose sender chose the queue
         self.consuming: list[str] = []  # consumer groups

@@ -75,7 +75,10 @@ class Cluster(TappedNodes):
     ) -> None:
         super().__init__(world, nursery)
         self.groups = dict(groups)
-        self.sync, self.flush, self.config, self.begins = sync, flush, config, begins
+        self.sync = sync
+        self.flush = flush
+        self.config = config
+        self.begins = begins
         self.random = random.Random(f"cluster/{world.seed}")
         self.memory = memory
         self.queues = 0
@@ -86,7 +89,9 @@ class Cluster(TappedNodes):
         self.observer.choices = self.clients.choices
         self.observer.named = self.clients.named
         self.probe = Probe(self, self.clients, self.masters)
-        self.send, self.send_many, self.named = self.clients.send, self.clients.send_many, self.clients.named
+        self.send = self.clients.send
+        self.send_many = self.clients.send_many
+        self.named = self.clients.named
         self.name_servers = [f"names{number or ''}" for number in range(self.names_address.count(":"))]
         for node, address in zip(self.name_servers, self.names_address.split(";"), strict=True):
             world.host(node, address.partition(":")[0])

@@ -36,14 +36,16 @@ from trmq_specs.history import Event, FaultBegan, FaultsHealed, StepApplied
 GROUPS: Mapping[Mode, Mapping[str, int]] = MappingProxyType(
     {"single": {"a": 0}, "masters": {"a": 0, "b": 0}, "async-pair": {"a": 1}, "sync-pair": {"a": 1}}
 )
-AT_MOST_S, BUSY_AT_MOST_S = 900.0, 3000.0
+AT_MOST_S = 900.0
+BUSY_AT_MOST_S = 3000.0
 
 
 class Player:
     """Plays the steps of a scenario. `replaced`: former masters; records that only they hold are given up."""
 
     def __init__(self, lab: Cluster, scenario: Scenario) -> None:
-        self.lab, self.scenario = lab, scenario
+        self.lab = lab
+        self.scenario = scenario
         self.nodes = scenario.nodes
         self.rng = lab.world.rng("player")
         self.hits: Counter[str] = Counter()
@@ -154,7 +156,8 @@ class Player:
             await self.replace(node)
 
     def _shares_nothing(self, node: str) -> bool:
-        own, masters = self.lab.logs.get(node), self.lab.logs.get(self.injector.master(node))
+        own = self.lab.logs.get(node)
+        masters = self.lab.logs.get(self.injector.master(node))
         return own is not None and masters is not None and own.common(masters) <= masters.start
 
     async def recover(self) -> None:
@@ -210,7 +213,9 @@ class Player:
         for node in self.nodes:
             lab.world.hosts[node].clock.rate = 1.0
             for disk in (lab.world.hosts[node].disk, lab.world.hosts[node].next_disk):
-                disk.latency, disk.capacity, disk.hold = 0.0, None, None
+                disk.latency = 0.0
+                disk.capacity = None
+                disk.hold = None
                 disk._faults.clear()
         lab.note(FaultsHealed(trio.current_time()))
 
@@ -230,7 +235,8 @@ class Player:
 
     async def _all_start(self, group: str) -> None:
         """Start a group, master first. Promote a slave if the master cannot start or has lost its disk."""
-        lab, old = self.lab, self.lab.masters[group]
+        lab = self.lab
+        old = self.lab.masters[group]
         members = [node for node in self.nodes if node[0] == group and node not in self.injector.dead]
         if old in members and old in lab.logs:
             await self.start(old)
@@ -243,7 +249,8 @@ class Player:
             await self.start(node)
 
     async def _promote_longest_log(self, group: str) -> None:
-        lab, old = self.lab, self.lab.masters[group]
+        lab = self.lab
+        old = self.lab.masters[group]
         for node in self.nodes:
             if node == old or node[0] != group or node in self.replaced or not self.injector.up(node) or not self.injector.up(old):
                 continue
@@ -261,7 +268,8 @@ def play(scenario: Scenario) -> ScenarioRun:
 
     async def main() -> None:
         with trio.move_on_after(BUSY_AT_MOST_S if scenario.is_busy else AT_MOST_S) as limit:
-            sync, flush = scenario.mode == "sync-pair", "SYNC_FLUSH" if scenario.flush == "sync" else "ASYNC_FLUSH"
+            sync = scenario.mode == "sync-pair"
+            flush = "SYNC_FLUSH" if scenario.flush == "sync" else "ASYNC_FLUSH"
             keeps = {"clean_file_forcibly_enable": False}  # a full disk may cost messages by configuration; here it must not
             options = keeps | (cluster_options(scenario) if scenario.is_busy else {})
             async with running(scenario.seed, GROUPS[scenario.mode], sync=sync, flush=flush, **options) as lab:

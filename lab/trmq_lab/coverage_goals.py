@@ -39,7 +39,8 @@ from trmq_specs.history import (
     TailTruncated,
 )
 
-BACKLOG_S, SILENT_S = 0.05, 20.0
+BACKLOG_S = 0.05
+SILENT_S = 20.0
 
 
 def in_flight(kind: str) -> str:

@@ -22,7 +22,8 @@ from trmq.host import Address, Host
 from trmq.runtime.signals import Broadcast, Signal
 
 P = TypeVar("P", bound=Proto)
-TIMEOUT_S, HEARTBEAT_S = 3.0, 10.0
+TIMEOUT_S = 3.0
+HEARTBEAT_S = 10.0
 
 
 def checked(status: pb.Status) -> None:
@@ -34,8 +35,11 @@ class Wire:
     """One connection."""
 
     def __init__(self, stream: trio.abc.Stream) -> None:
-        self.stream, self.h2, self.streams = stream, ngh2.Connection(ngh2.Role.CLIENT), dict[int, "Stream"]()
-        self.to_write, self.scope = Signal(), trio.CancelScope()
+        self.stream = stream
+        self.h2 = ngh2.Connection(ngh2.Role.CLIENT)
+        self.streams = dict[int, "Stream"]()
+        self.to_write = Signal()
+        self.scope = trio.CancelScope()
         self.h2.initiate_connection()
 
     async def run(self) -> None:
@@ -74,8 +78,11 @@ class Wire:
 
 class Stream:
     def __init__(self, wire: Wire, headers: Mapping[str, str]) -> None:
-        self.data, self.headers, self.news = bytearray(), dict[str, str](), Broadcast()
-        self._wire, self._number = wire, wire.h2.send_request([(name.encode(), value.encode()) for name, value in headers.items()])
+        self.data = bytearray()
+        self.headers = dict[str, str]()
+        self.news = Broadcast()
+        self._wire = wire
+        self._number = wire.h2.send_request([(name.encode(), value.encode()) for name, value in headers.items()])
         wire.streams[self._number] = self
 
     def write(self, data: bytes, *, end: bool = False) -> None:
@@ -95,7 +102,8 @@ class Stream:
             if "grpc-status" in self.headers or self._wire.scope.cancel_called:
                 raise ConnectionLost(f"gRPC status {self.headers.get('grpc-status')}: {self.headers.get('grpc-message')}")
             await self.news.wait()
-        message, self.data = kind.FromString(bytes(self.data[5:end])), self.data[end:]
+        message = kind.FromString(bytes(self.data[5:end]))
+        self.data = self.data[end:]
         return message
 
 
@@ -105,8 +113,11 @@ class GrpcClient:
     def __init__(self, host: Host, address: Address, nursery: trio.Nursery, client_id: str) -> None:
         self.headers = {"content-type": "application/grpc", "x-mq-client-id": client_id}
         self.wire: Wire | None = None
-        self._host, self._address, self._nursery = host, address, nursery
-        self._dialling, self._ids = trio.Lock(), (f"{client_id}-{number}" for number in count())
+        self._host = host
+        self._address = address
+        self._nursery = nursery
+        self._dialling = trio.Lock()
+        self._ids = (f"{client_id}-{number}" for number in count())
 
     def move_to(self, address: Address) -> None:
         """Use this endpoint from now on. The open calls at another one fail."""
@@ -132,7 +143,8 @@ class GrpcClient:
 
     async def responses(self, method: str, request: Proto, kind: type[P], timeout: float = TIMEOUT_S) -> list[P]:
         with trio.move_on_after(timeout):
-            stream, found = await self.open(method, {"grpc-timeout": f"{math.ceil(timeout * 1000)}m"}), []
+            stream = await self.open(method, {"grpc-timeout": f"{math.ceil(timeout * 1000)}m"})
+            found = []
             stream.write(framed(request), end=True)
             try:
                 while (response := await stream.read(kind)) is not None:
@@ -190,6 +202,7 @@ class GrpcClient:
         await self.call("AckMessage", topic=messages[0].topic.name, group=group, entries=entries)
 
     async def change(self, group: str, message: pb.Message, invisible: float) -> None:
-        system, time = message.system_properties, pb.time_of(int(invisible * 1000))
+        system = message.system_properties
+        time = pb.time_of(int(invisible * 1000))
         fields = {"topic": message.topic.name, "group": group, "receipt_handle": system.receipt_handle, "invisible_duration": time}
         system.receipt_handle = (await self.call("ChangeInvisibleDuration", **fields)).receipt_handle

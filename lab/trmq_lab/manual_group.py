@@ -14,7 +14,8 @@ class ManualGroup:
     """One broker group of a `Cluster`."""
 
     def __init__(self, cluster: Cluster, name: str = "a") -> None:
-        self.cluster, self.name = cluster, name
+        self.cluster = cluster
+        self.name = name
         self.nodes = [f"{name}{number}" for number in range(cluster.groups[name] + 1)]
         self._replaced_at: dict[str, int] = {}
         """Each former master, with the length of the history when it was replaced."""

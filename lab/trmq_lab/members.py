@@ -41,8 +41,9 @@ from trmq_specs.history import (
     TopicCreated,
 )
 
-SLOW, SLOW_S = b"slow", 28.0
-"""Nearly as long as a member may use a queue without renewing its lock."""
+# Nearly as long as a member may use a queue without renewing its lock.
+SLOW = b"slow"
+SLOW_S = 28.0
 
 
 def handles_all(message: Delivery) -> bool:
@@ -118,7 +119,8 @@ class GroupMember:
     def _watch(self, consumer: trmq.Consumer) -> None:
         """Record each queue that the consumer gains or loses."""
         held: set[tuple[str, int]] = set()
-        gained, lost = consumer.gained, consumer.lost
+        gained = consumer.gained
+        lost = consumer.lost
 
         def note(cache: ProcessQueue[Delivery], change: Callable[[tuple[str, int]], None]) -> None:
             if cache.queue.topic == TOPIC:
@@ -160,7 +162,8 @@ class GroupMember:
 
     async def _work(self, consumer: trmq.Consumer) -> None:
         async for message in consumer:
-            queue, broker = (message.queue.topic, message.queue.queue_id), message.queue.broker_name
+            queue = (message.queue.topic, message.queue.queue_id)
+            broker = message.queue.broker_name
             self._note(
                 MessageDelivered(
                     self.name,
@@ -233,7 +236,8 @@ async def make_topic(lab: Cluster, queues: int) -> None:
 def note_copies(lab: Cluster) -> None:
     """Add an event for each record in the masters' logs."""
     for group, node in lab.masters.items():
-        log, now = lab.logs[node], trio.current_time()
+        log = lab.logs[node]
+        now = trio.current_time()
         for stored in log.records():
             message = decode_record(log.read(stored.phy_offset, stored.size))
             known = message.properties

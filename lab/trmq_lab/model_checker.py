@@ -159,13 +159,15 @@ class Model:
     def master_end(self, link: Link) -> MasterEnd:
         master = MasterEnd(SIZE)
         master.requested = None if link.requested < 0 else link.requested
-        master.acked, master.next_offset = link.acked, link.next
+        master.acked = link.acked
+        master.next_offset = link.next
         return master
 
     # --- steps
 
     def steps(self, state: State) -> Iterator[tuple[str, State]]:
-        scope, log = self.scope, state.logs[state.lead]
+        scope = self.scope
+        log = state.logs[state.lead]
         if state.records < scope.records:
             number = state.records + 1
             grown = self.with_log(state, state.lead, (*log, number))._replace(records=number, pending=(*state.pending, number))
@@ -210,7 +212,8 @@ class Model:
     def connect(self, state: State, n: int) -> Iterator[tuple[str, State]]:
         """A slave compares its log with the master's first. A diverged slave does not connect, and the master refuses a longer one. An
         identified slave replaces its older connections."""
-        log, own = state.logs[state.lead], state.logs[n]
+        log = state.logs[state.lead]
+        own = state.logs[n]
         if own != log[: len(own)] and len(own) <= len(log):
             return
         for at in reversed(range(len(state.links))):
@@ -228,7 +231,8 @@ class Model:
         yield f"connect {n}", fresh
 
     def report(self, state: State, at: int) -> State:
-        link, log = state.links[at], state.logs[state.lead]
+        link = state.links[at]
+        log = state.logs[state.lead]
         word, *rest = link.up
         master = self.master_end(link)
         try:
@@ -245,7 +249,8 @@ class Model:
         return self.noted(self.with_link(state, at, moved), board)
 
     def push(self, state: State, at: int) -> State:
-        link, log = state.links[at], state.logs[state.lead]
+        link = state.links[at]
+        log = state.logs[state.lead]
         master = self.master_end(link)
         found = master.next_slice(end(log), SEGMENT)
         assert found is not None
@@ -292,7 +297,8 @@ class Model:
         if not fit and self.scope.need > 1:
             yield "promote", base._replace(error=f"no slave has the acknowledged records: {sorted(owed)}")
         for n in fit:
-            log, old = state.logs[n], state.logs[state.lead]
+            log = state.logs[n]
+            old = state.logs[state.lead]
             same = next((at for at, (one, other) in enumerate(zip(log, old, strict=False)) if one != other), min(len(log), len(old)))
             self.seen["put aside"] += same < len(old)
             self.seen["promoted with all that was acknowledged"] += bool(owed)
@@ -319,7 +325,9 @@ def explore(scope: Scope) -> Explored:
     model = Model(scope)
     first = model.start()
     came: dict[State, tuple[State, str] | None] = {first: None}
-    level, depth, transitions = [first], 0, 0
+    level = [first]
+    depth = 0
+    transitions = 0
     while level:
         following = []
         for state in level:
@@ -332,7 +340,8 @@ def explore(scope: Scope) -> Explored:
                 if broken:
                     return Explored(len(came), transitions, depth + 1, model.seen, _path(came, after), broken)
                 following.append(after)
-        level, depth = following, depth + bool(following)
+        level = following
+        depth = depth + bool(following)
     return Explored(len(came), transitions, depth, model.seen)
 
 

@@ -12,7 +12,8 @@ from trmq.message import encode_host
 async def make_old_log(host: Host, config: BrokerConfig, begins: int) -> None:
     """Leave a store on an empty disk whose log begins at `begins` and holds nothing yet."""
     service = await open_store(host, store_config(config, encode_host((host.local_ip(), config.listen_port))))
-    store, log = service.store, service.store.log
+    store = service.store
+    log = service.store.log
     log.begin_at(begins)
     log._new_segment(begins)
     store.flushed = store.confirm = begins

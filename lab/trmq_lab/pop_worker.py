@@ -20,7 +20,9 @@ from trmq_lab.cluster import Cluster
 from trmq_specs.features import pop
 from trmq_specs.history import BrokerStarted
 
-GROUP, INVISIBLE_S, RETRIES_MAX = "workers", 5.0, 1
+GROUP = "workers"
+INVISIBLE_S = 5.0
+RETRIES_MAX = 1
 DRAIN_S = 90.0
 DRAIN_RECEIVES_MAX = 1000
 """Far more than a run has jobs. A broker that repeats acknowledged messages would keep the worker busy for hours."""
@@ -35,7 +37,9 @@ class PopWorker:
     """The only member of its group. A job is a place in a queue, so a message that is stored twice is two jobs."""
 
     def __init__(self, cluster: Cluster, consumer: SimpleConsumer, *, orderly: bool) -> None:
-        self._cluster, self._consumer, self._orderly = cluster, consumer, orderly
+        self._cluster = cluster
+        self._consumer = consumer
+        self._orderly = orderly
         self._expected: dict[int, str] = {}  # job -> the id of its message
 
     def expect(self, id: str) -> None:
@@ -72,7 +76,8 @@ class PopWorker:
 
     async def drain(self) -> None:
         """Ack everything that comes, for as long as P-POP-1 allows."""
-        deadline, receives = trio.current_time() + DRAIN_S, 0
+        deadline = trio.current_time() + DRAIN_S
+        receives = 0
         while (left_s := deadline - trio.current_time()) > 0 and (receives := receives + 1) <= DRAIN_RECEIVES_MAX:
             for message in await self.receive(left_s):
                 await self.ack(message)
@@ -83,7 +88,8 @@ class PopWorker:
 
     def _numbers(self, broker_group: str, queue_id: int, offset: int) -> tuple[int, int]:
         """A number for the job, which rises with its offset, and one for its queue among those of all broker groups."""
-        groups, queues = list(self._cluster.groups), self._cluster.queues
+        groups = list(self._cluster.groups)
+        queues = self._cluster.queues
         queue = groups.index(broker_group) * queues + queue_id
         return offset * len(groups) * queues + queue, queue
 

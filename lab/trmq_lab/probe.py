@@ -33,7 +33,9 @@ class Probe:
     """`masters` maps each group to its master; the cluster keeps it current."""
 
     def __init__(self, nodes: TappedNodes, clients: Clients, masters: Mapping[str, str]) -> None:
-        self.nodes, self.clients, self.masters = nodes, clients, masters
+        self.nodes = nodes
+        self.clients = clients
+        self.masters = masters
         self.passed_over = 0  # damaged records that `read_queue` skipped
         self._tables: dict[tuple[str, str], dict[str, str]] = {}
 
@@ -86,7 +88,8 @@ class Probe:
         found: list[str] = []
         offset = 0
         while True:
-            began, answer = offset, await self.pull_from(node, offset, queue_id)
+            began = offset
+            answer = await self.pull_from(node, offset, queue_id)
             for message, _ in records_of(answer.body) if answer.code == 0 else ():
                 if message is None or message.queue_offset != offset:
                     break

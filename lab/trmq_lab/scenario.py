@@ -35,7 +35,8 @@ NODES: Mapping[Mode, tuple[str, ...]] = MappingProxyType(
 )
 MODES: tuple[Mode, ...] = tuple(NODES)
 FLUSHES: tuple[Flush, ...] = ("async", "sync")
-CLIENT, CONSUMERS = "client", "consumers"
+CLIENT = "client"
+CONSUMERS = "consumers"
 PAIRS: tuple[Mode, ...] = ("async-pair", "sync-pair")
 
 VERBS: Mapping[str, tuple[str, ...]] = MappingProxyType(
@@ -244,7 +245,8 @@ def _step(words: list[str], where: str) -> Step:
     if len(words) < 2 or words[1] not in ALL_VERBS:
         verb = words[1] if len(words) > 1 else ""
         raise ConfigError(f"{where}: the verb {verb!r} is unknown: use one of {', '.join(ALL_VERBS)}")
-    kinds, args = ALL_VERBS[words[1]], tuple(words[2:])
+    kinds = ALL_VERBS[words[1]]
+    args = tuple(words[2:])
     if len(args) != len(kinds):
         raise ConfigError(f"{where}: `{words[1]}` takes {' and '.join(kinds) or 'nothing'}, not {' '.join(args) or 'nothing'}")
     for kind, value in zip(kinds, args, strict=True):

@@ -46,7 +46,8 @@ class Scenarios(Campaign[Scenario, ScenarioRun]):
         tally = Tally(1, whole, run.events, run.simulated_s, hits=run.hits, sometimes=run.sometimes, witnesses=found.witnesses)
         for fault in plan.comment.removeprefix("faults: ").split(", "):
             cell = f"{plan.mode}|{plan.flush}|{fault}"
-            tally.cells[cell], tally.cell_witnesses[cell] = Counter(runs=1, hits=run.hits[fault], lost=found.lost), found.witnesses
+            tally.cells[cell] = Counter(runs=1, hits=run.hits[fault], lost=found.lost)
+            tally.cell_witnesses[cell] = found.witnesses
         for clause, witness in found.violations:
             tally.broke(clause, witness)
         return tally

@@ -23,7 +23,8 @@ class Shrinker:
 
     def __init__(self, scenario: Scenario, fails: Fails, tries: int = 400) -> None:
         self.best = scenario
-        self.fails, self.left = fails, tries
+        self.fails = fails
+        self.left = tries
         self.known: set[str] = {scenario.render()}
 
     def shrink(self) -> Scenario:

@@ -16,7 +16,8 @@ from trmq_specs.clause import REGISTRY, Clause
 from trmq_specs.pages import clauses, facts, name_of, promise_and_exemptions, prose, sentences, title
 
 ROOT = Path(__file__).parents[2]
-README, REFERENCE = ROOT / "specs" / "README.md", ROOT / "docs" / "reference"
+README = ROOT / "specs" / "README.md"
+REFERENCE = ROOT / "docs" / "reference"
 QUOTED = re.compile(r"(?s)<!-- (P-\S+) -->\n.*?<!-- end -->")
 """Where the README shows a clause and its check."""
 HEAD = """# What trmq promises

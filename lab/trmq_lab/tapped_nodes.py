@@ -24,8 +24,11 @@ class TappedNodes(Nodes):
         self.down: set[str] = set()
         self._stopping: set[str] = set()
         self.observer = observer = Observer(self, self.group_of, lambda node: node not in self.down)
-        self.logs, self.roles, self.masters = observer.logs, observer.roles, observer.masters
-        self.tap, self.look = observer.tap, observer.look
+        self.logs = observer.logs
+        self.roles = observer.roles
+        self.masters = observer.masters
+        self.tap = observer.tap
+        self.look = observer.look
 
     def group_of(self, node: str) -> str:
         return node.rstrip("0123456789")

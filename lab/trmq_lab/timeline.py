@@ -60,7 +60,9 @@ STOPS: Mapping[str, str] = MappingProxyType(
 OUTCOMES: Mapping[str, str] = MappingProxyType(
     {"OK": "send of %s succeeds", "FAILED": "send of %s fails; it is not stored", "UNKNOWN": "send of %s has an unknown outcome"}
 )
-CLIENT, SCENARIO, END = "client", "scenario", "end"
+CLIENT = "client"
+SCENARIO = "scenario"
+END = "end"
 ROGUE = "rogue"
 PORTS = {"clients": "client", "names": "name server", "slaves": "HA"}
 

@@ -53,7 +53,8 @@ class _TraceBuilder:
     sessions whose master has stopped. `down`: stopped nodes. `out`: nodes that the group has given up."""
 
     def __init__(self, history: History) -> None:
-        self.events, self.rules = history.events, rules_of(history)
+        self.events = history.events
+        self.rules = rules_of(history)
         self.edges = sorted({0} | {offset for event in history.events for offset in _offsets(event)})
         self.end = dict.fromkeys(self.rules.nodes, 0)
         self.durable = dict.fromkeys(self.rules.nodes, 0)
@@ -110,7 +111,8 @@ class _TraceBuilder:
 
     def drops(self, node: str, end: int) -> Iterator[Act]:
         if end < self.end[node]:
-            self.end[node], self.durable[node] = end, min(end, self.durable[node])
+            self.durable[node] = min(end, self.durable[node])
+            self.end[node] = end
             yield ("truncate", node, end)
 
     def goes(self, node: str, number: int) -> Iterator[Act]:
@@ -159,12 +161,14 @@ class _TraceBuilder:
         return 0
 
     def serving(self, event: BrokerStarted) -> Iterator[Act]:
-        node, end = event.node, self.at(event.log_end)
+        node = event.node
+        end = self.at(event.log_end)
         self.down.discard(node)
         if node in self.out:
             self.out.discard(node)
             yield ("return", node, end)
-            self.end[node], self.durable[node] = end, min(end, self.durable[node])
+            self.durable[node] = min(end, self.durable[node])
+            self.end[node] = end
         if event.broker_id == 0 and node != self.lead:
             if self.lead not in self.out:
                 self.out.add(self.lead)
@@ -175,7 +179,9 @@ class _TraceBuilder:
         yield from self.drops(node, end)
 
     def holds(self, event: LogEndSeen) -> Iterator[Act]:
-        node, end, durable = event.node, self.at(event.end), self.at(event.durable)
+        node = event.node
+        end = self.at(event.end)
+        durable = self.at(event.durable)
         if end > self.end[node] and node != self.lead and node not in self.served:
             return  # the slave's connection is not recorded yet
         yield from self.reaches(node, end)
@@ -240,7 +246,9 @@ def module(rules: Rules, acts: list[Act]) -> tuple[str, str]:
     }
     rows = []
     for act in acts:
-        name, node, k = act[0], act[1] if len(act) > 1 and isinstance(act[1], str) else "", act[-1] if isinstance(act[-1], int) else 0
+        name = act[0]
+        node = act[1] if len(act) > 1 and isinstance(act[1], str) else ""
+        k = act[-1] if isinstance(act[-1], int) else 0
         rows.append(f'<<"{name}", "{node}", {k}>>')
     two = ("flush", "say", "hear", "power", "return", "truncate")
     cases = [f'E[1] = "{name}" -> {action}({"E[2], E[3]" if name in two else "E[2]"})' for name, action in names.items()]

@@ -78,7 +78,8 @@ class Twin:
         return replace(s, log=put(s.log, n, log), dur=put(s.dur, n, durable), wrote=put(s.wrote, n, wrote))
 
     def after(self, s: State, act: Act) -> State | None:
-        name, n = str(act[0]), self.rules.nodes.index(str(act[1])) if len(act) > 1 and isinstance(act[1], str) else s.lead
+        name = str(act[0])
+        n = self.rules.nodes.index(str(act[1])) if len(act) > 1 and isinstance(act[1], str) else s.lead
         k = int(act[-1]) if len(act) > 1 and isinstance(act[-1], int) else 0
         found: State | None = getattr(self, f"_{name}")(s, n, k)
         return found
@@ -152,7 +153,8 @@ class Twin:
         return replace(s, lead=n, served=frozenset(), said=self.none, heard=self.none, waiting=frozenset())
 
     def _truncate(self, s: State, n: int, k: int) -> State | None:
-        log, lead = s.log[n], s.log[s.lead]
+        log = s.log[n]
+        lead = s.log[s.lead]
         if n not in s.alive or n == s.lead or s.lead not in s.alive or n in s.served or k >= len(log):
             return None
         if k and (prefix(log, lead) or not prefix(log[:k], lead)):
@@ -181,7 +183,8 @@ class Twin:
 
     def states(self) -> int:
         """The number of reachable states."""
-        acts, seen = tuple(self.acts()), {self.start()}
+        acts = tuple(self.acts())
+        seen = {self.start()}
         open_ = list(seen)
         while open_:
             state = open_.pop()

@@ -238,7 +238,8 @@ class ReplicaState:
 
     def copies_needed(self, rules: QuorumSet, log_end: int) -> tuple[int, frozenset[str]]:
         """How many members must have the next record, and the slaves that must be among them."""
-        master, present = self.serving[rules.node], self.attached(rules.node)
+        master = self.serving[rules.node]
+        present = self.attached(rules.node)
         if master.role != "SYNC_MASTER":
             return 1, frozenset()
         everyone = rules.registered | present
@@ -276,13 +277,17 @@ class Write:
 
     def justifies(self, answer: WriteAnswered) -> bool:
         if self.is_refused:
-            status, earliest_s = NOT_ENOUGH, 0.0
+            status = NOT_ENOUGH
+            earliest_s = 0.0
         elif self.held < self.read.end:
-            status, earliest_s = "FLUSH_SLAVE_TIMEOUT", min(self.master.slave_timeout_s, self.master.flush_timeout_s)
+            status = "FLUSH_SLAVE_TIMEOUT"
+            earliest_s = min(self.master.slave_timeout_s, self.master.flush_timeout_s)
         elif self.flushed < self.read.end:
-            status, earliest_s = "FLUSH_DISK_TIMEOUT", self.master.flush_timeout_s
+            status = "FLUSH_DISK_TIMEOUT"
+            earliest_s = self.master.flush_timeout_s
         else:
-            status, earliest_s = "SLAVE_NOT_AVAILABLE" if self.alone else "OK", 0.0
+            status = "SLAVE_NOT_AVAILABLE" if self.alone else "OK"
+            earliest_s = 0.0
         told = TOLD_INSTEAD.get(self.read.kind, {}).get(status, status)
         return answer.status == told and answer.at - self.read.at >= earliest_s - ROUNDING_S
 
@@ -297,7 +302,9 @@ def begin_write(read: WriteRead, rules: QuorumSet, board: ReplicaState) -> Write
 def writes(history: History) -> list[Write]:
     """Each request, with its answers and whether they were justified."""
     rules = {one.node: one for one in history.all(QuorumSet)}
-    board, found, incomplete = ReplicaState(), dict[str, Write](), list[Write]()
+    board = ReplicaState()
+    found = dict[str, Write]()
+    incomplete = list[Write]()
     for one in history.events if rules else ():
         if type(one) in board.EVENTS:
             board.step(one)
@@ -460,7 +467,8 @@ def refused_is_nowhere(history: History) -> Witnesses:
         if isinstance(event, SendReceived):
             asked[event.id] += 1
         elif isinstance(event, SendAnswered):
-            refused[event.id] += event.status == NOT_ENOUGH
+            if event.status == NOT_ENOUGH:
+                refused[event.id] += 1
         elif isinstance(event, LogSnapshot):
             copies = Counter(record.id for record in event.records)
             for id in [id for id, count in refused.items() if count]:
@@ -526,10 +534,14 @@ def stragglers_do_not_count(history: History) -> Witnesses:
 )
 def written_before_ok(history: History) -> Witnesses:
     for told, board in waiting(history):
-        server, enough = board.serving[told.node], 0
+        server = board.serving[told.node]
+        enough = 0
         for node, (end, durable) in board.wrote.items():
-            if node != told.node and board.group(node) == server.group:
-                enough += (durable if board.serving[node].sync_flush else end) >= told.end
+            if node == told.node or board.group(node) != server.group:
+                continue
+            held = durable if board.serving[node].sync_flush else end
+            if held >= told.end:
+                enough += 1
         yield told, enough >= board.need.get((told.id, told.node), 2) - 1
 
 
@@ -558,7 +570,8 @@ def nobody_there_is_said_at_once(history: History) -> Witnesses:
             and event.node in board.serving
             and event.at - awake.get(event.node, -1.0) > SLACK_S
         ):
-            server, before = board.serving[event.node], (event.id, event.node) in asked
+            server = board.serving[event.node]
+            before = (event.id, event.node) in asked
             if server.role == "SYNC_MASTER" and server.need != 1 and not board.attached(event.node, now=event.at) and not before:
                 alone[event.id, event.node] = event
         if isinstance(event, SendReceived):
@@ -620,7 +633,8 @@ def nobody_reads_ahead(history: History) -> Witnesses:
         elif isinstance(event, SendAnswered) and event.node in board.serving and not in_sync(board, event.node, event.end, event.at):
             shown[event.node] = max(event.end, shown.get(event.node, 0))
         elif isinstance(event, PullAnswered) and event.records and event.node in board.serving:
-            server, last = board.serving[event.node], max(phy for _, phy, _ in event.records)
+            server = board.serving[event.node]
+            last = max(phy for _, phy, _ in event.records)
             waits = server.role == "SYNC_MASTER" and server.need != 1
             if waits and last >= shown.get(event.node, 0) and in_sync(board, event.node, last + event.behind, event.at):
                 reported = [offset for (master, _), offset in board.reports.furthest.items() if master == event.node]
@@ -639,7 +653,9 @@ def nobody_reads_ahead(history: History) -> Witnesses:
 )
 def sends_succeed_again(history: History) -> Witnesses:
     """`ReplicasIdle` shows that all faults are over, and which brokers are copies of the master."""
-    calm, sends, members = 0.0, list[SendFinished](), dict[str, set[str]]()
+    calm = 0.0
+    sends = list[SendFinished]()
+    members = dict[str, set[str]]()
     for event in history.of(BrokerStarted, NodeStopped, NodeResumed, FaultBegan, FaultEnded, FaultsHealed, SendFinished, ReplicasIdle):
         match event:
             case SendFinished():
@@ -651,10 +667,12 @@ def sends_succeed_again(history: History) -> Witnesses:
                 if succeeded or kept_trying:
                     yield (event, sends[-1]), succeeded
             case BrokerStarted():
-                calm, sends = event.at, []
+                calm = event.at
+                sends = []
                 members.setdefault(event.group, set()).add(event.node)
             case NodeStopped() | NodeResumed() | FaultBegan() | FaultEnded() | FaultsHealed():
-                calm, sends = event.at, []
+                calm = event.at
+                sends = []
 
 
 @clause(
@@ -688,7 +706,8 @@ def answers_are_justified(history: History) -> Witnesses:
 def answers_come_with_the_last_copy(history: History) -> Witnesses:
     end = history.last_time(WriteRead, WriteAnswered, ReadLimitSeen)
     for write in history.derived(writes):
-        master, times = write.master, [answer.at for answer, _ in write.answers]
+        master = write.master
+        times = [answer.at for answer, _ in write.answers]
         timeout_s = max(master.slave_timeout_s, master.flush_timeout_s) if master.sync_flush else master.slave_timeout_s
         due = min(write.complete_at, write.read.at + timeout_s) + SLACK_S
         if write.read.kind == "one-way":

@@ -43,7 +43,8 @@ GOES_ON = "ref:articles#continuity"
 DECODER = "org.apache.rocketmq.remoting.netty.NettyDecoder"
 REQUESTS = "org.apache.rocketmq.remoting.netty.NettyRemotingAbstract#processRequestCommand"
 IDLE = "org.apache.rocketmq.remoting.netty.NettyServerConfig, serverChannelMaxIdleTimeSeconds; haHousekeepingInterval"
-AT_ONCE_S, SERVED_S = 1.0, 1.0
+AT_ONCE_S = 1.0
+SERVED_S = 1.0
 BORNE_S = {"half": 60.0 + 8.0, "silence": 120.0 + 16.0}
 """The timeout, plus an eighth of it for the interval between scans."""
 SLAVES_BORNE_S = 20.0 + 1.0
@@ -100,7 +101,8 @@ def limit(visit: BadInputReceived) -> float:
 
 def endings(history: History, *dues: str) -> Iterator[tuple[BadInputReceived, float, list[ErrorAnswered]]]:
     """Yields each such input with the time of the disconnect (or the history's end, if it is overdue) and the server's answers."""
-    peers, now = RogueConnections(), 0.0
+    peers = RogueConnections()
+    now = 0.0
     for event in history.events:
         now = max(now, getattr(event, "at", 0.0))
         if isinstance(event, Disconnected) and event.visit in peers.open and peers.open[event.visit].due in dues:
@@ -148,7 +150,8 @@ def patience_ends(history: History) -> Witnesses:
     faults=("rogue-peer",),
 )
 def errors_are_told(history: History) -> Witnesses:
-    peers, due = RogueConnections(), dict[int, BadInputReceived]()
+    peers = RogueConnections()
+    due = dict[int, BadInputReceived]()
     for event in history.events:
         if isinstance(event, BadInputReceived) and event.due == "answer":
             due[event.visit] = event

@@ -146,8 +146,10 @@ def stale_proposals_are_refused(history: History) -> Witnesses:
 def one_state_per_epoch(history: History) -> Witnesses:
     for now, model in with_register(history):
         if isinstance(now, GroupDecided) and (before := model.group):
-            yield (before, now), now.set_epoch >= before.set_epoch + (now.members != before.members)
-            yield (before, now), now.master_epoch >= before.master_epoch + (now.master != before.master)
+            least_set_epoch = before.set_epoch if now.members == before.members else before.set_epoch + 1
+            least_master_epoch = before.master_epoch if now.master == before.master else before.master_epoch + 1
+            yield (before, now), now.set_epoch >= least_set_epoch
+            yield (before, now), now.master_epoch >= least_master_epoch
             if now.master is not None and now.master_epoch != before.master_epoch:
                 yield (before, now), all(now.master_epoch > epoch for epoch, _ in model.alive.values())
 
@@ -200,7 +202,8 @@ def a_live_master_stays(history: History) -> Witnesses:
         before = model.group
         if not (isinstance(now, GroupDecided) and before and before.master and before.master in model.alive) or now.designated:
             continue
-        master, heir = model.logs.get(before.master), model.logs.get(now.master or 0)
+        master = model.logs.get(before.master)
+        heir = model.logs.get(now.master or 0)
         if now.master_epoch == before.master_epoch or not (master and heir and heir.id in model.live_members()):
             yield (before, now), now.master_epoch == before.master_epoch
             continue
@@ -244,11 +247,13 @@ def _rank(log: LogDescribed, position: tuple[int, int], *, start_first: bool) ->
     mutants=("an_election_awaits_nobody", "rebooted_members_are_not_compared"),
 )
 def elections_wait_for_better_logs(history: History) -> Witnesses:
-    heard_by, heard = -math.inf, set[int]()
+    heard_by = -math.inf
+    heard = set[int]()
     for now, model in with_register(history):
         before = model.group
         if isinstance(now, ControllerStarted):
-            heard_by, heard = now.heard_by, set()
+            heard_by = now.heard_by
+            heard = set()
         elif isinstance(now, BrokerHeard):
             heard.add(now.id)
         elif isinstance(now, GroupDecided) and before and now.master and now.master_epoch != before.master_epoch and not now.designated:

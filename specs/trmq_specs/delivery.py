@@ -72,7 +72,8 @@ DISK_FAULTS = frozenset({"slow-disk", "disk-full"})
 PROCESS_FAULTS = frozenset({"write-fails", "sync-fails", "descriptors"})
 """These also keep a broker from saving, but do not outlast its process."""
 CROSSES_S = 1.0
-RETRY, DEAD = "%RETRY%", "%DLQ%"
+RETRY = "%RETRY%"
+DEAD = "%DLQ%"
 GroupQueue = tuple[str, str, QueueName]
 """Consumer group, broker group, queue."""
 
@@ -100,7 +101,8 @@ class Progress:
                     self.done(line, offset)
             case PullAnswered(code="MOVED", client=client) if client in self.member_of:
                 line = (self.member_of[client], event.group, event.queue)
-                self.edge[line], self.beyond[line] = event.next, set(self.recent.get(line, ()))
+                self.edge[line] = event.next
+                self.beyond[line] = set(self.recent.get(line, ()))
                 self.done(line, event.next - 1)
             case BrokerStarted(broker_id=0, group=group):
                 self.recent = {line: done for line, done in self.recent.items() if line[1] != group}
@@ -133,7 +135,8 @@ class Moves:
             return
         line = (member_of[event.client], event.group, event.queue)
         if event.code == "MOVED":
-            self.until[line], self.sent[line] = inf, (event.client, event.next)
+            self.until[line] = inf
+            self.sent[line] = (event.client, event.next)
         elif line in self.sent and self.sent[line][0] == event.client and event.asked <= self.sent[line][1]:
             del self.sent[line]
             self.until[line] = event.at + CROSSES_S
@@ -157,7 +160,8 @@ class StoredOffsets:
                 if self.master.get(event.group, node) != node:
                     self.promoted.add(node)
                     self.left.pop(node, None)
-                self.master[event.group], self.told[node] = node, {}
+                self.master[event.group] = node
+                self.told[node] = {}
             case BrokerStarted(node=node):
                 self.told.pop(node, None)
                 self.left.pop(node, None)
@@ -174,7 +178,7 @@ class StoredOffsets:
 
     def may_be(self, node: str, key: tuple[str, QueueName], end: NodeStopped) -> set[int]:
         """The offsets that may be on disk after this stop. An empty set means unknown."""
-        written = end.at - WRITTEN_S * (end.how != "close")
+        written = end.at if end.how == "close" else end.at - WRITTEN_S
         late = [offset for at, offset in self.told[node][key] if at > written]
         early = [offset for at, offset in self.told[node][key] if at <= written]
         before = self.left.get(node, {}).get(key, set() if node in self.promoted else {0})
@@ -267,7 +271,9 @@ class RetryCopies:
 
 def asked(history: History) -> Iterator[tuple[OffsetAnswered, StoredOffsets]]:
     """Yields every answer of a master to an offset query."""
-    kept, served, saving = StoredOffsets(), ServedClients(), Saving()
+    kept = StoredOffsets()
+    served = ServedClients()
+    saving = Saving()
     for event in history.events:
         if isinstance(event, OffsetAnswered) and kept.master.get(event.group) == event.node and event.node in kept.told:
             yield event, kept
@@ -300,7 +306,8 @@ def masters(history: History) -> Iterator[tuple[Event, set[str]]]:
 def the_last_commit_counts(history: History) -> Witnesses:
     for event, kept in asked(history):
         key = (event.consumer_group, event.queue)
-        told, left = kept.told[event.node].get(key, ()), kept.left.get(event.node, {}).get(key)
+        told = kept.told[event.node].get(key, ())
+        left = kept.left.get(event.node, {}).get(key)
         before = [offset for at, offset in told if at < event.at][-1:]
         now = [offset for at, offset in told if at == event.at]  # requests of one read are observed together, but answered one by one
         if before:
@@ -317,7 +324,8 @@ def the_last_commit_counts(history: History) -> Witnesses:
     mutants=("commits_max_instead_of_min", "sendback_failure_passes_offset"),
 )
 def nothing_unfinished_is_passed(history: History) -> Witnesses:
-    progress, moves = Progress(), Moves()
+    progress = Progress()
+    moves = Moves()
     for event in history.events:
         if isinstance(event, OffsetCommitted) and event.consumer_group in progress.member_of.values():
             line = (event.consumer_group, event.group, event.queue)
@@ -395,7 +403,9 @@ def nobody_starts_behind_the_end(history: History) -> Witnesses:
 def everything_is_handled(history: History) -> Witnesses:
     groups: dict[str, set[str]] = {}
     handled: dict[str, set[str]] = {}
-    disturbed, acked, due = 0.0, dict[str, float](), dict[str, float]()
+    disturbed = 0.0
+    acked = dict[str, float]()
+    due = dict[str, float]()
     returned = RetryCopies()
     for event in history.events:
         returned.step(event)
@@ -405,7 +415,7 @@ def everything_is_handled(history: History) -> Witnesses:
                 disturbed = event.at
             case ConsumerLeft(consumer_group=of) if of in groups:
                 groups[of].discard(event.consumer)
-                disturbed = event.at + SILENT_S * (event.how == "power")
+                disturbed = event.at + SILENT_S if event.how == "power" else event.at
             case BrokerStarted() | NodeStopped():
                 disturbed = max(disturbed, event.at)
             case SendAnswered(status="OK", id=id):

@@ -81,10 +81,13 @@ class MemberProgress:
                 self.finished = {key: done for key, done in self.finished.items() if key[0] != consumer}
             case OffsetAnswered(client=client, consumer_group=of):
                 key = (client, (of, event.group, event.queue))
-                self.start[key], self.given[key], self.finished[key] = max(event.offset, 0), set(), set()
+                self.start[key] = max(event.offset, 0)
+                self.given[key] = set()
+                self.finished[key] = set()
             case PullAnswered(code="MOVED", client=client):
                 for key in [key for key in self.finished if key[0] == client and key[1][1:] == (event.group, event.queue)]:
-                    self.finished[key], self.start[key] = set(), 0
+                    self.finished[key] = set()
+                    self.start[key] = 0
             case MessageDelivered(consumer=consumer):
                 self.given.setdefault((consumer, line_of(event)), set()).add(event.queue_offset)
             case MessageHandled(consumer=consumer, good=True) if event.queue_offset in self.given.get((consumer, line_of(event)), ()):

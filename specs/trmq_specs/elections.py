@@ -64,7 +64,8 @@ from .history.event import FeatureEvent
 from .history.event import event as recorded
 
 HEALS_S = 20.0
-CONTROLLER, VOTE = ("controller",), ("vote",)
+CONTROLLER = ("controller",)
+VOTE = ("vote",)
 FAULTS = (*STOPS, "disk", "pause", "cut", "link", "disk-full", "clock")
 ONLY_AT_L2 = ("P-EL-13", "P-EL-14", "P-EL-15", "P-EL-16", "P-EL-17", "P-EL-18")
 """The stories of whole servers do not record the events of these clauses."""
@@ -151,7 +152,9 @@ class Survival:
         match event:
             case GroupWhole():
                 self.promised_from = event.at if self.promised_from == math.inf else self.promised_from
-                self.faults, self.forgot, self.damaged = 0, [], set()
+                self.faults = 0
+                self.forgot = []
+                self.damaged = set()
             case FaultBegan() | NodeStopped():
                 self.faults += 1
                 if isinstance(event, NodeStopped) and self.takes_data(event):
@@ -397,8 +400,10 @@ def the_set_changes_in_order(history: History) -> Witnesses:
     for now in history.all(SyncStateSetChanged):
         yield now, now.master in (None, *now.members)
         if before is not None and before.members:
-            yield (before, now), now.set_epoch >= before.set_epoch + (now.members != before.members)
-            yield (before, now), now.master_epoch >= before.master_epoch + (now.master != before.master)
+            least_set_epoch = before.set_epoch if now.members == before.members else before.set_epoch + 1
+            least_master_epoch = before.master_epoch if now.master == before.master else before.master_epoch + 1
+            yield (before, now), now.set_epoch >= least_set_epoch
+            yield (before, now), now.master_epoch >= least_master_epoch
             yield (before, now), now.master in (None, *before.members)
             yield (before, now), now.master_epoch == before.master_epoch or now.members == before.members
         before = now
@@ -445,7 +450,8 @@ def the_group_heals(history: History) -> Witnesses:
         healed = history.last_time(FaultsHealed)
         yield "whole", any(healed <= whole.at <= healed + HEALS_S for whole in history.all(GroupWhole))
         yield "a send", any(healed <= ack.began and ack.at <= healed + HEALS_S for ack in history.all(SendAcknowledged))
-        logs, queues = last_seen(history), {queue.node: queue.records for queue in history.all(QueueListed)}
+        logs = last_seen(history)
+        queues = {queue.node: queue.records for queue in history.all(QueueListed)}
         for one, other in combinations(group.brokers, 2):
             yield ("equal logs", one, other), one in logs and other in logs and logs[one].data == logs[other].data
             yield ("equal queues", one, other), one in queues and queues[one] == queues.get(other)

@@ -53,8 +53,10 @@ CLIENT = "org.apache.rocketmq.store.ha.DefaultHAClient"
 SILENT_S = 20.0
 HEARTBEAT_S = 5.0
 SLACK_S = 1.0
-PLACE_S, CROWD = 5.0, 60
-CATCH_UP_S, CATCH_UP_AGAIN_S = 10.0, 15.0
+PLACE_S = 5.0
+CROWD = 60
+CATCH_UP_S = 10.0
+CATCH_UP_AGAIN_S = 15.0
 
 
 @history_event
@@ -106,7 +108,8 @@ def looks(history: History) -> Iterator[list[LogSnapshot]]:
 
 
 def agree(one: LogSnapshot, other: LogSnapshot) -> bool:
-    low, high = max(one.start, other.start), min(one.end, other.end)
+    low = max(one.start, other.start)
+    high = min(one.end, other.end)
     return one.data[low - one.start : high - one.start] == other.data[low - other.start : high - other.start] or high <= low
 
 
@@ -129,7 +132,8 @@ def followed(history: History) -> Iterator[tuple[LogSnapshot, LogSnapshot]]:
             case LogSnapshot(node=node):
                 last[node] = event
                 for link in [sessions[session] for session in sorted(served)]:
-                    one, other = last.get(link.master), last.get(link.slave)
+                    one = last.get(link.master)
+                    other = last.get(link.slave)
                     if any(faults.had(end, {CORRUPTED}, event.at, event.at) for end in (link.master, link.slave)):
                         continue  # replication is not to blame for corrupted bytes
                     if node in (link.master, link.slave) and one and other and one.moment == other.moment:
@@ -159,7 +163,9 @@ def logs_are_equal(history: History) -> Witnesses:
     modes=PAIRS,
 )
 def pieces_follow(history: History) -> Witnesses:
-    wire, sessions, segment = Wire(), {}, {}
+    wire = Wire()
+    sessions = {}
+    segment = {}
     for event in history.of(BrokerStarted, SlaveConnected, AckReceived, LogSent):
         if isinstance(event, BrokerStarted):
             segment[event.node] = event.segment_size
@@ -330,7 +336,8 @@ def empty_slaves_start_at_a_segment(history: History) -> Witnesses:
             if event.session not in first or first[event.session].offset:
                 continue
             about = sessions[event.session]
-            size, slave = serving[about.master].segment_size, serving.get(about.slave)
+            size = serving[about.master].segment_size
+            slave = serving.get(about.slave)
             last = slave is not None and slave.from_last_segment
             asked = first[event.session]
             start = max(event.master_min, (asked.master_end - 1) // size * size) if last else event.master_min

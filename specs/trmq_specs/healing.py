@@ -26,9 +26,12 @@ from .elections import FAULTS, HEALS_S, is_listed
 from .history import History, MasterBegan, MessageHandled, QueueListed, SendAcknowledged, TopicDrained
 from .history.event import FeatureEvent, event
 
-GROUPS, EVERYWHERE = (*PAIRS, *ELECTED), (*MODES, *ELECTED)
+GROUPS = (*PAIRS, *ELECTED)
+EVERYWHERE = (*MODES, *ELECTED)
 SAVED_S = 6.0
-RELIEVED_S, QUICK_S, FIRST_PAUSE_S = 10.0, 0.1, 15.0
+RELIEVED_S = 10.0
+QUICK_S = 0.1
+FIRST_PAUSE_S = 15.0
 
 
 @event
@@ -134,7 +137,8 @@ class GroupLog:
 
     def step(self, seen: LogSpans) -> None:
         if seen.is_master:
-            self.start, self.end = max(self.start, seen.start), seen.end
+            self.start = max(self.start, seen.start)
+            self.end = seen.end
 
 
 # --- consumers
@@ -265,7 +269,8 @@ def deletions_are_reported(history: History) -> Witnesses:
 )
 def a_replica_returns(history: History) -> Witnesses:
     for returned in history.all(ReplicaReturned):
-        log, is_copy = GroupLog(), False
+        log = GroupLog()
+        is_copy = False
         for seen in history.all(LogSpans):
             log.step(seen)
             if seen.node == returned.node and returned.at <= seen.at <= returned.at + HEALS_S:

@@ -30,7 +30,8 @@ from .history import History
 from .history.event import FeatureEvent, event
 from .history.faults import Faults
 
-SOURCE, EVERYWHERE = "ref:client#4", (*MODES, *ELECTED)
+SOURCE = "ref:client#4"
+EVERYWHERE = (*MODES, *ELECTED)
 PLANNED = ("close", "transfer")
 PROMPT_S = 1.0
 """It covers a few round trips and syncs."""
@@ -142,7 +143,8 @@ class Places:
                 self.pending[one.consumer].add(one.offset)
                 self.resets[one.consumer].append(one)
             case PlaceChosen():
-                self.next[one.consumer], self.since[one.consumer] = one.offset, one.at
+                self.next[one.consumer] = one.offset
+                self.since[one.consumer] = one.at
             case PullReturned(moved_to=int(offset)) if any(reset.offset == offset for reset in self.resets[one.consumer]):
                 self.pending[one.consumer].add(offset)  # a master repeats a reset until it sees a pull there
             case CommitSent():
@@ -150,7 +152,8 @@ class Places:
             case OffsetGiven():
                 if one.offset != self.next[one.consumer]:
                     self.pending[one.consumer].discard(one.offset)
-                self.next[one.consumer], self.since[one.consumer] = one.offset + 1, one.at
+                self.next[one.consumer] = one.offset + 1
+                self.since[one.consumer] = one.at
 
 
 def healthy(history: History) -> Iterator[tuple[FeatureEvent, Places]]:

@@ -58,10 +58,14 @@ TAKES_CACHE = frozenset({"os", "power"})
 TAKES_ALL = frozenset({"machine", "disk"})
 
 
-SINGLE, MASTERS, ASYNC_PAIR, SYNC_PAIR = "single master", "several masters", "asynchronous pair", "synchronous pair"
+SINGLE = "single master"
+MASTERS = "several masters"
+ASYNC_PAIR = "asynchronous pair"
+SYNC_PAIR = "synchronous pair"
 MODES = (SINGLE, MASTERS, ASYNC_PAIR, SYNC_PAIR)
 FAULTS = ("close", "kill", "os", "power", "machine", "disk", "power of both")
-RETURNS, PROMOTED = "it returns", "its slave is made master"
+RETURNS = "it returns"
+PROMOTED = "its slave is made master"
 
 
 def may_lose(mode: str, sync_flush: bool, fault: str, ending: str) -> str:
@@ -114,7 +118,8 @@ class Owed:
         own = event.node == self.master.node
         durable = self.flushed_by(event.node, event.at) or (self.master.sync_flush if own else self.slaves_durable)
         if event.how in TAKES_ALL or (event.how in TAKES_CACHE and not durable):
-            self.own_gone, self.own_struck = self.own_gone or own, self.own_struck or own
+            self.own_gone = self.own_gone or own
+            self.own_struck = self.own_struck or own
             self.slaves_gone |= {event.node} - {self.master.node}
 
     @property

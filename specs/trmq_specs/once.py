@@ -85,7 +85,8 @@ class Window:
     """Model: the ids of the last `keys` entries, each for `seconds` after its first entry."""
 
     def __init__(self, keys: int, seconds: float) -> None:
-        self.keys, self.seconds = keys, seconds
+        self.keys = keys
+        self.seconds = seconds
         self.count = 0
         self.entered: dict[str, tuple[int, float]] = {}
 
@@ -100,7 +101,8 @@ class Window:
 def group_windows(history: History) -> dict[str, Window]:
     """An empty window for each broker group whose members had one at every start. It has their smallest limits."""
     group_of = {broker.node: broker.group for broker in history.all(BrokerStarted)}
-    starts, windows = Counter(broker.group for broker in history.all(BrokerStarted)), {}
+    starts = Counter(broker.group for broker in history.all(BrokerStarted))
+    windows = {}
     for group, count in starts.items():
         own = [window for window in history.all(BrokerRemembers) if group_of[window.node] == group]
         if len(own) == count:
@@ -118,7 +120,8 @@ def group_windows(history: History) -> dict[str, Window]:
 )
 def stored_once(history: History) -> Witnesses:
     """The delivered copy of a delayed message is a second record on purpose, and so is a message that a consumer sent back."""
-    windows, group_of = group_windows(history), {broker.node: broker.group for broker in history.all(BrokerStarted)}
+    windows = group_windows(history)
+    group_of = {broker.node: broker.group for broker in history.all(BrokerStarted)}
     topic_of = {attempt.id: attempt.topic for attempt in history.all(SendAttempted)}
     delayed = {event.id for event in history.all(DelayRequested)}
     in_time: dict[tuple[str, str], bool] = {}  # (group, id) of each retry → all its retries came within the window
@@ -211,7 +214,10 @@ def handled_once(history: History) -> Witnesses:
 )
 def finds_the_new_master(history: History) -> Witnesses:
     staying = {event.producer for event in history.all(ProducerStays)}
-    health, masters, waiting = ClusterHealth(), dict[str, str](), dict[str, str]()  # group → address; id → the group of its last attempt
+    # group → address; id → the group of its last attempt
+    health = ClusterHealth()
+    masters = dict[str, str]()
+    waiting = dict[str, str]()
     for event in history.events if staying else ():
         health.step(event)
         match event:
@@ -220,7 +226,8 @@ def finds_the_new_master(history: History) -> Witnesses:
             case SendFinished():
                 waiting.pop(event.id, None)
             case BrokerRegistered(broker_id=0, group=group):
-                is_new, masters[group] = masters.get(group, event.address) != event.address, event.address
+                is_new = masters.get(group, event.address) != event.address
+                masters[group] = event.address
                 if not is_new or health.troubled(health.faults.other_brokers(group)):
                     continue
                 for id in [id for id, at in waiting.items() if at == group]:

@@ -52,7 +52,8 @@ from .history.event import event as recorded
 TAKEN = "ref:articles#components"
 IN_ORDER = "org.apache.rocketmq.client.impl.consumer.ConsumeMessageOrderlyService"
 LOCKS = "org.apache.rocketmq.broker.client.rebalance.RebalanceLockManager"
-LOCK_S, LEASE_S = 60.0, 30.0
+LOCK_S = 60.0
+LEASE_S = 30.0
 SLACK_S = 0.01
 
 
@@ -199,7 +200,8 @@ def offsets_ascend(history: History) -> Witnesses:
     mutants=("a_failing_message_is_overtaken", "hands_out_the_next_at_once", "a_manual_master_forgets_its_locks"),
 )
 def none_overtakes(history: History) -> Witnesses:
-    turn, leases = Turn(), Leases()
+    turn = Turn()
+    leases = Leases()
     for event in history.events:
         if isinstance(event, MessageDelivered) and event.consumer_group in turn.groups:
             yield event, turn.allows(event, leases, history)

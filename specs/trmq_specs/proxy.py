@@ -46,7 +46,8 @@ NO_FAILOVER = ("close", "disk-full", "read-fails", "jump", "reset")
 TIMEOUT_S = DELIVERED_S = 3.0
 LOCK_TIMEOUT_S = 1.0
 FAILOVER_FAULTS = ("close", "kill", "power", "pause", "cut")
-RAFT_MODE, MACHINE_FAULTS = ("vote",), ("close", "kill", "power")
+RAFT_MODE = ("vote",)
+MACHINE_FAULTS = ("close", "kill", "power")
 MACHINE_DELIVERED_S = 5.0
 TWO_POLLS_S = 70.0
 """The first poll may go to the dead machine, and run into its timeout."""
@@ -279,19 +280,27 @@ class Failover:
     """Model: a whole group's master has a fault, and the name server lists its successor at `ended`. A second fault ends the promise."""
 
     def __init__(self) -> None:
-        self.master, self.former, self.is_whole, self.whole_at = "", "", False, math.inf
+        self.master = ""
+        self.former = ""
+        self.is_whole = False
+        self.whole_at = math.inf
         self.struck: tuple[str, float] | None = None
         self.unlisted = self.ended = math.inf
 
     def step(self, one: object) -> None:
         match one:
             case GroupWhole():
-                self.is_whole, self.whole_at, self.struck = True, one.at, None
+                self.is_whole = True
+                self.whole_at = one.at
+                self.struck = None
             case FaultBegan() | NodeStopped() if (one.node, one.at) != self.struck:
                 why = one.why if isinstance(one, FaultBegan) else one.how
                 deposes = why == "transfer" or (one.node == self.master and why not in NO_FAILOVER)
                 self.struck = (one.node, one.at) if self.is_whole and deposes else None
-                self.former, self.is_whole, self.unlisted, self.ended = self.master, False, math.inf, math.inf
+                self.former = self.master
+                self.is_whole = False
+                self.unlisted = math.inf
+                self.ended = math.inf
             case MasterListed():
                 self.master = one.node
                 if self.ended < math.inf or one.node == self.former:
@@ -320,7 +329,8 @@ class Failover:
 )
 def a_failover_fails_no_send(history: History) -> Witnesses:
     """A send that fails quickly ends before the new master is listed, so the sends are judged when their failover is over."""
-    failover, sends = Failover(), list[SendEnded]()
+    failover = Failover()
+    sends = list[SendEnded]()
     for one in (*history.of(GroupWhole, FaultBegan, NodeStopped, MasterListed, SendEnded), None):
         if isinstance(one, SendEnded):
             sends.append(one)
@@ -495,7 +505,8 @@ def sends_keep_their_order(history: History) -> Witnesses:
         written[send.connection].append(send.id)
     for queue in history.all(QueueRead):
         for ids in written.values():
-            own, later = set(ids), iter(ids)
+            own = set(ids)
+            later = iter(ids)
             for offset, id in enumerate(queue.ids, queue.first):
                 if id in own:
                     yield f"{id} at offset {offset}", id in later  # this consumes `later` up to the match
@@ -585,7 +596,9 @@ def _answer_is_due(history: History, request: RequestRead) -> float:
     mutants=("an_operators_change_is_repeated",),
 )
 def only_safe_requests_are_repeated(history: History) -> Witnesses:
-    requests, passed, served = dict[int, RequestRead](), set[int](), set[int]()
+    requests = dict[int, RequestRead]()
+    passed = set[int]()
+    served = set[int]()
     for one in history.of(RequestRead, RequestPassedOn, RequestServed, LinkEnded):
         match one:
             case RequestRead():

@@ -21,7 +21,8 @@ from .clause import ELECTED, Witnesses, clause
 from .history import CommitRaised, EntriesApplied, History, NodeStopped, RaftCalmed, RaftLogSaved, VoteGiven
 from .history.event import FeatureEvent, event
 
-CALMS_S, REPLACED_S = 60.0, 10.0
+CALMS_S = 60.0
+REPLACED_S = 10.0
 
 
 @event
@@ -142,7 +143,8 @@ def leaders_are_complete(history: History) -> Witnesses:
     mutants=("an_old_snapshot_is_installed",),
 )
 def state_machines_agree(history: History) -> Witnesses:
-    committed, states = Committed(), dict[int, bytes]()
+    committed = Committed()
+    states = dict[int, bytes]()
     for applied in history.all(EntriesApplied):
         yield applied, committed.step(applied) and states.setdefault(applied.last, applied.state) == applied.state
 
@@ -227,7 +229,8 @@ def one_vote_per_term(history: History) -> Witnesses:
     mutants=("a_leader_confirms_itself",),
 )
 def the_deposed_are_not_confirmed(history: History) -> Witnesses:
-    newest, newest_at_check = 0, dict[tuple[int, int], int]()
+    newest = 0
+    newest_at_check = dict[tuple[int, int], int]()
     for one in history.of(RaftLogSaved, LeadChecked):
         if isinstance(one, RaftLogSaved) and one.leading:
             newest = max(newest, one.term)

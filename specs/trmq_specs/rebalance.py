@@ -59,8 +59,11 @@ SETTLES_S = 21.0
 """One rebalance period of 20 s, plus a second for the broker's notification."""
 LOCK_S = 60.0
 """A broker keeps a dead member's locks for this long, because it cannot know that the member has stopped working."""
-SILENT_S, RETURN_S = 130.0, 40.0
-"""A silent connection expires after 120 s, with a scan every 10 s. Clients refresh routes every 30 s."""
+
+# A silent connection expires after 120 s, with a scan every 10 s. Clients refresh routes every 30 s.
+SILENT_S = 130.0
+RETURN_S = 40.0
+
 Held = frozenset[tuple[str, int]]
 
 

@@ -54,7 +54,8 @@ from .rebalance import RETURN_S
 NOT_LOST = "ref:articles#reliability"
 SEND_BACK = "org.apache.rocketmq.broker.processor.AbstractSendMessageProcessor#consumerSendMsgBack"
 CONCURRENTLY = "org.apache.rocketmq.client.impl.consumer.ConsumeMessageConcurrentlyService"
-SETTLED_S, LOCALLY_S = 30.0, 25.0
+SETTLED_S = 30.0
+LOCALLY_S = 25.0
 
 
 class Tries:
@@ -131,7 +132,8 @@ def comebacks(history: History) -> Iterator[tuple[MessageDelivered, float | None
     mutants=("retry_level_off_by_one", "retry_keeps_the_count"),
 )
 def never_before_its_delay(history: History) -> Witnesses:
-    faults, tries = Faults.of(history), Tries()
+    faults = Faults.of(history)
+    tries = Tries()
     for event in history.events:
         tries.step(event)
     for event, due in comebacks(history):
@@ -287,7 +289,8 @@ def no_try_after_the_last(history: History) -> Witnesses:
             last_try[event.consumer_group, event.id] = event.times
         if not isinstance(event, MessageDelivered) or event.queue[0] != RETRY + event.consumer_group:
             continue
-        of, id = event.consumer_group, event.id
+        of = event.consumer_group
+        id = event.id
         earlier = handed_out.setdefault((id, (of, event.group, event.queue), event.queue_offset), {})
         is_new_copy = not earlier
         copies[of, id, event.times] += is_new_copy

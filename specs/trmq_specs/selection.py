@@ -77,7 +77,8 @@ class Silences:
 
 def attempts(history: History) -> Iterator[tuple[SendAttempted, Choice]]:
     """Yields each attempt for which the producer chose the queue, with the earlier attempts. A retry in the group is no choice."""
-    choice, staying = Choice(), {event.producer for event in history.all(ProducerStays)}
+    choice = Choice()
+    staying = {event.producer for event in history.all(ProducerStays)}
     for event in history.all(SendAttempted):
         if not event.chosen and not (event.producer in staying and event.id in choice.tried):
             yield event, choice

@@ -31,7 +31,8 @@ from .history import History, MasterBegan, MessageHandled, QueueListed, SendAckn
 from .history.event import FeatureEvent, event
 
 EPOCHS_A_GENERATION = 1 << 20
-SETTLES_S, QUICK_S = 60.0, 0.1
+SETTLES_S = 60.0
+QUICK_S = 0.1
 FAULTS = ("kill", "power", "cut")
 NO_SITES = "it has no standby site under DLedger"
 
@@ -124,7 +125,8 @@ class Period:
 
     def step(self, event: object) -> None:
         if isinstance(event, SwitchAsked | ForceAsked):
-            self.named, self.goal = self.named | event.voters, None
+            self.named = self.named | event.voters
+            self.goal = None
         if isinstance(event, SwitchConfirmed):
             self.goal = event.voters
         if isinstance(event, ForceAsked):

@@ -34,9 +34,12 @@ UNIQ_KEY = "UNIQ_KEY"
 MAX_RECONSUME_TIMES = "MAX_RECONSUME_TIMES"
 CLUSTER = "CLUSTER"
 SHARDING_KEY = "__SHARDINGKEY"
-INNER_NUM, INNER_BASE = "INNER_NUM", "INNER_BASE"
+INNER_NUM = "INNER_NUM"
+INNER_BASE = "INNER_BASE"
 POP_CK = "POP_CK"
-LITE_TOPIC, LITE_QUEUE, LITE_OFFSET = "__LITE_TOPIC", "INNER_MULTI_DISPATCH", "INNER_MULTI_QUEUE_OFFSET"
+LITE_TOPIC = "__LITE_TOPIC"
+LITE_QUEUE = "INNER_MULTI_DISPATCH"
+LITE_OFFSET = "INNER_MULTI_QUEUE_OFFSET"
 LITE_SINCE = "TRMQ_LITE_SINCE"
 PRIORITY = "_SYS_MSG_PRIORITY_"
 TRAN_MSG = "TRAN_MSG"
@@ -99,14 +102,24 @@ COMPACTED_TOPIC = "rmq_sys_trmq_compacted"
 REPLY_TOPIC_SUFFIX = "_REPLY_TOPIC"
 
 # --- agreements between brokers and clients
-INHERIT, WRITE, READ = 1, 2, 4
-"""The bits of a topic's `perm`. INHERIT: the topic may be a template for new topics."""
+
+# The bits of a topic's `perm`. INHERIT: the topic may be a template for new topics.
+INHERIT = 1
+WRITE = 2
+READ = 4
+
 SENDS_STATE = "trmq.state.sends"
 """An attribute of a topic whose `perm` lacks WRITE only until `trmq cluster add` or `drain` gives it."""
-PREPARED, PAUSED = "prepared", "paused"
-"""Its values: the topic is new in this broker group; or the routes have its queues for sends, but the broker refuses these."""
-UNIT, UNIT_SUBSCRIPTION = 1, 2
-"""The unit-mode bits of a topic's sysFlag."""
+
+# Its values: the topic is new in this broker group; or the routes have its queues for sends, but the broker refuses these.
+PREPARED = "prepared"
+PAUSED = "paused"
+
+
+# The unit-mode bits of a topic's sysFlag.
+UNIT = 1
+UNIT_SUBSCRIPTION = 2
+
 DELAY_LEVELS_MS = tuple(1000 * s for s in (1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200))
 """The default delay of each level, starting at level 1. A broker may set its own (messageDelayLevel)."""
 DELAY_UNITS_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
@@ -117,8 +130,10 @@ QUEUE_LOCK_MS = 60_000
 
 PROPERTIES_BYTES_MAX = 32767
 RETRY_TOPIC_BYTES_MAX = 255
-HOST_V4_SIZE, HOST_V6_SIZE = 8, 20
-"""Bytes of an encoded host: address and port."""
+
+# Bytes of an encoded host: address and port.
+HOST_V4_SIZE = 8
+HOST_V6_SIZE = 20
 
 NAME_SEPARATOR = "\x01"
 PROPERTY_SEPARATOR = "\x02"

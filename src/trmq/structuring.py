@@ -50,7 +50,8 @@ LISTS: dict[object, Callable[[Iterable[Any]], object]] = {
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 EARLIEST_MS = 100_000_000_000
 """A time in 1973. A smaller number is probably in seconds."""
-PROBLEMS_MAX, SHOWN_MAX = 3, 60
+PROBLEMS_MAX = 3
+SHOWN_MAX = 60
 
 
 class Misfit(ValueError):
@@ -239,7 +240,8 @@ def _item_types(kind: Any) -> tuple[tuple[Any, ...], bool]:
 
 def _list_reader(kind: Any, converter: cattrs.Converter) -> Hook:
     items, fixed = _item_types(kind)
-    hooks, make = [(_hook(item, converter), item) for item in items], LISTS.get(_origin(kind)) or kind._make
+    hooks = [(_hook(item, converter), item) for item in items]
+    make = LISTS.get(_origin(kind)) or kind._make
 
     def read(value: Any, _: Any) -> object:
         if not isinstance(value, list | tuple) or (fixed and len(value) != len(items)):
@@ -269,7 +271,8 @@ def _list_writer(kind: Any, converter: cattrs.Converter) -> Callable[[Any], Any]
 
 def _dict_reader(kind: Any, converter: cattrs.Converter) -> Hook:
     key_type, item = get_args(kind) or (Any, Any)
-    read_key, read_item = _hook(key_type, converter), _hook(item, converter)
+    read_key = _hook(key_type, converter)
+    read_item = _hook(item, converter)
     numbered = isinstance(base := getattr(key_type, "__supertype__", key_type), type) and issubclass(base, int)
 
     def read(value: Any, _: Any) -> object:
@@ -315,7 +318,8 @@ class _Classes:
         return read
 
     def writer(self, kind: Any, converter: cattrs.Converter) -> Callable[[Any], Any]:
-        write_fields, origin = make_dict_unstructure_fn(kind, converter, **self._overrides(kind)), _origin(kind)
+        write_fields = make_dict_unstructure_fn(kind, converter, **self._overrides(kind))
+        origin = _origin(kind)
         unsent = [field.name for field in _fields(origin) if not field.init and (field.eq if attrs.has(origin) else field.compare)]
 
         def write(value: Any) -> Any:
@@ -440,7 +444,8 @@ def _has_model(kind: Any) -> bool:
 def _model_reader(kind: Any) -> Hook:
     from pydantic import TypeAdapter, ValidationError
 
-    validate, as_json = TypeAdapter(kind).validate_json, msgspec.json.Encoder(enc_hook=float).encode
+    validate = TypeAdapter(kind).validate_json
+    as_json = msgspec.json.Encoder(enc_hook=float).encode
 
     def read(value: Any, _: Any) -> Any:
         try:

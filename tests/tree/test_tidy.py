@@ -279,12 +279,45 @@ def nothing_imports_a_test_file(sources: list[Source]) -> Iterator[str]:
 
 
 def functions_are_short(sources: list[Source]) -> Iterator[str]:
+    """Docstrings, comments and empty lines do not count, so an explanation never makes a function too long."""
     for source in under(sources, "src", "specs", "lab"):
         for node in source.nodes:
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                lines = (node.end_lineno or 0) - node.body[0].lineno + 2  # the signature counts as one line
+                code = node.body[1:] if ast.get_docstring(node) else node.body
+                numbers = {part.lineno for statement in code for part in ast.walk(statement) if hasattr(part, "lineno")}
+                lines = len(numbers) + 1  # the signature counts as one line
                 if lines > FUNCTION_LINES_MAX:
                     yield f"{source.path}: {node.name} has {lines} lines (limit {FUNCTION_LINES_MAX})"
+
+
+def an_assignment_has_one_value(sources: list[Source]) -> Iterator[str]:
+    """A swap may have two."""
+    for source in under(sources, "src", "specs", "lab"):
+        for node in source.nodes:
+            match node:
+                case ast.Assign(targets=[ast.Tuple(elts=targets)], value=ast.Tuple(elts=values)) if len(targets) == len(values):
+                    is_swap = sorted(map(ast.unparse, targets)) == sorted(map(ast.unparse, values))
+                    if not is_swap:
+                        yield f"{source.path}:{node.lineno} assigns {len(values)} values: give each a statement of its own"
+
+
+def is_condition(node: ast.AST) -> bool:
+    match node:
+        case ast.Compare() | ast.UnaryOp(op=ast.Not()) | ast.Call(func=ast.Name(id="bool" | "isinstance")):
+            return True
+        case ast.BoolOp(values=values):
+            return all(map(is_condition, values))
+    return False
+
+
+def no_arithmetic_on_conditions(sources: list[Source]) -> Iterator[str]:
+    """It sees no types, so it misses a variable that holds a boolean."""
+    for source in under(sources, "src", "specs"):
+        for node in source.nodes:
+            if isinstance(node, ast.BinOp | ast.AugAssign) and isinstance(node.op, ast.Add | ast.Sub | ast.Mult):
+                operands = (node.left, node.right) if isinstance(node, ast.BinOp) else (node.value,)
+                if any(map(is_condition, operands)):
+                    yield f"{source.path}:{node.lineno} calculates with a condition: use `if`"
 
 
 def few_files_take_the_whole_broker(sources: list[Source]) -> Iterator[str]:
@@ -335,6 +368,8 @@ RULES: dict[Rule, dict[str, dict[str, str]]] = {
         "imports p.test_b": {"tests/p/rig.py": "from . import test_b"},
     },
     functions_are_short: {"f has 76": {A: "def f():\n" + " x\n" * 75}},
+    an_assignment_has_one_value: {"a.py:2 assigns 2": {A: "a, b = b, a\na, b = b, 0\na, b = pair"}},
+    no_arithmetic_on_conditions: {"a.py:1": {A: "count += a > b"}, "b.py:2": {B: "a |= b > c\nsize = a * (not b)"}},
     few_files_take_the_whole_broker: {"26 files": {f"src/trmq/broker/a{n}.py": "from .state import BrokerState" for n in range(26)}},
     the_architecture_page_names_every_room: {"`attic`": {"src/trmq/attic/a.py": ""}},
     the_store_page_names_every_file_of_our_own: {"trmq/attic": {A: "PATH = 'trmq/attic'"}},

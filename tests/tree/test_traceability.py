@@ -29,7 +29,7 @@ TESTS = ROOT / "tests"
 SPECS = TESTS.parent / "specs"
 KEPT = TESTS / "chaos" / "kept"
 BUGS = load_bugs()
-MODEL_LINES = 40
+MODEL_LINES = 45
 WITHOUT_ARTICLE = {"retention": "The articles do not cover retention"}
 """Page → the text that replaces its citation."""
 

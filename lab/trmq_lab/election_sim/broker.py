@@ -26,7 +26,8 @@ class Broker(Node):
         self, world: World, group: Observer, number: int, controller: ControllerNode | None, on_master: Callable[[Broker], None]
     ) -> None:
         super().__init__(world, group, number)
-        self._controller, self._on_master = controller, on_master
+        self._controller = controller
+        self._on_master = on_master
 
     def start(self) -> None:
         self.up = True
@@ -36,7 +37,9 @@ class Broker(Node):
         Task(self.world, self, self._serve_all())
 
     async def _serve_all(self) -> None:
-        failover, log, first = self.failover, self.log, True
+        failover = self.failover
+        log = self.log
+        first = True
         failover.own_id = await self.elector.own_id()
         while True:
             role = self.role = await self._take_role()
@@ -58,7 +61,10 @@ class Broker(Node):
             log.end_at(log.max_phy)
 
     async def _take_role(self) -> MasterRound | SlaveRound:
-        failover, assignment, at, self.truncate_at = self.failover, self.failover.assignment, self.truncate_at, None
+        failover = self.failover
+        assignment = self.failover.assignment
+        at = self.truncate_at
+        self.truncate_at = None
         self.leaving.clear()
         if assignment.rule is not None:
             self.note_step("win", assignment.epoch)

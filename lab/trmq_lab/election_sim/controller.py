@@ -52,19 +52,25 @@ class ControllerNode(Machine):
 
     def __init__(self, world: World, group: Observer, on_change: Callable[[BrokerGroup], None], *, knows_brokers: bool) -> None:
         super().__init__("c", 9)
-        self._world, self._observer, self._on_change, self.state = world, group, on_change, State()
+        self._world = world
+        self._observer = group
+        self._on_change = on_change
+        self.state = State()
         if knows_brokers:
             self.state.groups[GROUP] = _with_ids(world.plan.brokers)
 
     def start(self) -> None:
-        self.up, self._wake, self._due = True, Wake(), math.inf
+        self.up = True
+        self._wake = Wake()
+        self._due = math.inf
         self.rules = Rules(self.state, Liveness(), unclean=False)
         self.rules.liveness.begin(self._world.seconds)
         Task(self._world, self, self._watch())
 
     async def _watch(self) -> None:
         while True:
-            self._due, now = math.inf, self._world.seconds
+            now = self._world.seconds
+            self._due = math.inf
             if (group := self.state.groups.get(GROUP)) is not None:
                 elector = self.rules.elector(group, now)
                 if (repaired := elector.repaired()) is not None:
@@ -75,9 +81,11 @@ class ControllerNode(Machine):
             await self._wake.wait(None if self._due == math.inf else max(0.0, self._due - now))
 
     def _commit(self, event: Event) -> None:
-        world, liveness = self._world, self.rules.liveness
+        world = self._world
+        liveness = self.rules.liveness
         self.state.apply(event.encode())
-        before, group = self.state.take_changes()[GROUP], self.state.groups[GROUP]
+        before = self.state.take_changes()[GROUP]
+        group = self.state.groups[GROUP]
         liveness.keep(GROUP, group)
         if before is not None and group.master is not None and group.master_epoch != before.master_epoch:
             if not before.master_epoch:
@@ -118,7 +126,10 @@ class ControllerNode(Machine):
         return decision
 
     def _heartbeat(self, line: Line, beat: BrokerHeartbeat) -> None:
-        group, liveness, now, id = self.state.groups[GROUP], self.rules.liveness, self._world.seconds, beat.broker_id or 0
+        group = self.state.groups[GROUP]
+        liveness = self.rules.liveness
+        now = self._world.seconds
+        id = beat.broker_id or 0
         was_alive = liveness.alive(group, id, now)
         counts = liveness.heartbeat(group, beat, line, now)
         if counts and (not was_alive or group.master is None or (id == group.master and liveness.deadline(group, id) < self._due)):

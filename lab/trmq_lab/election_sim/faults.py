@@ -30,7 +30,10 @@ class Faults:
     """Each fault ends by itself, or at `heal`. They run on `host`, which no fault strikes."""
 
     def __init__(self, group: Group, host: Machine) -> None:
-        self._group, self._world, self._plan, self._host = group, group.world, group.world.plan, host
+        self._group = group
+        self._world = group.world
+        self._plan = group.world.plan
+        self._host = host
         self._brokers = list(group.brokers.values())
         self._ends: dict[Callable[[], object], None] = {}
         self._wanted: tuple[str, ...] = ()
@@ -39,7 +42,9 @@ class Faults:
         group.on_moment = self._on_moment
 
     async def run(self) -> None:
-        world, group, plan = self._world, self._group, self._plan
+        world = self._world
+        group = self._group
+        plan = self._plan
         hunts = plan.faults > 2 and world.random() < 0.4
         await (self._hunt_the_master() if hunts else self._depose())
         for _ in range(plan.faults - 1):
@@ -49,7 +54,8 @@ class Faults:
 
     async def _depose(self) -> None:
         """The first fault mostly costs the master its role."""
-        world, kind = self._world, self._plan.kinds[0]
+        world = self._world
+        kind = self._plan.kinds[0]
         if world.random() < 0.95:
             await self.until(world.pick((), (), ("a join",)))
         await self._send_some()
@@ -78,7 +84,8 @@ class Faults:
 
     async def _send_some(self) -> None:
         """So that the next step finds records on their way."""
-        world, plan = self._world, self._plan
+        world = self._world
+        plan = self._plan
         self._group.produce()
         await sleep(world.random() * world.pick(0, 1, 3, 8) * world.pick(plan.network_s, plan.disk_s))
         if world.random() < 0.4:
@@ -92,7 +99,9 @@ class Faults:
 
     async def whole(self, within_s: float) -> bool:
         """Wait until the group is whole, and record that. It must stay so while the messages of earlier faults arrive."""
-        world, group, deadline = self._world, self._group, self._world.seconds + within_s
+        world = self._world
+        group = self._group
+        deadline = self._world.seconds + within_s
         while world.seconds < deadline and await group.until(group.whole_in, deadline - world.seconds):
             epoch = group.whole_in()
             await sleep(4 * (self._plan.network_s + self._plan.disk_s))
@@ -110,7 +119,9 @@ class Faults:
 
     async def until(self, wanted: tuple[str, ...]) -> tuple[str, Machine] | None:
         """Wait for one of these moments. None comes if the group is whole and without a fault."""
-        group, self._wanted, self._found = self._group, wanted, None
+        group = self._group
+        self._wanted = wanted
+        self._found = None
         if group.whole_in():
             await group.until(lambda: self._found, 4 * self._plan.network_s)
         await group.until(lambda: self._found or (not self._ends and group.whole_in()), FAILOVER_S)
@@ -118,7 +129,8 @@ class Faults:
         return self._found
 
     def _target(self, master_share: float) -> Server:
-        world, masters = self._world, self._group.masters()
+        world = self._world
+        masters = self._group.masters()
         node: Server = masters[0] if masters and world.random() < master_share else world.pick(*self._group.servers)
         return node
 
@@ -154,7 +166,8 @@ class Faults:
             self._group.changed()
 
     def _hinder(self, kind: str, node: Server, seconds: float) -> None:
-        world, servers = self._world, self._group.servers
+        world = self._world
+        servers = self._group.servers
         others = [other for other in world.pick(servers, servers, self._brokers) if other is not node]
         outward = {(node.name, other.name) for other in (others if kind == "isolate" else [world.pick(*others)])}
         inward = {(other, one) for one, other in outward}
@@ -193,9 +206,11 @@ class Faults:
 
     def _mend(self, links: set[tuple[str, str]]) -> None:
         world = self._world
-        blocked, slow = world.blocked - links, {link: delay for link, delay in world.slow.items() if link not in links}
+        blocked = world.blocked - links
+        slow = {link: delay for link, delay in world.slow.items() if link not in links}
         world.heal()
-        world.blocked, world.slow = blocked, slow
+        world.blocked = blocked
+        world.slow = slow
 
     def _tell_voters(self, lost: Server) -> None:
         for node in self._brokers:
@@ -212,7 +227,8 @@ class Faults:
     # --- crashes
 
     async def _crash_somehow(self, kind: str, node: Server, down_s: float) -> None:
-        world, plan = self._world, self._plan
+        world = self._world
+        plan = self._plan
         if kind == "kill" or (isinstance(node, ControllerNode) and kind != "blackout"):
             self._crash(node, "kill" if kind == "kill" else "power", down_s)
         elif kind == "disk":
@@ -257,7 +273,9 @@ class Faults:
         self._lasts(down_s, partial(self._restart, node))
 
     def _lose_data(self, node: Broker, how: str) -> None:
-        rule, before, sometimes = node.failover.assignment.rule, node.log.max_phy, self._world.sometimes
+        rule = node.failover.assignment.rule
+        before = node.log.max_phy
+        sometimes = self._world.sometimes
         if isinstance(rule, SyncStateSet):
             sometimes["a master died while its set was changing"] += rule.quorum.size != len(rule.members)
         node.role = None

@@ -36,8 +36,11 @@ from trmq_specs.history import (
 )
 
 CONSUMERS = "g"
-NEW_GROUPS, LOST_ANSWERS = 0.1, 0.05
-"""The share of runs that begin with empty stores, and of answers that do not reach the producer."""
+
+# The share of runs that begin with empty stores, and of answers that do not reach the producer.
+NEW_GROUPS = 0.1
+LOST_ANSWERS = 0.05
+
 MESSAGES_MAX = 99
 
 
@@ -50,11 +53,17 @@ class Send:
     """A stored message that waits for its answer."""
 
     def __init__(self, group: Group, node: Broker, began: float, record: bytes, offset: int, repeats: bool) -> None:
-        self._group, self._node, self._began, self._record, self._offset = group, node, began, record, offset
+        self._group = group
+        self._node = node
+        self._began = began
+        self._record = record
+        self._offset = offset
         self._repeats = repeats
 
     def post(self, frames: bytes, /, *, soon: bool) -> None:
-        group, world, found = self._group, self._node.world, message(self._record)
+        group = self._group
+        world = self._node.world
+        found = message(self._record)
         assert found is not None
         if frames not in (SEND_OK, STORED):
             world.sometimes["a send was not committed in time"] += 1
@@ -81,7 +90,9 @@ class Group:
     """Brokers "n0", "n1", and the controller "c"."""
 
     def __init__(self, world: World) -> None:
-        self.world, plan, known = world, world.plan, world.random() > NEW_GROUPS
+        self.world = world
+        plan = world.plan
+        known = world.random() > NEW_GROUPS
         self.controller = ControllerNode(world, self, self._set_changed, knows_brokers=known) if plan.controllers else None
         self.brokers = {f"n{number}": Broker(world, self, number, self.controller, self._master_began) for number in range(plan.brokers)}
         self.servers: list[Broker | ControllerNode] = [*([self.controller] if self.controller else []), *self.brokers.values()]
@@ -105,7 +116,8 @@ class Group:
             return True
         self._condition = condition
         await self._fulfilled.wait(max(0.0, within_s))
-        fulfilled, self._condition = self._condition is None, None
+        fulfilled = self._condition is None
+        self._condition = None
         return fulfilled
 
     def changed(self) -> None:
@@ -133,7 +145,8 @@ class Group:
 
     def committed(self, node: Node, epoch: int, end: int) -> None:
         """The master of `epoch` has raised its commit mark."""
-        world, elector = self.world, self.brokers[node.name].elector
+        world = self.world
+        elector = self.brokers[node.name].elector
         if isinstance(elector, Voting):
             world.steps.append(Step(world.events, "commit", node.name, epoch, end))
             prefix = node.log.data[:end]
@@ -155,17 +168,20 @@ class Group:
 
     def whole_in(self) -> int:
         """The master's epoch if all servers run, and all brokers follow that master and have its log. Else 0."""
-        epoch, master = 0, None
+        epoch = 0
+        master = None
         for node in self.brokers.values():
             if (role := node.role) is None or not role.epoch or epoch not in (0, role.epoch):
                 return 0
             epoch = role.epoch
             if isinstance(role, MasterRound):
-                master, end = role, node.log.max_phy
+                master = role
+                end = node.log.max_phy
         if master is None or master.rule.over or list(master.rule.replicas.identified.values()).count(end) != len(self.brokers) - 1:
             return 0
         if (controller := self.controller) is not None:
-            state, ids = controller.state.groups[GROUP], {node.failover.own_id for node in self.brokers.values()}
+            state = controller.state.groups[GROUP]
+            ids = {node.failover.own_id for node in self.brokers.values()}
             if not controller.up or state.master_epoch != master.epoch or set(state.in_sync) != ids:
                 return 0
         return master.epoch
@@ -197,7 +213,8 @@ class Group:
     def show(self, node: Node) -> None:
         """A reader at this broker gets all that it serves. Only a record that differs from the last reading is noted. The consumer keeps
         its queue offset from broker to broker. After a reckless power cut it goes back to a replaced record, as a broker makes it do."""
-        log, world = node.log, self.world
+        log = node.log
+        world = self.world
         if log.confirm == log.max_phy:
             self.changed()
         if self._read.startswith(shown := log.data[: log.confirm]) or node.role is None or not node.failover.replica.may_serve_reads:

@@ -23,8 +23,10 @@ from trmq_lab.election_sim.store import QUEUE, record
 from trmq_lab.election_sim.window import REQUEST, first_offset
 from trmq_lab.election_sim.world import Line
 
-SEND_OK, STORED = b"ok", b"stored"
-"""The success codes. The second stands for each other code that a client does not retry."""
+# The success codes. The second stands for each other code that a client does not retry.
+SEND_OK = b"ok"
+STORED = b"stored"
+
 EPOCHS = "the epochs, please"
 
 
@@ -40,13 +42,20 @@ class MasterRound:
     """A slave uses one line for its JOIN and its log. A round ends both connections of a real slave together."""
 
     def __init__(self, node: Node, rule: CommitRule) -> None:
-        self._node, self._log, self._world, self.rule = node, node.log, node.world, rule
-        world, config, log, failover = node.world, node.config(0), node.store.log, node.failover
+        self._node = node
+        self._log = node.log
+        self._world = node.world
+        self.rule = rule
+        world = node.world
+        config = node.config(0)
+        log = node.store.log
+        failover = node.failover
         self.epoch = failover.serving.epoch
         self._policy = ElectedPolicy(config, log, rule)
         frames = partial(committed_frames, rule)
         self._acks = acks = PendingAcks(config, rule, world.clock, node.request_flush, self._tick_sooner, frames=frames)
-        bits, new_end = world.rng.getrandbits, partial(EpochMasterEnd, failover.epochs, lambda: rule.committed)
+        bits = world.rng.getrandbits
+        new_end = partial(EpochMasterEnd, failover.epochs, lambda: rule.committed)
         self._sessions = MasterSessions(
             config, log, rule.replicas, world.clock, bits, self._disconnect, acks.replicated, self._confirm, node.wake.set, new_end=new_end
         )
@@ -87,7 +96,8 @@ class MasterRound:
         """
         if self._policy.refusal():
             return False
-        log, window = self._log, self._node.window
+        log = self._log
+        window = self._node.window
         if window is not None and (again := window.repeated(id)) is not None:
             epoch = self._node.failover.epochs.at(offset := first_offset(again)).number
             self._world.sometimes["a new master recognised a retry"] += epoch < self.epoch
@@ -122,7 +132,8 @@ class MasterRound:
         self._confirm()
 
     def _confirm(self) -> None:
-        node, before = self._node, self._log.confirm
+        node = self._node
+        before = self._log.confirm
         self._policy.confirm(node.store)
         if self.rule.committed > self._noted_commit:
             self._noted_commit = self.rule.committed

@@ -22,7 +22,8 @@ from trmq_lab.election_sim.window import Window
 from trmq_lab.election_sim.world import Wake, World
 from trmq_lab.event_sim.world import Machine, S
 
-CLUSTER, GROUP = "C", "a"
+CLUSTER = "C"
+GROUP = "a"
 WRITES = {VOTE: "a vote", EPOCHS: "a change of epochs"}
 RARE_TIMERS: dict[str, Any] = {"broker_heartbeat_interval": 900, "sync_broker_metadata_period": 1200}
 """Idle heartbeats and queries would take most of the time of a run. The timeouts have their default values."""
@@ -72,11 +73,15 @@ class Node(Machine):
 
     def __init__(self, world: World, group: Observer, number: int) -> None:
         super().__init__(f"n{number}", number)
-        self.world, self.group, self.public_address = world, group, self.name
+        self.world = world
+        self.group = group
+        self.public_address = self.name
         self.files = Files(world, self._renamed)
         self.log = MemoryStore(world, self.files)
-        self.store, self.disk = cast(Store, self.log), cast(Disk, self.files)
-        self.store_id, self.rebooted = "0", False
+        self.store = cast(Store, self.log)
+        self.disk = cast(Disk, self.files)
+        self.store_id = "0"
+        self.rebooted = False
         self.role: Role | None = None
         self.window: Window | None = None
         self.truncate_at: int | None = None
@@ -91,7 +96,10 @@ class Node(Machine):
         self.log.grown = Wake()
         found = {path: data for path, data in self.files.now.items() if path != VOTE}
         self.files.durable = found | {path: data for path, data in self.files.durable.items() if path == VOTE}
-        self.wake, self.leaving, self.truncate_at, self._flushing = Wake(), Wake(), None, False
+        self.wake = Wake()
+        self.leaving = Wake()
+        self.truncate_at = None
+        self._flushing = False
         replica = ReplicaState(self.store, _StoreFiles(Identity(), Known(), LostTail(self.disk)))
         loss = Loss.PAGE_CACHE if self.rebooted else Loss.PROCESS_MEMORY
         self.failover = Failover(self.store, replica, self.leaving.set, loss)
@@ -113,7 +121,8 @@ class Node(Machine):
             self.world.after(int(self.world.fsync_s() * S), self, self._flushed, self.log.data)
 
     def _flushed(self, data: bytes) -> None:
-        log, self._flushing = self.log, False
+        log = self.log
+        self._flushing = False
         if len(data) > log.flushed and log.data.startswith(data):  # else a truncation came between
             log.flushed = len(data)
         if log.max_phy > log.flushed:

@@ -12,14 +12,16 @@ from trmq_lab.election_sim.world import Task, World
 from trmq_lab.event_sim.world import Machine, S
 from trmq_lab.testbed.plan import Plan
 
-END_S, EVENTS_MAX = 1000, 50_000
+END_S = 1000
+EVENTS_MAX = 50_000
 RETRY_S = 0.6
 
 
 def draw(seed: int) -> Plan:
     """A run has only some kinds of fault. Its first fault has the first kind."""
     rng = random.Random(seed)
-    sync_flush, kinds = rng.random() < 0.55, (rng.choice(DEPOSING), *rng.choices(KINDS, k=2))
+    sync_flush = rng.random() < 0.55
+    kinds = (rng.choice(DEPOSING), *rng.choices(KINDS, k=2))
     return Plan(
         seed,
         brokers=rng.choice((2, 2, *(3,) * 17, 5)),
@@ -36,7 +38,8 @@ def draw(seed: int) -> Plan:
 
 def play(plan: Plan) -> World:
     """Returns the world at its end. It has the history and the counts. Raises `TimeoutError` for a run that does not end."""
-    world, host = World(plan), Machine("faults", 10)
+    world = World(plan)
+    host = Machine("faults", 10)
     group = Group(world)
     with without_trio(world.clock):
         for server in group.servers:

@@ -32,7 +32,8 @@ class ElectionEvents(Campaign[Plan, ElectionRun]):
         return ElectionRun(History(tuple(world.history)), world)
 
     def judge(self, plan: Plan, run: ElectionRun) -> Tally:
-        world, windows = run.world, limits(plan.seed) is not None
+        world = run.world
+        windows = limits(plan.seed) is not None
         verdict = Verdict().judge(run.history, ELECTIONS + CLAUSES if windows else ELECTIONS)
         tally = Tally.of(verdict, events=world.events, simulated_s=world.simulated_s, hits=world.hits, sometimes=world.sometimes)
         tally.sometimes[f"a run with {plan.mode}"] += 1

@@ -19,7 +19,9 @@ from trmq_lab.election_sim.world import Line, Task, Wake
 
 class SlaveRound:
     def __init__(self, node: Node) -> None:
-        self._node, self._log, self._failover = node, node.log, node.failover
+        self._node = node
+        self._log = node.log
+        self._failover = node.failover
         self._config = node.config(node.failover.own_id)
         self.epoch = 0
         self.line: Line | None = None
@@ -44,13 +46,18 @@ class SlaveRound:
     def _close(self) -> None:
         if self.line is not None:
             self.line.close()
-        self.line, self._session, self.epoch = None, None, 0
+        self.line = None
+        self._session = None
+        self.epoch = 0
 
     async def _follow_for_ever(self) -> None:
-        node, backoff = self._node, Backoff()
+        node = self._node
+        backoff = Backoff()
         while node.truncate_at is None:
             self._retry.clear()
-            assignment, before, since = self._failover.assignment, self._log.max_phy, node.world.seconds
+            assignment = self._failover.assignment
+            before = self._log.max_phy
+            since = node.world.seconds
             if not assignment.master or assignment.rule is not None:
                 await self._retry.wait()
                 backoff = Backoff()
@@ -62,7 +69,10 @@ class SlaveRound:
 
     async def _follow(self, assignment: RoleAssignment) -> None:
         """Raises `CannotFollow`."""
-        node, log, failover, world = self._node, self._log, self._failover, self._node.world
+        node = self._node
+        log = self._log
+        failover = self._failover
+        world = self._node.world
         if log.sync_flush:
             await log.flush()
         server = node.group.brokers[assignment.master]
@@ -91,7 +101,8 @@ class SlaveRound:
         address = MasterAddress((assignment.master, 0), assignment.master, told.token, epoch=assignment.epoch)
         is_current = partial(failover.is_current, assignment.epoch)
         session = self._session = EpochSession(self._config, node.store.log, address, log.max_phy or None, world.clock, is_current)
-        self.epoch, line.conn.back.take = assignment.epoch, partial(self._receive, line, session)
+        self.epoch = assignment.epoch
+        line.conn.back.take = partial(self._receive, line, session)
         node.note_step("join", assignment.epoch)
         self._report(line, session.hello(log.flushed, log.flushed))
         node.group.moment("a join", node)

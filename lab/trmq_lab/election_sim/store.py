@@ -16,7 +16,9 @@ from trmq.message import UNIQ_KEY, encode_properties
 from trmq_lab.election_sim.world import Wake, World, sleep
 
 TOPIC = "queue"
-QUEUE, MARKS, HOST = TOPIC.encode(), b"marks", bytes(8)
+QUEUE = TOPIC.encode()
+MARKS = b"marks"
+HOST = bytes(8)
 FIELDS = struct.Struct(">20xq60x5s")
 
 
@@ -39,7 +41,9 @@ def message(data: bytes) -> tuple[str, int] | None:
 
 class File:
     def __init__(self, files: dict[str, bytes], path: str) -> None:
-        self._files, self._path, self.size = files, path, len(files.setdefault(path, b""))
+        self._files = files
+        self._path = path
+        self.size = len(files.setdefault(path, b""))
 
     def read_at(self, at: int, size: int) -> bytes:
         return self._files[self._path][at : at + size]
@@ -59,7 +63,8 @@ class Files:
     def __init__(self, world: World, on_rename: Callable[[str], None]) -> None:
         self.now: dict[str, bytes] = {}
         self.durable: dict[str, bytes] = {}
-        self._world, self._on_rename = world, on_rename
+        self._world = world
+        self._on_rename = on_rename
 
     async def ready(self) -> None: ...
 
@@ -94,7 +99,9 @@ class MemoryLog:
     def __init__(self, data: bytes = b"") -> None:
         self.config = self.log = self
         self.disk: Any = SimpleNamespace()
-        self.data, self.max_phy, self.grown = data, len(data), Wake()
+        self.data = data
+        self.max_phy = len(data)
+        self.grown = Wake()
 
     @property
     def next_phy(self) -> int:
@@ -107,14 +114,17 @@ class MemoryLog:
 class MemoryStore(MemoryLog):
     """It is also its own configuration, its log and the log's only segment."""
 
-    base, end = 0, MemoryLog.segment_size
+    base = 0
+    end = MemoryLog.segment_size
     disk: Files
     segments = (None,)
     refuse_writes = None
 
     def __init__(self, world: World, disk: Files) -> None:
         super().__init__()
-        self._world, self.disk, self.sync_flush = world, disk, world.plan.sync_flush
+        self._world = world
+        self.disk = disk
+        self.sync_flush = world.plan.sync_flush
         self.blocks = self.file = self
         self.flushed = self.confirm = 0
         self.confirm_limit: int | None = None
@@ -147,13 +157,15 @@ class MemoryStore(MemoryLog):
 
     def lose_power(self) -> None:
         """Some of the unflushed records remain, or none. A rename that was not synced remains or not."""
-        world, disk = self._world, self.disk
+        world = self._world
+        disk = self.disk
         self.end_at(self.flushed + SIZE * int(world.random() ** 2 * (1 + (self.max_phy - self.flushed) // SIZE)))
         disk.now = disk.durable | {path: data for path, data in disk.now.items() if world.random() < 0.3}
 
     def wipe(self) -> None:
         self.end_at(0)
-        self.disk.now, self.disk.durable = {}, {}
+        self.disk.now = {}
+        self.disk.durable = {}
 
     def kept(self) -> bytes:
         """The log; under SYNC_FLUSH, its durable part."""

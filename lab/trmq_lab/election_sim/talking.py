@@ -25,21 +25,26 @@ class Calls:
     """It has the methods of `ControllerClient` that a broker uses."""
 
     def __init__(self, node: Node, controller: ControllerNode) -> None:
-        self._node, self._controller, self._opaque = node, controller, 0
+        self._node = node
+        self._controller = controller
+        self._opaque = 0
         self.line: Line | None = None
         self._timeouts = 0
 
     def _connected(self) -> Line | None:
         if self.line is None or self.line.closed:
-            node, controller = self._node, self._controller
+            node = self._node
+            controller = self._controller
             self.line = Line(node.world, node, controller, controller.serve, node.wake.set) if controller.up else None
         return self.line
 
     async def ask(self, code: int, fields: object, body: bytes = b"", *, also: Sequence[int] = ()) -> Answer:
-        world, line = self._node.world, self._connected()
+        world = self._node.world
+        line = self._connected()
         if line is None:
             raise ConnectionLost("the controller is down")
-        self._opaque, deadline = self._opaque + 1, world.seconds + ASK_S
+        self._opaque += 1
+        deadline = world.seconds + ASK_S
         line.send((self._opaque, code, fields, body))
         while (answer := await line.answer(max(0.0, deadline - world.seconds))) is not None:
             if answer.opaque == self._opaque:
@@ -67,7 +72,9 @@ class Calls:
 
 class Talking(ControllerSession):
     def __init__(self, node: Node, controller: ControllerNode) -> None:
-        self._node, self._beat_now, self.calls = node, Wake(), Calls(node, controller)
+        self._node = node
+        self._beat_now = Wake()
+        self.calls = Calls(node, controller)
         super().__init__(node.config(1), node, node.failover, cast(ControllerClient, self.calls), node.world.clock)
 
     async def own_id(self) -> int:
@@ -84,7 +91,9 @@ class Talking(ControllerSession):
         Task(self._node.world, self._node, self._run())
 
     async def _run(self) -> None:
-        wake, world, period_s = self._node.wake, self._node.world, self._config.sync_broker_metadata_period / 1000
+        wake = self._node.wake
+        world = self._node.world
+        period_s = self._config.sync_broker_metadata_period / 1000
         while True:
             wake.clear()
             try:

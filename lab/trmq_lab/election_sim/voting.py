@@ -34,7 +34,9 @@ def first_vote(me: str) -> dict[str, bytes]:
 
 class Voting:
     def __init__(self, node: Node) -> None:
-        self._node, self._world, self._listening = node, node.world, False
+        self._node = node
+        self._world = node.world
+        self._listening = False
         self._group, self._ids = _members(node.name, node.world.plan.brokers)
         self._campaigns: dict[int, int] = {}
         """The token of each real vote that this process has asked for, or was asked for -> its term."""
@@ -44,21 +46,30 @@ class Voting:
         return self._ids[self._node.name]
 
     def start(self) -> None:
-        node, world, group = self._node, self._world, self._group
-        self._file, preferred = VoteFile(node.disk, PATH, group), "n0" if world.plan.preferred else None
+        node = self._node
+        world = self._world
+        group = self._group
+        self._file = VoteFile(node.disk, PATH, group)
+        preferred = "n0" if world.plan.preferred else None
         saved = self._file.load()
         self._election = Election(group.me, group.addresses, saved, node.failover.position, world.rng, world.seconds, TIMEOUTS, preferred)
-        self._voter, self._listening = Voter(self._election, node.failover, lambda: node.name), True
+        self._voter = Voter(self._election, node.failover, lambda: node.name)
+        self._listening = True
         Task(world, node, self._run())
 
     async def _run(self) -> None:
-        node, world, election, voter, brokers = self._node, self._world, self._election, self._voter, self._node.group.brokers
+        node = self._node
+        world = self._world
+        election = self._election
+        voter = self._voter
+        brokers = self._node.group.brokers
         await self._file.settle()
         while True:
             await node.wake.wait(max(0.0, election.deadline - world.seconds))
             voter.tick(world.seconds)
             self._find_new_votes()
-            term, (vote, messages) = election.term, election.ready()
+            term = election.term
+            vote, messages = election.ready()
             if vote is not None:
                 if self._file.loses_floor(vote):
                     await node.log.flush()
@@ -73,7 +84,8 @@ class Voting:
 
     def _find_new_votes(self) -> None:
         """Make a step of each campaign and vote that the election has just decided. Its message waits until the vote is saved."""
-        event, name = self._world.events, self._node.name
+        event = self._world.events
+        name = self._node.name
         for message in self._election._outbox:
             if isinstance(message, VoteRequest) and not message.pre and message.token not in self._campaigns:
                 self._campaigns[message.token] = message.for_term

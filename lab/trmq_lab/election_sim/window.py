@@ -62,7 +62,8 @@ class Window:
     """One for each process. It stands for those members of `AckService`, `StoreService` and `Watermark` that the window uses."""
 
     def __init__(self, config: BrokerConfig, log: MemoryLog) -> None:
-        self.store, self.written = log, self
+        self.store = log
+        self.written = self
         self.can_vouch_for: Callable[[int], bool] = lambda phy: True
         self.duplicates = duplicates.Duplicates(config, cast(Any, self))
         unused: Any = None
@@ -80,7 +81,9 @@ class Window:
 
     def repeated(self, id: str) -> SendAnswer | None:
         """The answer to a retry. After None, append the record. These are the calls of the send handler."""
-        window, hashed, phy = self.duplicates.window, recent_keys.key_hash((TOPIC, id)), self.store.max_phy
+        window = self.duplicates.window
+        hashed = recent_keys.key_hash((TOPIC, id))
+        phy = self.store.max_phy
         if not window.add(hashed, phy):
             if (again := repeats.repeated(self._sends, self.duplicates, REQUEST, _put_request(id), hashed)) is not None:
                 return again

@@ -25,13 +25,17 @@ class Task:
     __slots__ = ("_due", "_host", "_send", "_timer", "_world", "turn")
 
     def __init__(self, world: World, host: Machine, coroutine: Coroutine[Any, None, object]) -> None:
-        self._world, self._host, self._send, self.turn = world, host, coroutine.send, 0
+        self._world = world
+        self._host = host
+        self._send = coroutine.send
+        self.turn = 0
         self._due = self._timer = NEVER
         self.resume(0)
 
     def resume(self, turn: int) -> None:
         if turn == self.turn:
-            self.turn, self._due = turn + 1, NEVER
+            self.turn = turn + 1
+            self._due = NEVER
             try:
                 wake, seconds = self._send(None)
             except StopIteration:
@@ -59,7 +63,9 @@ class Task:
         self._world.after(0, self._host, self.resume, self.turn)
 
     def cancel(self) -> None:
-        self.turn, self._due, self._send = -1, NEVER, _cancelled
+        self.turn = -1
+        self._due = NEVER
+        self._send = _cancelled
 
 
 class Wake:
@@ -102,7 +108,8 @@ def sleep(seconds: float) -> Waiting:
 class World(EventWorld):
     def __init__(self, plan: Plan) -> None:
         super().__init__("elections", plan.seed)
-        self.plan, self.jitter = plan, int(plan.network_s * S)
+        self.plan = plan
+        self.jitter = int(plan.network_s * S)
         self.disk_s = plan.disk_s
         self.unreliable = 0.01
         """The share of posted messages that are lost, and that of those that come twice."""
@@ -121,7 +128,8 @@ class World(EventWorld):
 
     def post(self, source: Machine, target: Machine, call: Callable[..., None], *args: Any) -> None:
         """Send a message that may be lost, late or repeated. Most messages on a cut link are lost, and the others come late."""
-        dice, link = self.random(), (source.name, target.name)
+        dice = self.random()
+        link = (source.name, target.name)
         delay = 100 + int(self.random() * self.jitter) + self.slow.get(link, 0)
         if link in self.blocked:
             if dice > 0.1:
@@ -154,8 +162,13 @@ class Line:
     def __init__(
         self, world: World, client: Machine, server: Machine, serve: Callable[[Line, Any], None], on_closed: Callable[[], None]
     ) -> None:
-        self._world, self._client, self.server, self._serve, self._on_closed = world, client, server, serve, on_closed
-        self._wake, self.closed = Wake(), False
+        self._world = world
+        self._client = client
+        self.server = server
+        self._serve = serve
+        self._on_closed = on_closed
+        self._wake = Wake()
+        self.closed = False
         self._answer: Any = None
         self.conn: Conn = world.connect(client, server, partial(serve, self), self._answered, self._ended)
 

@@ -29,7 +29,8 @@ def draw(seed: int) -> Plan:
         busy_slaves=has_busy_slaves(seed),
     )
     also = (NEARLY_FULL,) if rng.random() < 0.3 and "full" not in plan.kinds else ()
-    push_consumers, spread = rng.random() < 0.6, rng.random() < 0.2 and not plan.preferred
+    push_consumers = rng.random() < 0.6
+    spread = rng.random() < 0.2 and not plan.preferred
     return attrs.evolve(plan, kinds=plan.kinds + also, push_consumers=push_consumers, spread=spread)
 
 

@@ -47,7 +47,9 @@ def election(script: Story = random_faults, **config: Any) -> Feature:
 
 async def finish(run: Run) -> None:
     """Heal all faults, wait until the group and its consumers have caught up, and read every queue."""
-    servers, clients, patience_s = run.servers, run.clients, run.servers.plan.patience_s
+    servers = run.servers
+    clients = run.clients
+    patience_s = run.servers.plan.patience_s
     run.faults.heal()
     with trio.move_on_after(patience_s):
         while await servers.whole(patience_s) and not await clients.send(servers.masters()[0]):

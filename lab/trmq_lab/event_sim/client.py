@@ -31,7 +31,10 @@ class Sending:
     __slots__ = ("attempt", "began", "body", "conn", "failed_at", "id", "tries", "wait")
 
     def __init__(self, id: str, body: bytes, wait: bool, began: int) -> None:
-        self.id, self.body, self.wait, self.began = id, body, wait, began
+        self.id = id
+        self.body = body
+        self.wait = wait
+        self.began = began
         self.tries = SendTries(RETRIES)
         self.attempt = 0
         self.failed_at: frozenset[str] = frozenset()
@@ -103,7 +106,8 @@ class Client(Machine):
             self.broker_appeared()
 
     def broker_appeared(self) -> None:
-        waiting, self.waiting = self.waiting, {}
+        waiting = self.waiting
+        self.waiting = {}
         for sending in waiting:
             sending.tries.master_changed()
             self.world.after(1 * MS, self, self.try_once, sending)
@@ -111,7 +115,8 @@ class Client(Machine):
     # --- one try
 
     def try_once(self, sending: Sending) -> None:
-        world, tries = self.world, sending.tries
+        world = self.world
+        tries = sending.tries
         left = sending.began + TIMEOUT - world.now
         if not tries.left or left <= 0:
             self.give_up(sending)

@@ -14,7 +14,8 @@ from typing import Any, TypeVar
 from trmq.errors import DiskFailed, DiskFull, Unreadable
 from trmq.host import Buffer, File, NotInMemory, Write
 
-SECTOR, PAGE = 512, 4096
+SECTOR = 512
+PAGE = 4096
 SURVIVAL_MODES = ("none", "all", "prefix", "random")
 T = TypeVar("T")
 
@@ -80,11 +81,13 @@ class EventSimFile:
         return min(offset, self.size)  # this file system has no sparse files
 
     def write_at(self, offset: int, data: Buffer) -> None:
-        disk, inode = self._disk, self.inode
+        disk = self._disk
+        inode = self.inode
         if disk.failing:
             disk.fail("write", self.path)
         data = bytes(data)
-        cache, end = inode.cache, offset + len(data)
+        cache = inode.cache
+        end = offset + len(data)
         if disk.full and end > len(cache):
             short = data[: max(0, len(cache) - offset)]  # a short write, then the error
             if short:
@@ -208,7 +211,8 @@ class EventSimDisk:
         """Put durable files on an empty disk."""
         for path, content in files.items():
             inode = self.names_now[path] = self.durable_names[path] = Inode()
-            inode.cache, inode.durable = bytearray(content), bytearray(content)
+            inode.cache = bytearray(content)
+            inode.durable = bytearray(content)
         self.changes.clear()
 
     def sync(self, inode: Inode, path: str) -> None:
@@ -256,7 +260,8 @@ class EventSimDisk:
     def lose_power(self, *, torn: bool) -> int:
         """Keep a random part of the unsynced writes, and return the number of writes at risk. A power cut (`torn`) keeps sectors and may
         tear one. A crash of the operating system keeps whole pages."""
-        rng, lost = self.random, 0
+        rng = self.random
+        lost = 0
         seen: dict[int, Inode] = {}
         for inode in (*self.names_now.values(), *self.durable_names.values()):
             if id(inode) in seen:
@@ -293,7 +298,9 @@ class EventSimDisk:
         inode.dirty = []
 
     def destroy(self) -> None:
-        self.names_now, self.durable_names, self.changes = {}, {}, []
+        self.names_now = {}
+        self.durable_names = {}
+        self.changes = []
         self.failing.clear()
 
 

@@ -54,7 +54,8 @@ def stop_damaged_slaves(group: BrokerGroup) -> None:
 
 def should_take_over(slave: BrokerNode) -> bool:
     """An operator promotes a slave that holds records that its master lacks, or whose master is down or damaged."""
-    master, sound = slave.group.master, not slave.observer.damaged
+    master = slave.group.master
+    sound = not slave.observer.damaged
     ahead = slave not in slave.group.replaced and sound and slave.observe() < slave.end
     return ahead or (slave.up and (not master.up or (sound and bool(master.observer.damaged))))
 
@@ -78,7 +79,8 @@ def readable_ids(world: EventWorld, group: BrokerGroup) -> Iterable[str]:
 
 def snapshot(world: EventWorld, node: BrokerNode) -> dict[int, str]:
     """Write a node's log into the history. Returns offset -> id of its sound records."""
-    observer, seen = node.observer, visible(node.disk)
+    observer = node.observer
+    seen = visible(node.disk)
     start, data = observer.undamaged() if observer.damaged else seen
     records, bad = records_of(start, data)
     world.note(LogSnapshot(node.name, node.group.name, MOMENT, *seen, () if observer.damaged else records, world.seconds))

@@ -25,8 +25,11 @@ class HaLink:
     __slots__ = ("announced", "conn", "number", "open", "partial_word", "session")
 
     def __init__(self, session: MasterSession, number: int) -> None:
-        self.session, self.number = session, number
-        self.open, self.announced, self.partial_word = True, False, b""
+        self.session = session
+        self.number = number
+        self.open = True
+        self.announced = False
+        self.partial_word = b""
         self.conn: Conn
 
 
@@ -34,15 +37,20 @@ class HaPort:
     def __init__(
         self, node: BrokerNode, log: CommitLog, replicas: Replicas, on_ack: Callable[[], None], on_lag: Callable[[], None]
     ) -> None:
-        self.node, self.world, self.log = node, node.world, log
-        clock, bits = node.world.clock, node.world.rng.getrandbits
+        self.node = node
+        self.world = node.world
+        self.log = log
+        clock = node.world.clock
+        bits = node.world.rng.getrandbits
         self.sessions = MasterSessions(node.config, log, replicas, clock, bits, self.replaced, on_ack, on_lag, batch_bytes=FRAME_BYTES)
         self.links: dict[MasterSession, HaLink] = {}
         self.segment = log.max_phy // log.segment_size
 
     def accept(self, peer: Machine, receive: Callable[[bytes], None], ended: Callable[[], None]) -> HaLink:
         """Connect a peer. It gets the master's bytes through `receive`."""
-        world, node, session = self.world, self.node, self.sessions.accept((peer.name, 0))
+        world = self.world
+        node = self.node
+        session = self.sessions.accept((peer.name, 0))
         link = self.links[session] = HaLink(session, next(world.session_numbers))
         link.conn = world.connect(peer, node, partial(self.receive, link), receive, lambda at: self.forget(link) if at is node else ended())
         world.at(session.deadline, node, self.check_silence, link)
@@ -61,12 +69,14 @@ class HaPort:
 
     def note_words(self, link: HaLink, data: bytes) -> None:
         """Decode the peer's bytes a second time for the history, which must not rely on the code under test."""
-        world, data = self.world, link.partial_word + data
+        world = self.world
+        data = link.partial_word + data
         whole = len(data) // REPORT.size * REPORT.size
         link.partial_word = data[whole:]
         for (word,) in REPORT.iter_unpack(data[:whole]):
             if not link.announced:
-                link.announced, frame_bytes = True, FRAME_BYTES if word < 0 else APACHE_BATCH_BYTES
+                link.announced = True
+                frame_bytes = FRAME_BYTES if word < 0 else APACHE_BATCH_BYTES
                 world.note(SlaveConnected(link.number, self.node.name, link.session.peer[0], frame_bytes, world.seconds))
             if word >= 0:
                 world.note(AckReceived(link.number, word, self.log.max_phy, world.seconds))
@@ -74,7 +84,8 @@ class HaPort:
     # --- sending
 
     def written(self) -> None:
-        before, self.segment = self.segment, self.log.max_phy // self.log.segment_size
+        before = self.segment
+        self.segment = self.log.max_phy // self.log.segment_size
         if self.links and before != self.segment:
             self.world.sometimes["a segment rolled during replication"] += 1
         for link in list(self.links.values()):
@@ -90,7 +101,8 @@ class HaPort:
             self.node.failed()
 
     def send(self, link: HaLink, frame: bytes) -> None:
-        world, (offset, size) = self.world, HEADER.unpack_from(frame)
+        world = self.world
+        offset, size = HEADER.unpack_from(frame)
         world.note(LogSent(link.number, offset, size, self.log.min_phy, self.log.max_phy, world.seconds))
         world.send(link.conn.back, frame, len(frame))
 

@@ -25,8 +25,11 @@ GATHER_US = 20
 class MasterRole(Role):
     def __init__(self, node: BrokerNode) -> None:
         assert node.store is not None
-        self.node, self.world, self.store = node, node.world, node.store
-        store, replicas = node.store.store, Replicas()
+        self.node = node
+        self.world = node.world
+        self.store = node.store
+        store = node.store.store
+        replicas = Replicas()
         Invariant.MASTER_WRITES.check(node.name, holds=store.follower is None and not store.follows and not store.behind)
         node.note_role()
         node.observer.own_tail = True
@@ -41,7 +44,8 @@ class MasterRole(Role):
     def request(self, request: Request) -> None:
         world = self.world
         world.note(SendReceived(request.id, self.node.name, request.wait, world.seconds))
-        request.began, request.on_code = world.seconds, self.answer_stored
+        request.began = world.seconds
+        request.on_code = self.answer_stored
         self.unanswered[request] = None
         if request.wait and (refusal := self.policy.refusal()):
             world.sometimes["too few in sync: refused"] += 1
@@ -57,13 +61,16 @@ class MasterRole(Role):
         except DiskFailed:
             self.node.failed()
         else:
-            request.end, request.queue_offset = put.phy_offset + put.size, put.queue_offset
+            request.end = put.phy_offset + put.size
+            request.queue_offset = put.queue_offset
             if not self.gathered:
                 self.world.after(GATHER_US, self.node, self.commit)
             self.gathered.append(request)
 
     def commit(self) -> None:
-        requests, self.gathered, quorum = self.gathered, [], self.policy.quorum()
+        requests = self.gathered
+        quorum = self.policy.quorum()
+        self.gathered = []
         try:
             self.store.store.commit()
         except DiskFull:
@@ -87,10 +94,12 @@ class MasterRole(Role):
 
     def arrived(self, topic: str, queue_id: int, end: int) -> None:
         """Write into the history the newest record that a waiting pull gets now."""
-        node, queue = self.node, self.store.store.open_queue(topic, queue_id)
+        node = self.node
+        queue = self.store.store.open_queue(topic, queue_id)
         phy = int.from_bytes(queue.index.units(end - 1, 1)[:8])
         pull = "consumer", node.name, (topic, queue_id), node.group.name, end - 1
-        records, behind = ((end - 1, phy, 0),), self.store.log.max_phy - phy
+        records = ((end - 1, phy, 0),)
+        behind = self.store.log.max_phy - phy
         self.world.note(PullAnswered(*pull, "FOUND", end, 0, records, behind, max_offset=end, at=self.world.seconds))
 
     # --- answers
@@ -99,12 +108,14 @@ class MasterRole(Role):
         self.world.sometimes["disk-full refusal"] += 1
         self.world.hits["disk-full"] += 1
         for request in requests:
-            request.end, request.queue_offset = 0, -1
+            request.end = 0
+            request.queue_offset = -1
             self.answer(request, "DISK_FULL", ResponseCode.SERVICE_NOT_AVAILABLE, "nothing was stored")
 
     def answer_stored(self, request: Request, code: int) -> None:
         """Write into the history what the disks hold at this moment, then answer."""
-        node, no_slave = self.node, STATUSES[code] == "SLAVE_NOT_AVAILABLE"
+        node = self.node
+        no_slave = STATUSES[code] == "SLAVE_NOT_AVAILABLE"
         if self.policy.sync and request.wait and not no_slave:
             for slave in node.group.slaves():
                 slave.observe()

@@ -24,7 +24,8 @@ class BrokerGroup:
     """A broker group, and its entries at the name servers."""
 
     def __init__(self, name: str, make_role: Callable[[BrokerNode], Role]) -> None:
-        self.name, self.make_role = name, make_role
+        self.name = name
+        self.make_role = make_role
         self.nodes: list[BrokerNode] = []
         self.master: BrokerNode
         self.replaced: set[BrokerNode] = set()
@@ -52,7 +53,8 @@ class BrokerGroup:
 
     def promote(self, node: BrokerNode) -> None:
         """Make a node the master, and end the present master's role. A random half of the changes keep the stores open."""
-        former, restart = self.master, node.world.random() < 0.5
+        former = self.master
+        restart = node.world.random() < 0.5
         for one in (former, node):
             one.end_round(close=restart)
         self.replaced.add(former)
@@ -76,7 +78,8 @@ class BrokerNode(Machine):
         super().__init__(name, number)
         self.world = world
         self.group = group
-        self.configs, self.config = configs, configs[0]
+        self.configs = configs
+        self.config = configs[0]
         self.sync_flush = self.config.flush_disk_type == "SYNC_FLUSH"
         self.disk = EventSimDisk(world.stream(f"disk/{name}"))
         self.store: EventSimStore | None = None
@@ -86,7 +89,8 @@ class BrokerNode(Machine):
         """The content of `trmq/role.json`. This level treats it as durable at once."""
         self.timers: StoreTimers
         self.observer = LogObserver(self.disk)
-        self.skew_ms, self.rate = 0, 1.0
+        self.skew_ms = 0
+        self.rate = 1.0
         self.seen = (0, 0)
 
     def wall_ms(self) -> int:
@@ -95,7 +99,8 @@ class BrokerNode(Machine):
     # --- start and end
 
     def _open_store(self) -> EventSimStore | None:
-        world, store = self.world, None
+        world = self.world
+        store = None
         try:
             store = EventSimStore(self.disk, self.sync_flush, self.wall_ms)
         except TrmqError as error:
@@ -112,7 +117,8 @@ class BrokerNode(Machine):
         self.group.reset_observers(self)
         self.store = self.store or self._open_store()
         if self.store is not None:
-            self.config, self.seen = self.configs[self.group.master is not self], (0, 0)
+            self.config = self.configs[self.group.master is not self]
+            self.seen = (0, 0)
             self.world.note(self._started(self.store.log.min_phy, self.store.log.max_phy))
             self._begin_round(self.store)
         return self.up
@@ -201,7 +207,9 @@ class BrokerNode(Machine):
 
     def observe(self) -> int:
         """Write into the history how much of the master's log this disk holds, if that has changed. Returns that offset."""
-        master, end, observer = self.group.master, self.end, self.observer
+        master = self.group.master
+        end = self.end
+        observer = self.observer
         common = observer.common_end(master.observer, min(end, master.end))
         durable = min(observer.durable_end(end), common) if self.sync_flush else 0
         if self.seen != (common, durable):
@@ -233,7 +241,9 @@ class BrokerNode(Machine):
         return self.store
 
     def _tail_saved(self, at: int, path: str) -> None:
-        world, end, kept = self.world, self.end, self.disk.durable_names.get(path)
+        world = self.world
+        end = self.end
+        kept = self.disk.durable_names.get(path)
         world.note(
             TailTruncated(self.name, at, end, self.observer.raw(at, end), None if kept is None else bytes(kept.durable), world.seconds)
         )

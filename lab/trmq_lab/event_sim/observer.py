@@ -23,9 +23,11 @@ class LogObserver:
         if self is master:
             self.same = end
         if self.same < end:
-            mine, theirs = self.raw(self.same, end), master.raw(self.same, end)
+            mine = self.raw(self.same, end)
+            theirs = master.raw(self.same, end)
             if (self.damaged or master.damaged) and mine != theirs:  # the copy may be older than the damage, or newer
-                good, better = self.sound(self.same, end), master.sound(self.same, end)
+                good = self.sound(self.same, end)
+                better = master.sound(self.same, end)
                 mine = bytes(t if m in (t, b) or g in (t, b) else m for m, g, t, b in zip(mine, good, theirs, better, strict=True))
             self.same += common_prefix(mine, theirs)
         return min(self.same, end)
@@ -56,7 +58,8 @@ class LogObserver:
             return data
         found = bytearray(data)
         for at, (before, now) in self.damaged.items():
-            low, high = max(at, start), min(at + len(now), end)
+            low = max(at, start)
+            high = min(at + len(now), end)
             if low < high:
                 piece = bytes(found[low - start : high - start])
                 found[low - start : high - start] = repaired(piece, before[low - at : high - at], now[low - at : high - at])
@@ -106,7 +109,8 @@ class LogObserver:
 
     def _overwrite(self, at: int, before: bytes, now: bytes) -> bool:
         """Change a sector on the platter and in the page cache, unless it has unsynced writes."""
-        low, high = at % SEGMENT, at % SEGMENT + len(now)
+        low = at % SEGMENT
+        high = at % SEGMENT + len(now)
         inode = self.disk.names_now[f"commitlog/{at - low:020d}"]
         if before == now or any(offset < high and (piece is None or offset + len(piece) > low) for offset, piece in inode.dirty):
             return False

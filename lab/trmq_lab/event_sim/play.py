@@ -250,7 +250,8 @@ class Player:
         world = self.world
         for name, node in self.nodes.items():
             self.do_resume(name)
-            node.disk.full, node.disk.latency = False, 0
+            node.disk.full = False
+            node.disk.latency = 0
             node.disk.failing.clear()
         world.heal()
         world.split = False

@@ -29,8 +29,15 @@ class Request:
     __slots__ = ("attempt", "began", "body", "conn", "end", "id", "on_code", "queue_id", "queue_offset", "wait")
 
     def __init__(self, conn: Conn, id: str, attempt: int, queue_id: int, body: bytes, wait: bool) -> None:
-        self.conn, self.id, self.attempt, self.queue_id, self.body, self.wait = conn, id, attempt, queue_id, body, wait
-        self.began, self.end, self.queue_offset = 0.0, 0, -1
+        self.conn = conn
+        self.id = id
+        self.attempt = attempt
+        self.queue_id = queue_id
+        self.body = body
+        self.wait = wait
+        self.began = 0.0
+        self.end = 0
+        self.queue_offset = -1
         self.on_code: Callable[[Request, int], None]
 
     def post(self, frames: bytes, /, *, soon: bool) -> None:

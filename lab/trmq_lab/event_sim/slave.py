@@ -28,8 +28,12 @@ REOPEN_US = 40 * MS
 class SlaveRole(Role):
     def __init__(self, node: BrokerNode) -> None:
         assert node.store is not None
-        self.node, self.world, self.store, self.log = node, node.world, node.store.store, node.store.log
-        self.durability, self.follower = node.store.durability, Follower(self.store)
+        self.node = node
+        self.world = node.world
+        self.log = node.store.log
+        self.store = node.store.store
+        self.durability = node.store.durability
+        self.follower = Follower(self.store)
         self.rules = SlaveJoin(self.store, was_master=node.identity.was_master)
         node.note_role(demoted=self.rules.was_master)
         self.link: HaLink | None = None
@@ -41,7 +45,9 @@ class SlaveRole(Role):
         self.world.after(1 * MS, node, self.dial)
 
     def request(self, request: Request) -> None:
-        world, name, code = self.world, self.node.name, ResponseCode.SERVICE_NOT_AVAILABLE
+        world = self.world
+        name = self.node.name
+        code = ResponseCode.SERVICE_NOT_AVAILABLE
         world.note(SendReceived(request.id, name, request.wait, world.seconds))
         world.note(SendAnswered(request.id, name, code.name, at=world.seconds))
         world.sometimes["a slave was sent a message"] += 1
@@ -52,12 +58,17 @@ class SlaveRole(Role):
     def retry(self) -> None:
         """End the current attempt, and plan the next one."""
         if self.attempt is not None:
-            (began, end), self.attempt, self.asking, self.link = self.attempt, None, None, None
+            began, end = self.attempt
+            self.attempt = None
+            self.asking = None
+            self.link = None
             pause_s = self.backoff.pause_s(self.world.seconds - began, log_grew=self.log.max_phy != end)
             self.world.after(int(pause_s * S), self.node, self.dial)
 
     def dial(self) -> None:
-        node, world, master = self.node, self.world, self.node.group.registered_master
+        node = self.node
+        world = self.world
+        master = self.node.group.registered_master
         if self.rules.flushes_first and self.durability.unflushed:
             node.timers.flush()
             world.after(2 * MS + node.disk.latency, node, self.dial)
@@ -69,7 +80,8 @@ class SlaveRole(Role):
             self.ask(master)
 
     def ask(self, master: BrokerNode) -> None:
-        node, world = self.node, self.world
+        node = self.node
+        world = self.world
         try:
             self.asking = join_request(node.config, self.log, node.name, node.identity.store_id)
         except DiskFailed:
@@ -79,7 +91,8 @@ class SlaveRole(Role):
         world.at(world.seconds + ASK_S, node, self.join_ends, master, self.asking, None)
 
     def join_arrives(self, master: BrokerNode, join: Join) -> None:
-        node, answer = self.node, None
+        node = self.node
+        answer = None
         if isinstance(master.role, MasterRole) and node.role is self and self.world.way(node.name, master.name):
             try:
                 answer = answer_join(master.role.port.sessions, join, node.name, lambda name, reason: None)
@@ -122,7 +135,9 @@ class SlaveRole(Role):
     # --- one connection
 
     def connect(self, master: MasterRole, token: int) -> None:
-        node, world, name = self.node, self.world, master.node.name
+        node = self.node
+        world = self.world
+        name = master.node.name
         self.session = SlaveSession(node.config, self.log, MasterAddress((name, 0), name, token), self.follower.end, world.clock)
         self.link = master.port.accept(node, self.receive, self.retry)
         self.rules.connected()
@@ -177,7 +192,8 @@ class SlaveRole(Role):
     def send(self, data: bytes) -> None:
         """Send bytes that end with a report. The history gets the report, and what the disk really holds."""
         if data and self.link is not None:
-            node, world = self.node, self.world
+            node = self.node
+            world = self.world
             node.observe()
             world.note(AckSent(self.link.number, REPORT.unpack_from(data, -REPORT.size)[0], node.end, node.observer.safe, world.seconds))
             world.send(self.link.conn.there, data, len(data))

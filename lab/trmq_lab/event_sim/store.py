@@ -25,7 +25,8 @@ from trmq_lab.event_sim.disk import EventSimDisk, SyncStart, at_once
 from trmq_specs.history import LogRecord
 
 SEGMENT = 2048
-QUEUES, QUEUE_UNITS = 2, 16
+QUEUES = 2
+QUEUE_UNITS = 16
 HOST = bytes((10, 0, 0, 1, 0, 0, 42, 159))
 TOPIC = "T"
 UNIQUE = b"UNIQ_KEY\x01"
@@ -60,7 +61,8 @@ class EventSimStore:
 
     def _copy_first_start(self, config: StoreConfig, now_ms: Callable[[], int]) -> tuple[Durability, RecoveryReport]:
         self.disk.restore(FIRST_START)
-        log, checkpoints = CommitLog(self.disk, config.commit_log_path, SEGMENT, []), Checkpoints(self.disk)
+        log = CommitLog(self.disk, config.commit_log_path, SEGMENT, [])
+        checkpoints = Checkpoints(self.disk)
         assert checkpoints.marks is not None
         log.write_limit = checkpoints.marks.write_limit
         store = Store(self.disk, config, now_ms, log, QueueIndexSet(self.disk, units_per_file=QUEUE_UNITS), None)
@@ -77,7 +79,8 @@ class EventSimStore:
     async def end_flush(self) -> None:
         """Finish the flush that is under way, if there is one. Raises `DiskFailed`: then the process must stop."""
         if self.flushing is not None:
-            (group, self.disk.sync_start), self.flushing = self.flushing, None
+            group, self.disk.sync_start = self.flushing
+            self.flushing = None
             try:
                 await self.durability.sync(group)
             finally:
@@ -102,9 +105,12 @@ class EventSimStore:
 
 
 def walk(data: bytes, start: int) -> list[tuple[int, int, int, int]]:
-    found, at, size = [], 0, len(data)
+    found = []
+    at = 0
+    size = len(data)
     while at + 8 <= size:
-        length, magic = int.from_bytes(data[at : at + 4], "big"), int.from_bytes(data[at + 4 : at + 8], "big")
+        length = int.from_bytes(data[at : at + 4], "big")
+        magic = int.from_bytes(data[at + 4 : at + 8], "big")
         if magic == MAGIC_V1 and at + HEAD_V4.size <= size:
             fields = _head(data, at)
             found.append((start + at, length, fields[3], fields[5]))
@@ -129,7 +135,8 @@ def visible(disk: EventSimDisk, *, durable: bool = False) -> tuple[int, bytes]:
     data = b"".join(parts)
     at = 0
     while at + 8 <= len(data):
-        length, magic = int.from_bytes(data[at : at + 4], "big"), int.from_bytes(data[at + 4 : at + 8], "big")
+        length = int.from_bytes(data[at : at + 4], "big")
+        magic = int.from_bytes(data[at + 4 : at + 8], "big")
         if length < 8 or at + length > len(data) or magic not in (MAGIC_V1, MAGIC_BLANK):
             break
         if magic == MAGIC_V1 and int.from_bytes(data[at + 28 : at + 36], "big") != bases[0] + at:
@@ -140,7 +147,9 @@ def visible(disk: EventSimDisk, *, durable: bool = False) -> tuple[int, bytes]:
 
 def records_of(start: int, data: bytes) -> tuple[tuple[LogRecord, ...], frozenset[int]]:
     """The records of a log, and the starts of those that no reader would accept."""
-    found, bad, view = [], [], memoryview(data)
+    found = []
+    bad = []
+    view = memoryview(data)
     for phy, size, queue_id, queue_offset in walk(data, start):
         at = phy - start
         record = parse_record(view, at, SEGMENT - phy % SEGMENT, phy)

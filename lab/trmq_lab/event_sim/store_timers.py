@@ -18,7 +18,11 @@ class StoreTimers:
     """They last for one round of a broker. `on_flushed` is called after each flush, and `on_failure` if the disk fails."""
 
     def __init__(self, world: EventWorld, host: Machine, store: EventSimStore, on_flushed: Call, on_failure: Call) -> None:
-        self.world, self.host, self.store, self.on_flushed, self.on_failure = world, host, store, on_flushed, on_failure
+        self.world = world
+        self.host = host
+        self.store = store
+        self.on_flushed = on_flushed
+        self.on_failure = on_failure
         self.schedule = FlushSchedule(store.durability, self.plan_flush, self.hurry)
         self.flush_at: int | None = None
         self.hurried = False
@@ -47,7 +51,8 @@ class StoreTimers:
 
     def flush(self) -> None:
         if self.store.flushing is None:
-            self.flush_at, self.hurried = None, False
+            self.flush_at = None
+            self.hurried = False
             self.store.begin_flush()
             self.world.after(self.store.disk.latency + 500 + int(self.world.random() * 2000), self.host, self.end_flush)
 

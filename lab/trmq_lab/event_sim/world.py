@@ -19,7 +19,8 @@ from typing import Any
 from trmq_lab.run import Strikes
 from trmq_specs.history import Event, FinalRead, LogSnapshot
 
-MS, S = 1_000, 1_000_000
+MS = 1_000
+S = 1_000_000
 Call = Callable[..., None]
 
 
@@ -79,7 +80,8 @@ class EventWorld:
     """`events` counts the events that have run. `note` appends to the history."""
 
     def __init__(self, name: str, seed: object) -> None:
-        self.now, self.seconds = 0, 0.0
+        self.now = 0
+        self.seconds = 0.0
         self.session_numbers = count(1)
         self.events = 0
         self.queue: list[tuple[int, int, Machine, int, Call, tuple[Any, ...]]] = []
@@ -132,7 +134,8 @@ class EventWorld:
 
     def run(self, until: int, stop: Callable[[], bool] | None = None) -> None:
         """Run the events that are planned up to `until`, or until `stop` is true after an event."""
-        queue, trail = self.queue, self.trail
+        queue = self.queue
+        trail = self.trail
         while queue and queue[0][0] <= until:
             at, seq, host, incarnation, call, args = heappop(queue)
             if host.incarnation != incarnation:
@@ -140,18 +143,21 @@ class EventWorld:
             if host.paused:
                 host.backlog.append((call, args))
                 continue
-            self.now, self.seconds = at, at / S
+            self.now = at
+            self.seconds = at / S
             self.events += 1
             trail += at, seq, host.number
             call(*args)
             if stop is not None and stop():
                 return
-        self.now, self.seconds = until, until / S
+        self.now = until
+        self.seconds = until / S
 
     def resume(self, host: Machine) -> None:
         """Resume a paused process. Its backlog runs now, in order and before all other events."""
         host.paused = False
-        backlog, host.backlog = host.backlog, []
+        backlog = host.backlog
+        host.backlog = []
         incarnation = host.incarnation
         for call, args in backlog:
             if host.incarnation == incarnation:
@@ -196,7 +202,8 @@ class EventWorld:
             if self.split and isinstance(data, bytes) and size > 1:
                 cut = 1 + int(self.random() * (size - 1))
                 self._deliver(at, pipe, data[:cut])
-                data, pipe.free = data[cut:], at + 50
+                data = data[cut:]
+                pipe.free = at + 50
                 self.hits["link"] += 1
             self._deliver(pipe.free, pipe, data)
         if dies:
@@ -223,7 +230,8 @@ class EventWorld:
 
     def release(self, pipe: Pipe) -> None:
         if (pipe.source.name, pipe.target.name) not in self.blocked:
-            held, pipe.held = pipe.held, []
+            held = pipe.held
+            pipe.held = []
             for data in held:
                 self.arrive(pipe, data)
 
@@ -278,7 +286,8 @@ class EventWorld:
         if one_end:
             hosts = [hosts[self.random() < 0.5]]
         conn.there.open = conn.back.open = False
-        conn.there.held, conn.back.held = [], []
+        conn.there.held = []
+        conn.back.held = []
         for host in hosts:
             if not conn.knows[self._side(conn, host)]:
                 if host.paused:
@@ -290,7 +299,8 @@ class EventWorld:
         return [conn for conn in self.conns if {conn.there.source.name, conn.there.target.name} == {one, other} and not all(conn.knows)]
 
     def heal(self) -> None:
-        was, self.blocked = self.blocked, set()
+        was = self.blocked
+        self.blocked = set()
         self.slow.clear()
         for conn in self.conns:
             for pipe in (conn.there, conn.back):

@@ -38,7 +38,8 @@ from trmq_specs.features.access import (
     SendEnded,
 )
 
-TOPIC, SECRET = "Vault", "-secret"
+TOPIC = "Vault"
+SECRET = "-secret"
 SEND = SendMessageV2("p", TOPIC, "TBW102", 1, 0, 0, 0, 0, "")
 ROOT = Credentials("root", f"root{SECRET}")
 CONFIG = {
@@ -57,13 +58,16 @@ CHANGES = {
     RequestCode.DELETE_TOPIC_IN_NAMESRV: {"topic": TOPIC},
     RequestCode.PUT_KV_CONFIG: {"namespace": "ORDER_TOPIC_CONFIG", "key": TOPIC, "value": "a:1"},
 }
-ASK_S, HOLD_MS = 8.0, 5_000
+ASK_S = 8.0
+HOLD_MS = 5_000
 GUESSES = 30
 
 
 class Story:
     def __init__(self, run: Run) -> None:
-        self.run, self.rng, self._numbers = run, run.rng, count(1)
+        self.run = run
+        self.rng = run.rng
+        self._numbers = count(1)
         users = {name: Credentials(name, name + SECRET) for name in ("root", *ACTIONS)}
         host = run.servers.world.hosts["client"]
         self._pools = {name: RemotingClient(host, run.nursery, connect_timeout=1.0, credentials=users.get(name)) for name in (*users, "")}
@@ -130,9 +134,11 @@ class Story:
         while True:
             await self.pause(0.8)
             told = await self.ask("", RequestCode.TRMQ_NONCE, {})
-            nonce, kind = "" if told is None else told.ext.get(NONCE, ""), self.rng.choice(("unsigned", "guessed", "altered", "copied"))
+            nonce = "" if told is None else told.ext.get(NONCE, "")
+            kind = self.rng.choice(("unsigned", "guessed", "altered", "copied"))
             signer = Signer(Credentials("root", "guess") if kind == "guessed" else ROOT, "0" * 24 if kind == "copied" else nonce)
-            signer._number, body = next(self._numbers), self._new_send("root", kind)
+            signer._number = next(self._numbers)
+            body = self._new_send("root", kind)
             fields = signer.sign(RequestCode.SEND_MESSAGE_V2, fields_of(SEND), b"original" if kind == "altered" else body)
             await self.ask("", RequestCode.SEND_MESSAGE_V2, SEND if kind == "unsigned" else fields, body)
 
@@ -167,7 +173,8 @@ class Story:
 
     async def read(self, user: str, hold_ms: int) -> None:
         """Without `hold_ms` it returns at the queue's end."""
-        offset, flags = 0, PULL_SUBSCRIPTION | (PULL_SUSPEND if hold_ms else 0)
+        offset = 0
+        flags = PULL_SUBSCRIPTION | (PULL_SUSPEND if hold_ms else 0)
         while True:
             await self.pause()
             answer = await self.ask(user, RequestCode.PULL_MESSAGE, PullMessage("vault", TOPIC, 0, offset, 32, flags, 0, hold_ms, 0, "*"))

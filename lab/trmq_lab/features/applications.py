@@ -24,7 +24,9 @@ from trmq_specs.features.applications import HandlerBegan, HandlerEnded, KeyPlac
 
 OWN = "trmq"
 CLIENTS = (OWN, *PRESETS)
-MEMBERS_MAX, WORKERS, RETRIES_MAX = 3, 8, 1
+MEMBERS_MAX = 3
+WORKERS = 8
+RETRIES_MAX = 1
 
 
 def _place(queue: MessageQueue) -> Queue:
@@ -52,13 +54,16 @@ class Producers:
     def __init__(self, run: Run, topic: str, *, keyed: bool) -> None:
         self.accepted: set[int] = set()
         self.ended = trio.Event()
-        self._run, self._topic, self._keyed = run, topic, keyed
+        self._run = run
+        self._topic = topic
+        self._keyed = keyed
         host = run.host(f"{topic}-producers")
         self._links = {name: Link(host, run.nursery, habits, run.bed.entrance) for name, habits in PRESETS.items()}
         self._official = {name: Producer(link) for name, link in self._links.items()}
 
     async def keep_sending(self, client: trmq.Client) -> None:
-        run, numbers = self._run, count()
+        run = self._run
+        numbers = count()
         keys = run.rng.sample(range(6), len(CLIENTS))
         async with client.producer(group=self._topic) as own:
             while run.striking:
@@ -92,7 +97,8 @@ class Producers:
 
     async def _send(self, own: trmq.Producer, client: str, number: int, selector: Selector | None) -> bool:
         """Returns whether the answer was SEND_OK."""
-        topic, body = self._topic, b"%d" % number
+        topic = self._topic
+        body = b"%d" % number
         if client != OWN:
             sent = await self._official[client].send(topic, body, {UNIQ_KEY: f"{topic}-{number}"}, selector)
             return sent.is_ok
@@ -139,7 +145,8 @@ class ConsumerGroup:
 
     async def keep_changing(self, pauses_s: Sequence[float]) -> None:
         """Members join, leave and crash while the faults strike. One always stays."""
-        run, rng = self.run, self.run.rng
+        run = self.run
+        rng = self.run.rng
         await run.pace(rng.choice(pauses_s))
         while run.striking:
             members = [one for one in self._processes.values() if not one.stopped.is_set() and not one.host.crashed]
@@ -161,7 +168,8 @@ class ConsumerGroup:
 
     async def _handle(self, process: Process, queue: MessageQueue, body: bytes) -> bool:
         await trio.lowlevel.checkpoint_if_cancelled()  # a crashed member begins nothing
-        number, outcome = int(body), "crash"
+        number = int(body)
+        outcome = "crash"
         self.before_handler()
         self.run.note(began := HandlerBegan(process.name, self.name, self.orderly, number, _place(queue), trio.current_time()))
         try:

@@ -15,8 +15,10 @@ from trmq_lab.features.play import Feature, Run
 from trmq_specs.features import filters
 from trmq_specs.features.filters import Condition
 
-TOPIC, END_S = "Filtered", 60.0
-NAMES, VALUES = ("a", "b", "c"), ("1", "4", "5.5", "9", "1700000000000", "x", "it's")
+TOPIC = "Filtered"
+END_S = 60.0
+NAMES = ("a", "b", "c")
+VALUES = ("1", "4", "5.5", "9", "1700000000000", "x", "it's")
 BAD = ("a > 1 b", "a == 1", "a IN (1)", "(a > 1", "")
 
 
@@ -39,7 +41,8 @@ def as_sql(condition: Condition) -> str:
 
 
 async def produce(run: Run, mq: trmq.Client, done: trio.Event) -> None:
-    rng, ids = run.rng, count()
+    rng = run.rng
+    ids = count()
     async with mq.producer() as producer:
         while run.striking:
             batch = {id: {name: rng.choice(VALUES) for name in rng.sample(NAMES, 2)} for id in islice(ids, rng.choice((1, 1, 3, 14)))}
@@ -73,7 +76,8 @@ async def pull_badly(run: Run) -> None:
 
 async def story(run: Run) -> None:
     await run.create_topic(TOPIC, queues=2)
-    mq, produced = await run.connect(), trio.Event()
+    mq = await run.connect()
+    produced = trio.Event()
     costly = ("OR", ("NOT", draw_condition(run.rng, 1)), (">", "a", 5), *[("IN", "d", ("x",))] * 250)
     for group, condition in ("pulling", draw_condition(run.rng, 2)), ("costly", costly), ("popping", draw_condition(run.rng, 2)):
         run.nursery.start_soon(consume, run, mq, group, condition)

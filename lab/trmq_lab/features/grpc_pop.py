@@ -18,19 +18,25 @@ from trmq_lab.grpc_client import GrpcClient
 from trmq_specs.features import pop
 
 MESSAGE_GROUPS = 5
-PUSH, PUSH_RETRIES_MAX = "push", 16
-"""A further group if the brokers have endpoints. It acks each message, some before the record of their pop is due and some after it."""
-PUSH_WAIT_S, PUSH_WORK_S = 20.0, 0.08
+
+# A further group if the brokers have endpoints. It acks each message, some before the record of their pop is due and some after it.
+PUSH = "push"
+PUSH_RETRIES_MAX = 16
+
+PUSH_WAIT_S = 20.0
+PUSH_WORK_S = 0.08
 
 
 class GrpcStory(Story):
     def __init__(self, run: Run, mq: trmq.Client) -> None:
         super().__init__(run, mq)
         if run.plan.own_endpoints:
-            self.retries_max[PUSH], self.done[PUSH] = PUSH_RETRIES_MAX, set()
+            self.retries_max[PUSH] = PUSH_RETRIES_MAX
+            self.done[PUSH] = set()
 
     async def produce(self) -> None:
-        run, client = self.run, await self.run.connect_grpc("producer", TOPIC)
+        run = self.run
+        client = await self.run.connect_grpc("producer", TOPIC)
         for id in count():
             if not run.striking:
                 return
@@ -40,7 +46,8 @@ class GrpcStory(Story):
             await run.pace(run.rng.random() * 0.8)
 
     async def consume(self, group: str) -> None:
-        run, client = self.run, await self.run.connect_grpc(group, TOPIC)
+        run = self.run
+        client = await self.run.connect_grpc(group, TOPIC)
         if group == PUSH:
             # An official client always has several calls open. With only one, the endpoint would take it for nginx.
             for servers in run.groups * 2:
@@ -76,7 +83,8 @@ class GrpcStory(Story):
 
     def _note_received(self, group: str, message: pb.Message) -> int:
         """Returns its id."""
-        id, system = int(message.body), message.system_properties
+        id = int(message.body)
+        system = message.system_properties
         self.received(group, id, int(system.message_group), system.delivery_attempt - 1, Receipt.parse(system.receipt_handle).handle)
         return id
 

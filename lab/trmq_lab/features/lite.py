@@ -14,7 +14,10 @@ import trmq
 from trmq_lab.features.play import Feature, Run
 from trmq_specs.features import lite
 
-TOPIC, INVISIBLE_S, CALM_S, END_S = "Chat", 1.5, 2.0, 20.0
+TOPIC = "Chat"
+INVISIBLE_S = 1.5
+CALM_S = 2.0
+END_S = 20.0
 GROUPS = {"named": {}, "all": {"+lite.sub.wildcard": "true"}}
 
 
@@ -42,7 +45,9 @@ async def subscribe(run: Run, consumer: trmq.LiteConsumer, name: str) -> None:
 async def consume(run: Run, consumer: trmq.LiteConsumer) -> None:
     """One message at a time, so the acks are in order. No delivery is older than an ack that came before it."""
     async for message in consumer:
-        group, id, dice = consumer.group, int(message.body), run.rng.random() if run.striking else 1.0
+        group = consumer.group
+        id = int(message.body)
+        dice = run.rng.random() if run.striking else 1.0
         run.note(lite.LineReceived(trio.current_time(), group, str(message.lite_topic), id, message.offset))
         if dice > 0.2:
             run.note(lite.LineDone(trio.current_time(), group, id))

@@ -27,10 +27,18 @@ from trmq_lab.features.play import Run
 from trmq_lab.reporter import Lines
 from trmq_specs.features import moving
 
-PLAIN, KEYED = "Parcels", "Steps"
-PULLS, POPS, LATE, AWAITED, ORDERLY = "invoices", "shipping", "audit", "archive", "ledger"
-"""LATE has offsets, but is stopped. AWAITED does not exist yet, but the topic is kept until it has read."""
-QUEUES, KEYS = 2, 3
+PLAIN = "Parcels"
+KEYED = "Steps"
+
+# LATE has offsets, but is stopped. AWAITED does not exist yet, but the topic is kept until it has read.
+PULLS = "invoices"
+POPS = "shipping"
+LATE = "audit"
+AWAITED = "archive"
+ORDERLY = "ledger"
+
+QUEUES = 2
+KEYS = 3
 SEND_S = 5.0
 """The commands wait this much longer than the producer keeps a route."""
 FAR = 10
@@ -45,13 +53,19 @@ class Shop:
     """`routes_s` is the commands' --route-seconds. The times of the applications are multiples of it."""
 
     def __init__(self, run: Run, mq: trmq.Client, operator: trmq.Client, routes_s: float) -> None:
-        self._run, self._nursery, self._rng, self._note = run, run.nursery, run.rng, run.note
-        self.mq, self._operator, self.routes_s = mq, operator, routes_s
+        self._run = run
+        self._nursery = run.nursery
+        self._rng = run.rng
+        self._note = run.note
+        self.mq = mq
+        self._operator = operator
+        self.routes_s = routes_s
         self._lines = Lines()
         self._released = {holdout: trio.Event() for holdout in HOLDOUTS}
         self._keyed_handling_s = self._rng.choice((0, 1, 1)) * routes_s / 3
         """A slow orderly consumer still has a lag when the producers have their new routes."""
-        self._instance, self._ids = mq.admin._instance, count()
+        self._instance = mq.admin._instance
+        self._ids = count()
         self._queues: dict[str, tuple[float, list[MessageQueue]]] = {}
         self._homes = set(run.bed.groups)
         self._failed_sends: set[str] = set()
@@ -170,7 +184,8 @@ class Shop:
         """Kinds: plain, timer, delay level, transaction (x), and fatal for the group PULLS."""
         is_draining = any(released.is_set() for released in self._released.values())
         delays = (0.05, 0.5) if is_draining else (0.05, 0.5, FAR)  # a later far one would only lengthen the run
-        id, delay_s = f"{kind}{next(self._ids)}", self._rng.choice(delays) * self.routes_s if kind == "t" else 0.0
+        id = f"{kind}{next(self._ids)}"
+        delay_s = self._rng.choice(delays) * self.routes_s if kind == "t" else 0.0
         properties = {
             "t": {names.TIMER_DELAY_MS: str(int(delay_s * 1000))},
             "d": {names.DELAY: "3"},
@@ -212,7 +227,8 @@ class Shop:
     async def _produce_in_order(self) -> None:
         while self._run.striking:
             if queues := await self._route(KEYED):
-                id, key = f"k{next(self._ids)}", self._rng.randrange(KEYS)
+                id = f"k{next(self._ids)}"
+                key = self._rng.randrange(KEYS)
                 queue = queues[(key + 1) % len(queues)]
                 with suppress(TrmqError):
                     await self._send(queue, id, {})

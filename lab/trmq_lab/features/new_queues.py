@@ -21,7 +21,10 @@ from trmq_lab.official.link import Link
 from trmq_lab.official.queue_reader import Observer, Settings
 from trmq_specs.features.moving import BacklogHandled, BacklogSettled
 
-TOPIC, POPS, NEW, END_S = "Growing", "pops", "newcomer", 120.0
+TOPIC = "Growing"
+POPS = "pops"
+NEW = "newcomer"
+END_S = 120.0
 
 
 async def consume(run: Run, group: str, client: str, host_name: str) -> None:
@@ -48,7 +51,8 @@ async def consume(run: Run, group: str, client: str, host_name: str) -> None:
 
 async def leave_a_backlog(run: Run) -> tuple[int, ...]:
     await run.create_topic(TOPIC, queues=2)
-    mq, ids = await run.connect_operator(), count()
+    mq = await run.connect_operator()
+    ids = count()
     async with mq.producer() as producer:
         queues = await producer.queues(TOPIC)
         for queue in queues:

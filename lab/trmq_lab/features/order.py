@@ -47,7 +47,9 @@ async def work(run: Run, number: int, failures: int) -> bool:
 
 async def story(run: Run) -> None:
     await run.create_topic(TOPIC, 2)
-    client, producers, watch = await run.connect("order"), Producers(run, TOPIC, keyed=True), MasterWatch(run)
+    client = await run.connect("order")
+    producers = Producers(run, TOPIC, keyed=True)
+    watch = MasterWatch(run)
     group = ConsumerGroup(run, TOPIC, run.rng.choice((OWN, OWN, *CLIENTS)), partial(work, run), orderly=True, before_handler=watch.look)
     group.join()
     run.nursery.start_soon(watch.keep_looking)

@@ -55,7 +55,10 @@ class OwnClients(SteadyClients):
                         await self._run.pace(self._rng.random() * self._pause_s)
 
     async def _send_with(self, producer: trmq.Producer, message: trmq.Message, queue: trmq.MessageQueue) -> None:
-        id, began, offset, error = id_of(message.body), trio.current_time(), None, ""
+        id = id_of(message.body)
+        began = trio.current_time()
+        offset = None
+        error = ""
         self._run.note(page.TryBegan(id, 0, began))
         try:
             result = await producer.send(message, queue=queue)

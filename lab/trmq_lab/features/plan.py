@@ -13,7 +13,8 @@ from trmq_specs.clause import FEATURE_MODES
 
 def draw(seed: int, without: Collection[str] = ()) -> Plan:
     """`without` has kinds of fault that no run gets."""
-    rng, mode = random.Random(f"features/{seed}"), FEATURE_MODES[seed % len(FEATURE_MODES)]
+    rng = random.Random(f"features/{seed}")
+    mode = FEATURE_MODES[seed % len(FEATURE_MODES)]
     sync_flush = rng.random() < 0.55
     if mode == "single":
         without = (*without, "disk", "transfer", "blackout", *(() if sync_flush else ("power",)))

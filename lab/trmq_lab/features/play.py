@@ -35,7 +35,8 @@ from trmq_specs.history import Event, History
 T = TypeVar("T")
 Story = Callable[["Run"], Awaitable[None]]
 END_S = 2000.0
-QUIET_PAUSE_S, GRPC_ROUTE_S = 3.0, 30.0
+QUIET_PAUSE_S = 3.0
+GRPC_ROUTE_S = 30.0
 GRPC_FOLLOW_S = 2.0
 """A gRPC client stays at the endpoint of a former master for up to this long, so its calls meet the change of the role."""
 INSIST_S = 45.0
@@ -91,9 +92,15 @@ class Run:
     """
 
     def __init__(self, stage: Stage, name: str, others: list[Feature], nursery: trio.Nursery) -> None:
-        self.stage, self.name, self.others, self.nursery = stage, name, others, nursery
-        self.bed, self.plan, self.faults = stage.bed, stage.bed.plan, stage.faults
-        self.groups, self.servers = list(self.bed.groups.values()), self.bed.first
+        self.stage = stage
+        self.name = name
+        self.others = others
+        self.nursery = nursery
+        self.plan = stage.bed.plan
+        self.bed = stage.bed
+        self.faults = stage.faults
+        self.groups = list(self.bed.groups.values())
+        self.servers = self.bed.first
         self.clients = stage.clients[self.servers.name]
         self.rng = self.bed.world.rng(name)
         self.sometimes = self.bed.sometimes
@@ -216,7 +223,8 @@ class Run:
 
     async def _start_grpc_proxy(self, name: str) -> Address:
         """While faults strike, it is killed now and then."""
-        world, ip = self.bed.world, f"10.0.8.{len(self.bed.world.hosts) + 1}"
+        world = self.bed.world
+        ip = f"10.0.8.{len(self.bed.world.hosts) + 1}"
         config = BrokerConfig(namesrv_addr=f"{NAMES}:9876", bind_address=ip, **ENDPOINT)
 
         world.host(f"{name}-proxy", ip)  # this takes the address

@@ -20,17 +20,26 @@ from trmq_lab.features.play import Feature, Run, queue_number
 from trmq_lab.pop_worker import slave_has_served
 from trmq_specs.features import pop
 
-TOPIC, INVISIBLE_S, LONGER_S, CALM_S, END_S = "Jobs", 2.0, 4.0, 7.0, 90.0
+TOPIC = "Jobs"
+INVISIBLE_S = 2.0
+LONGER_S = 4.0
+CALM_S = 7.0
+END_S = 90.0
 RETRIES_MAX = {"workers": 2, "orderly": 16}
-LATE, LATE_RETRIES_MAX = "late", 16
-"""The group that starts while the master is away. It acks each message."""
+
+# The group that starts while the master is away. It acks each message.
+LATE = "late"
+LATE_RETRIES_MAX = 16
+
 POISON = 11
 """The workers never ack a message whose id is a multiple of this."""
 
 
 class Story:
     def __init__(self, run: Run, mq: trmq.Client) -> None:
-        self.run, self.mq, self.calm = run, mq, 1
+        self.run = run
+        self.mq = mq
+        self.calm = 1
         self.broker_group: dict[int, str] = {}
         self.retries_max = dict(RETRIES_MAX)
         """Of the groups that consume from the start."""
@@ -77,7 +86,8 @@ class Story:
         self.run.note(pop.JobReceived(trio.current_time(), group, id, queue_id, times, self.calm, handle.revive_qid >= OF_A_SLAVE))
 
     async def work(self, group: str, id: int, change: Callable[[float], Awaitable[None]], ack: Callable[[], Awaitable[None]]) -> None:
-        run, dice = self.run, 0.5 if group == LATE else self.run.rng.random()
+        run = self.run
+        dice = 0.5 if group == LATE else self.run.rng.random()
         run.note(pop.JobKept(began := trio.current_time(), group, id, INVISIBLE_S))
         with suppress(trmq.TrmqError):
             if group == "workers" and not id % POISON:
@@ -102,7 +112,8 @@ class Story:
             self.run.note(pop.JobAcked(now, group, id, now - asked, tuple(masters)))
 
     async def lose_master(self) -> None:
-        run, (master,) = self.run, self.run.servers.masters()
+        run = self.run
+        (master,) = self.run.servers.masters()
         run.servers.crash(master)
         since = trio.current_time()
         run.nursery.start_soon(self.consume, LATE)

@@ -20,7 +20,8 @@ from trmq_specs.proxy import PortAnswered, PortNamed
 
 class Ports:
     def __init__(self, run: Run, mq: trmq.Client) -> None:
-        self._run, self._admin = run, mq.admin
+        self._run = run
+        self._admin = mq.admin
         self._named: set[int] = set()
 
     async def read_route(self) -> list[int]:

@@ -35,9 +35,13 @@ CLAUSES = ("P-PXY-5", "P-PXY-6", "P-PXY-7", "P-PXY-8", "P-PXY-9")
 NAME = "steady"
 """Of the host, the topic, the consumer and its group."""
 BODY = re.compile(rb"<steady\d+>")
-PULL_S, AFTER_ERROR_S = 30.0, 3.0
-"""Go's timeout of a pull, and its pause after one that failed."""
-SETTLES_S, LOOK_S = 90.0, 0.5
+
+# Go's timeout of a pull, and its pause after one that failed.
+PULL_S = 30.0
+AFTER_ERROR_S = 3.0
+
+SETTLES_S = 90.0
+LOOK_S = 0.5
 PULL = PullMessage(
     consumer_group=NAME,
     topic=NAME,
@@ -80,7 +84,9 @@ class ProxyTap:
 
 class Connection:
     def __init__(self, number: int, channel: Channel, habits: Habits) -> None:
-        self.number, self.channel, self._habits = number, channel, habits
+        self.number = number
+        self.channel = channel
+        self._habits = habits
         self._opaques = count()
 
     async def ask(self, code: int, fields: Header | None, body: bytes = b"", within: float = page.TIMEOUT_S) -> Command | None:
@@ -99,8 +105,10 @@ class SteadyClients:
     """
 
     def __init__(self, run: Run, pause_s: float) -> None:
-        self._run, self._pause_s = run, pause_s
-        self._host, self._rng = run.host(NAME), run.bed.world.rng(NAME)
+        self._run = run
+        self._pause_s = pause_s
+        self._host = run.host(NAME)
+        self._rng = run.bed.world.rng(NAME)
         self._nodes = (*run.servers.nodes, NAME)
         self._tap = ProxyTap(run)
         self._numbers = count()
@@ -111,7 +119,8 @@ class SteadyClients:
         self._acknowledged: set[str] = set()
         self._worked_at = self._settled_at = -math.inf
         """`_worked_at` is when the newest send began whose message the consumer has got."""
-        self._disturbed_at, self._events_seen = 0.0, 0
+        self._disturbed_at = 0.0
+        self._events_seen = 0
 
     async def run_during(self, faults: Callable[[], Awaitable[None]]) -> None:
         """`faults` is called when the group is settled. It must heal them."""
@@ -158,7 +167,8 @@ class SteadyClients:
 
     async def _send_new_message(self, connection: Connection) -> None:
         """Some are sent twice on purpose: in the same millisecond, or after the first SEND_OK."""
-        id, again = f"<steady{next(self._numbers)}>", self._rng.choice(("never", "never", "never", "at once", "afterwards"))
+        id = f"<steady{next(self._numbers)}>"
+        again = self._rng.choice(("never", "never", "never", "at once", "afterwards"))
         if any("duplicate_window_keys" in other.config for other in self._run.others):  # a window is meant to merge them
             again = "never"
         self._began_at[id] = trio.current_time()
@@ -172,7 +182,9 @@ class SteadyClients:
     async def _send(self, connection: Connection, id: str) -> None:
         properties = encode_properties({UNIQ_KEY: id.strip("<>")}).decode()
         fields = replace(SEND, topic=NAME, born_timestamp=self._host.wall_ms(), properties=properties)
-        began, offset, error = trio.current_time(), None, ""
+        began = trio.current_time()
+        offset = None
+        error = ""
         self._run.note(page.TryBegan(id, connection.number, began))
         answer = await connection.ask(RequestCode.SEND_MESSAGE_V2, fields, id.encode())
         if answer is None or answer.code not in STORED:
@@ -260,7 +272,8 @@ class SteadyClients:
         assert await until(lambda: self._settled_at > self._last_disturbance(), SETTLES_S), "no message goes through the proxy"
 
     async def _read_queue(self) -> None:
-        first, ids = 0, list[str]()
+        first = 0
+        ids = list[str]()
         with trio.fail_after(SETTLES_S):
             while True:
                 fields = replace(PULL, consumer_group="readers", sys_flag=WITH_SUBSCRIPTION, subscription="*")
@@ -268,7 +281,8 @@ class SteadyClients:
                 if answer is None or answer.code not in PULLED:
                     await trio.sleep(LOOK_S)
                 elif answer.code == ResponseCode.PULL_OFFSET_MOVED:
-                    first, ids = int(answer.ext["minOffset"]), []
+                    first = int(answer.ext["minOffset"])
+                    ids = []
                 elif answer.code == ResponseCode.PULL_NOT_FOUND:
                     break
                 else:

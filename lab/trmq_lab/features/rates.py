@@ -17,20 +17,27 @@ from trmq_lab.features.play import Feature, Run
 from trmq_lab.testbed.servers import broker_nodes
 from trmq_specs.features import rates
 
-BACKLOG, FLOODED = "Backlog", "Flooded"
+BACKLOG = "Backlog"
+FLOODED = "Flooded"
 PULLS, POPS, PAUSED = GROUPS = "slow-pulls", "slow-pops", "paused"
 PAUSED_LATER = ("paused-1", "paused-2", "paused-3")
-RATE, MESSAGES = 2, 300
-SEND_RATE, BATCH = 10, 5
-SETTLE_S, MEASURE_S = 45.0, 20.0
-"""A client finds a new master with its next poll of the route."""
+RATE = 2
+MESSAGES = 300
+SEND_RATE = 10
+BATCH = 5
+
+# A client finds a new master with its next poll of the route.
+SETTLE_S = 45.0
+MEASURE_S = 20.0
 
 
 class Limits:
     """Each broker group counts for itself, so the events name a consumer group or a topic as NAME@BROKER_GROUP."""
 
     def __init__(self, run: Run, mq: trmq.Client, operator: trmq.Client) -> None:
-        self._run, self._mq, self._admin = run, mq, operator.admin
+        self._run = run
+        self._mq = mq
+        self._admin = operator.admin
         self._homes = [servers.name for servers in run.groups]
         self.paused: list[str] = []
 

@@ -37,7 +37,8 @@ async def finish(run: Run, client: trmq.Client, group: ConsumerGroup, accepted: 
 
 async def story(run: Run) -> None:
     await run.create_topic(TOPIC, 2)
-    client, producers = await run.connect("retries"), Producers(run, TOPIC, keyed=False)
+    client = await run.connect("retries")
+    producers = Producers(run, TOPIC, keyed=False)
     steady = ConsumerGroup(run, TOPIC, GO.name, partial(work, run))
     changing = ConsumerGroup(run, TOPIC, run.rng.choice([one for one in CLIENTS if one != GO.name]), partial(work, run))
     steady.join()

@@ -28,9 +28,15 @@ from trmq_lab.testbed.servers import GROUP
 from trmq_specs.features import special_topics
 from trmq_specs.features.special_topics import GroupReturned, PlaceRead, PlaceTold
 
-STATIC, BATCHES, OTHER = "Static", "Batches", "b"
-"""`OTHER` names the second group."""
-QUEUES, MOVES, PART_SIZE, END_S = 2, 4, 10_000, 60.0
+# `OTHER` names the second group.
+STATIC = "Static"
+BATCHES = "Batches"
+OTHER = "b"
+
+QUEUES = 2
+MOVES = 4
+PART_SIZE = 10_000
+END_S = 60.0
 KEYS: dict[str, Any] = {"max_message_size": 4000}
 """A mapping may have half of it."""
 
@@ -39,7 +45,8 @@ class Operator:
     """Takes the steps of `mqadmin`, and repeats each until it succeeds. A part's physical queue id is unique in the topic."""
 
     def __init__(self, run: Run) -> None:
-        self._run, self._epoch = run, 1
+        self._run = run
+        self._epoch = 1
         self._parts = {number: [Part(GROUP, 0, QUEUES - 1 - number)] for number in range(QUEUES)}
 
     async def create(self) -> None:
@@ -47,7 +54,8 @@ class Operator:
         await self._publish(GROUP, OTHER)
 
     async def move(self, number: int) -> None:
-        parts, self._epoch = self._parts[number], self._epoch + 1
+        parts = self._parts[number]
+        self._epoch += 1
         old = parts[-1]
         new = Part(OTHER if old.bname == GROUP else GROUP, old.gen + 1, sum(map(len, self._parts.values())), -1)
         parts.append(new)
@@ -172,9 +180,12 @@ async def consume(run: Run, mq: trmq.Client, group: str, calm: trio.Event) -> No
 
 
 async def story(run: Run) -> None:
-    operator, ids, calm = Operator(run), count(), trio.Event()
+    operator = Operator(run)
+    ids = count()
+    calm = trio.Event()
     await operator.create()
-    mq, sender = await run.connect(), await run.connect("sender")
+    mq = await run.connect()
+    sender = await run.connect("sender")
     async with trio.open_nursery() as consumers:
         for group in "staying", "restless", "latecomer":
             consumers.start_soon(consume, run, mq, group, calm)

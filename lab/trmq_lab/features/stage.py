@@ -23,18 +23,23 @@ class Stage:
     """The sets have names of stories. Each is `preparing` until it calls `Run.strike`, and `running` until it returns."""
 
     def __init__(self, bed: Testbed, stories: Collection[str], credentials: Credentials | None) -> None:
-        self.bed, self.credentials = bed, credentials
+        self.bed = bed
+        self.credentials = credentials
         self.clients = {name: Clients(servers) for name, servers in bed.groups.items()}
         for clients in self.clients.values():
             clients.sign_with(credentials)
         self.faults = Faults(bed, self.clients[bed.first.name])
-        self.preparing, self.running = set(stories), set(stories)
+        self.preparing = set(stories)
+        self.running = set(stories)
         self.disturbing: set[str] = set()
         """These change the cluster. For the others that is one more fault."""
         self.idle: set[str] = set()
         """These have done their work, so a fault does not meet them any more."""
-        self.began, self.healed, self.stirred = trio.Event(), trio.Event(), trio.Event()
-        self._stirred_at, self._events_seen = trio.current_time(), 0
+        self.began = trio.Event()
+        self.healed = trio.Event()
+        self.stirred = trio.Event()
+        self._stirred_at = trio.current_time()
+        self._events_seen = 0
         self._authors: dict[int, str] = {}
 
     async def begin_faults(self) -> None:
@@ -58,7 +63,8 @@ class Stage:
         self.stirred = trio.Event()
 
     def is_quiet(self) -> bool:
-        news, self._events_seen = self.bed.events[self._events_seen :], len(self.bed.events)
+        news = self.bed.events[self._events_seen :]
+        self._events_seen = len(self.bed.events)
         if any(isinstance(event, STIRRING) for event in news):
             self.stir()
         return trio.current_time() > self._stirred_at + BUSY_S

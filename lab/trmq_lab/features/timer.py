@@ -27,14 +27,17 @@ LATER_S = 1.1
 """A recall also cancels a new message with its key that is due in the same second."""
 HELD_UP_S = 62.0
 """A timer may wait a minute longer if it was stored under a wrong clock."""
-SUBSCRIPTION, HOLD = 4, 2
+SUBSCRIPTION = 4
+HOLD = 2
 
 
 class Story:
     """The timers of one broker group."""
 
     def __init__(self, run: Run, servers: Servers, ids: Iterator[int]) -> None:
-        self.run, self.servers, self.ids = run, servers, ids
+        self.run = run
+        self.servers = servers
+        self.ids = ids
         self.ask = partial(run.ask, group=servers.name)
         self.owed: set[str] = set()
         self.seen: set[str] = set()
@@ -62,7 +65,8 @@ class Story:
 
     async def send(self, delay_s: float, recalled: bool, calm: bool = False, key: str = "") -> None:
         """The born time numbers the sends, because the window compares everything else."""
-        run, number = self.run, next(self.ids)
+        run = self.run
+        number = next(self.ids)
         id = f"t{number}"
         key = key or id
         properties = encode_properties({"TIMER_DELAY_MS": str(int(delay_s * 1000)), "UNIQ_KEY": key}).decode()
@@ -97,10 +101,12 @@ class Story:
 
     async def consume(self) -> None:
         """Each term is read from the start, because a manual failover may give offsets out again."""
-        term, seen = -1, self.seen
+        term = -1
+        seen = self.seen
         while True:
             if term != self.term():
-                term, self.copies = self.term(), []
+                term = self.term()
+                self.copies = []
             found = await self.pull(len(self.copies))
             if found is None:
                 await trio.sleep(0.2)

@@ -31,7 +31,9 @@ from trmq_specs.features.topic_retention import LOOK_S, KeptRead, KeptSent, Purg
 
 PURGED, AGED, UNREAD = TOPICS = "Purged", "Aged", "Unread"
 SHORTENED = tuple(f"Shortened{number}" for number in range(5))
-READER, KEY, AGED_S = "reader", "k", 12
+READER = "reader"
+KEY = "k"
+AGED_S = 12
 CONFIG: dict[str, Any] = {"file_reserved_time": 0, "delete_when": ";".join(map(str, range(24))), "clean_resource_interval": 1000}
 
 
@@ -39,7 +41,9 @@ class Keeper:
     """The steps of an application in one broker group. They ask only the newest master, because a deposed one knows no later purge."""
 
     def __init__(self, run: Run, servers: Servers, ids: Iterator[int]) -> None:
-        self._run, self.servers, self._ids = run, servers, ids
+        self._run = run
+        self.servers = servers
+        self._ids = ids
         self._epoch = 0
 
     def share(self, topic: str) -> str:
@@ -57,7 +61,9 @@ class Keeper:
         return None
 
     async def send(self, topic: str, size: int) -> None:
-        id, began, master = next(self._ids), trio.current_time(), self._master()
+        id = next(self._ids)
+        began = trio.current_time()
+        master = self._master()
         if master is not None:
             fields = replace(SEND, topic=topic, properties=encode_properties({KEYS: KEY}).decode())
             answer = await self._run.clients.ask(master, RequestCode.SEND_MESSAGE_V2, fields, (b"%d" % id).ljust(size))
@@ -91,7 +97,9 @@ class Keeper:
 
     async def look(self, topic: str, node: str | None = None) -> None:
         """List a topic at the master, or at a `node` of a settled group."""
-        began, offset, ids = trio.current_time(), 0, set[int]()
+        began = trio.current_time()
+        offset = 0
+        ids = set[int]()
         if (asked := node or self._master()) is None:
             return
         log_start = broker.store.min_phy if (broker := self.servers.serving.get(asked)) else 0
@@ -130,7 +138,9 @@ class Operator:
     """Uses the product's commands. What one has confirmed must hold in each broker group."""
 
     def __init__(self, run: Run, mq: trmq.Client, keepers: Sequence[Keeper]) -> None:
-        self._run, self._admin, self._keepers = run, mq.admin, keepers
+        self._run = run
+        self._admin = mq.admin
+        self._keepers = keepers
         self._changes = count()
         self._shortened: list[str] = []
 
@@ -152,7 +162,8 @@ class Operator:
         await self._set(topic, {RESERVE_TIME: f"{(AGED_S + 0.1 + next(self._changes) / 100) / 3600:.9f}"}, AGED_S)
 
     async def purge(self) -> None:
-        run, is_confirmed = self._run, False
+        run = self._run
+        is_confirmed = False
         for keeper in self._keepers:
             run.note(PurgeBegan(trio.current_time(), keeper.share(PURGED)))
         try:

@@ -14,7 +14,8 @@ from trmq_specs.features import transactions
 from trmq_specs.features.transactions import TransactionDelivered, TransactionsDrained, WorkDone
 
 TOPIC = "Orders"
-DRAIN_S, QUIET_S = 180.0, 8.0
+DRAIN_S = 180.0
+QUIET_S = 8.0
 CONFIG = {"transaction_time_out": 1000, "transaction_check_interval": 2000, "transaction_check_max": 1000}
 
 
@@ -24,7 +25,8 @@ class Shop:
     def __init__(self, run: Run) -> None:
         self.outcomes: dict[str, bool | None] = {}
         self.delivered: set[str] = set()
-        self._run, self._numbers = run, count()
+        self._run = run
+        self._numbers = count()
 
     async def check(self, message: trmq.Received) -> bool | None:
         return await self.outcome_of(message.body)
@@ -45,7 +47,8 @@ class Shop:
             await trio.sleep_forever()
 
     async def _transact(self, producer: trmq.Producer, id: str) -> None:
-        rng, self.outcomes[id] = self._run.rng, None
+        rng = self._run.rng
+        self.outcomes[id] = None
         level = int(rng.random() < 0.15)
         with suppress(trmq.SendFailed, trmq.RouteNotFound):
             async with producer.transaction(TOPIC, id, delay_level=level, check_after=rng.choice((None, None, None, 3))) as transaction:

@@ -40,10 +40,13 @@ from trmq_specs.history import (
 
 SUCCESS = (ResponseCode.SUCCESS, ResponseCode.FLUSH_DISK_TIMEOUT, ResponseCode.FLUSH_SLAVE_TIMEOUT, ResponseCode.SLAVE_NOT_AVAILABLE)
 """The codes that Apache's clients do not retry."""
-CONSUMERS, ORDERLY, POPPING = "g", "orderly", "popping"
+CONSUMERS = "g"
+ORDERLY = "orderly"
+POPPING = "popping"
 ASK_S = 4.0
 """Longer than slaveTimeout, so that late answers arrive."""
-SUSPEND, WITH_SUBSCRIPTION = 2, 4
+SUSPEND = 2
+WITH_SUBSCRIPTION = 4
 SEND = SendMessageV2(
     producer_group="p",
     topic=TOPIC,
@@ -71,7 +74,8 @@ class Clients:
         self._handled: dict[str, set[str]] = {}
         """By consumer group."""
         self._keys: set[str] = set()
-        self._servers, self._events = servers, servers.events
+        self._servers = servers
+        self._events = servers.events
         self._host = servers.world.host("client", "10.0.9.1")
         self._remoting = RemotingClient(self._host, servers.nursery, connect_timeout=1.0)
         self._rng = servers.world.rng("clients")
@@ -99,8 +103,10 @@ class Clients:
 
     async def send(self, node: str, body: bytes = b"") -> bool:
         """Returns whether a success code came."""
-        body, began = body or self.new_body(), trio.current_time()
-        id, fields = id_of(body), SEND
+        body = body or self.new_body()
+        began = trio.current_time()
+        id = id_of(body)
+        fields = SEND
         repeats = id in self._keys
         if self._servers.plan.window:
             self.note_try(id, node)
@@ -121,7 +127,8 @@ class Clients:
 
     def note_success(self, id: str, node: str, queue_offset: int, message_id: str, began: float, *, repeats: bool = False) -> None:
         """`repeats`: a window may have recognised the send. The client cannot tell."""
-        servers, offset = self._servers, int(message_id[-16:], 16)
+        servers = self._servers
+        offset = int(message_id[-16:], 16)
         holders = frozenset(name for name in servers.brokers if id.encode() in servers.kept(name, offset, SEGMENT // 16))
         self.acknowledged.add(id)
         self._events.append(SendAcknowledged(id, node, queue_offset, offset, holders, began, trio.current_time(), repeats))
@@ -134,7 +141,9 @@ class Clients:
 
     async def keep_sending(self) -> None:
         """Mostly to the masters. A message without a success code is sent again."""
-        servers, rng, body = self._servers, self._rng, b""
+        servers = self._servers
+        rng = self._rng
+        body = b""
         while self.sending:
             body = body or self.new_body(rng.choice((0, 0, 0, 300)))
             if await self.send(rng.choice((rng.random() < 0.9 and servers.masters()) or servers.brokers), body):
@@ -145,7 +154,8 @@ class Clients:
 
     async def read(self, node: str, offset: int = 0, *, wait: bool = False) -> list[RecordRead] | None:
         """One pull. None if the broker does not serve it."""
-        flags, began = WITH_SUBSCRIPTION | SUSPEND * wait, trio.current_time()
+        flags = WITH_SUBSCRIPTION | SUSPEND * wait
+        began = trio.current_time()
         fields = PullMessage(
             consumer_group="readers",
             topic=TOPIC,
@@ -222,7 +232,8 @@ class Clients:
 
     async def _produce(self, producer: trmq.Producer) -> None:
         while self.sending:
-            body, began = self.new_body(), trio.current_time()
+            body = self.new_body()
+            began = trio.current_time()
             with suppress(TrmqError):
                 result = await producer.send(TOPIC, body)
                 self.note_success(id_of(body), "", result.offset, result.offset_message_id, began)

@@ -20,7 +20,8 @@ QUEUES = 4
 
 class Members:
     def __init__(self, servers: Servers, clients: Clients) -> None:
-        self._servers, self._clients = servers, clients
+        self._servers = servers
+        self._clients = clients
 
     def _body(self, member: str, queue_id: int) -> bytes:
         queue = WireQueue(self._servers.name, queue_id, TOPIC)
@@ -39,10 +40,14 @@ class Members:
 
     async def keep_competing(self) -> None:
         """Two members want each queue. One that unlocks leaves the group, because its request may arrive at any later time."""
-        servers, rng, names = self._servers, self._servers.world.rng("members"), (f"member-{number}" for number in count())
+        servers = self._servers
+        rng = self._servers.world.rng("members")
+        names = (f"member-{number}" for number in count())
         rivals = [[next(names), next(names)] for _ in range(QUEUES)]
         while self._clients.sending:
-            node, queue_id, which = rng.choice(servers.masters() or servers.brokers), rng.randrange(QUEUES), rng.randrange(2)
+            node = rng.choice(servers.masters() or servers.brokers)
+            queue_id = rng.randrange(QUEUES)
+            which = rng.randrange(2)
             if await self.lock(node, member := rivals[queue_id][which], queue_id) and rng.random() < 0.3:
                 rivals[queue_id][which] = next(names)
                 await self.unlock(node, member, queue_id)

@@ -42,7 +42,9 @@ class LoneConsumer:
     """The only member of its group. `name` names the group and the host. The handler takes `handle_s` for a message."""
 
     def __init__(self, servers: Servers, name: str, *, poll_s: float, handle_s: float) -> None:
-        self.name, self.handle_s, self._servers = name, handle_s, servers
+        self.name = name
+        self.handle_s = handle_s
+        self._servers = servers
         host = servers.world.host(name, f"10.0.8.{len(servers.world.hosts)}")
         self._link = Link(host, servers.nursery, attrs.evolve(JAVA_5, route_s=poll_s), servers.entrance)
         self._rng = servers.world.rng(name)

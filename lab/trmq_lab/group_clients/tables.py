@@ -41,11 +41,13 @@ class Operator:
     """It makes one change at a time."""
 
     def __init__(self, servers: Servers, clients: Clients) -> None:
-        self._servers, self._clients = servers, clients
+        self._servers = servers
+        self._clients = clients
         self._rng = servers.world.rng("operator")
 
     async def change(self, node: str, entry: str, value: int) -> None:
-        began, events = trio.current_time(), self._servers.events
+        began = trio.current_time()
+        events = self._servers.events
         events += [EntryChanged(entry, one, False, began, began) for one in self._may_store(node, entry, value)]
         answer = await self._ask_to_change(node, entry, value)
         if answer is not None and answer.code == ResponseCode.SUCCESS:
@@ -53,7 +55,8 @@ class Operator:
 
     def _may_store(self, node: str, entry: str, value: int) -> range:
         """A slave lowers a commit to the last offset that it can vouch for, which may grow while the request is on its way."""
-        broker, lowest = self._servers.serving.get(node), value
+        broker = self._servers.serving.get(node)
+        lowest = value
         if entry == "commit" and broker is not None and broker.is_slave:
             lowest = min(value, _vouched_end(broker))
         return range(lowest, value + 1)
@@ -74,7 +77,8 @@ class Operator:
 
     async def read(self, node: str, entry: str) -> bool:
         """Returns whether the broker answered as a master."""
-        began, epoch = trio.current_time(), self._epoch(node)
+        began = trio.current_time()
+        epoch = self._epoch(node)
         value = await self._ask_for(node, entry)
         if value is None or not epoch or epoch != self._epoch(node):
             return False
@@ -103,7 +107,9 @@ class Operator:
 
     async def keep_changing(self) -> None:
         """Change entries while the clients send. Read all entries in each epoch before the first change."""
-        servers, rng, checked = self._servers, self._rng, 0
+        servers = self._servers
+        rng = self._rng
+        checked = 0
         while True:
             await trio.sleep(rng.choice((0.02, 0.1, 0.4)))
             for node in servers.masters()[:1]:

@@ -29,9 +29,12 @@ class Application:
     uses_its_groups_offset = False
 
     def __init__(self, run: Run, name: str) -> None:
-        self.run, self.name, self.saved = run, name, 0
+        self.run = run
+        self.name = name
+        self.saved = 0
         self.queue = MessageQueue(TOPIC, run.servers.name, 0)
-        self._stopping, self._stopped = trio.Event(), trio.Event()
+        self._stopping = trio.Event()
+        self._stopped = trio.Event()
         run.host(name)
 
     def running(self, host: SimHost) -> AbstractAsyncContextManager[None]:
@@ -53,7 +56,8 @@ class Application:
         self.run.note(OffsetGiven(self.name, offset, trio.current_time()))
 
     async def start(self) -> None:
-        self._stopping, self._stopped = trio.Event(), trio.Event()
+        self._stopping = trio.Event()
+        self._stopped = trio.Event()
         self.run.note(ConsumerRuns(self.name, trio.current_time()))
         await self.run.nursery.start(self._live)
 
@@ -76,7 +80,8 @@ class Application:
 class OfficialPush(Application):
     def __init__(self, habits: Habits, run: Run, name: str, *, broadcasting: bool = False) -> None:
         super().__init__(run, name)
-        self.uses_its_groups_offset, self._habits = not broadcasting, habits
+        self.uses_its_groups_offset = not broadcasting
+        self._habits = habits
         self._file = dict[MessageQueue, int]() if broadcasting else None
 
     async def _handle(self, queue: MessageQueue, message: StoredMessage) -> bool:
@@ -106,7 +111,8 @@ class OfficialPull(Application):
 
     def __init__(self, habits: Habits, run: Run, name: str, *, is_lite: bool) -> None:
         super().__init__(run, name)
-        self._habits, self._is_lite = habits, is_lite
+        self._habits = habits
+        self._is_lite = is_lite
 
     def _handle(self, message: StoredMessage) -> None:
         self.got(message.queue_offset)

@@ -16,7 +16,9 @@ from trmq_lab.testbed.nodes import until
 from trmq_specs import healthy_day as page
 from trmq_specs.elections import HEALS_S
 
-CONSUMERS, STEPS, FIRST_MESSAGES = 6, 10, 12
+CONSUMERS = 6
+STEPS = 10
+FIRST_MESSAGES = 12
 PAUSES_S = (0.0, 0.3, 1.5, 1.5, 6.0, 12.0)
 DOWN_S = (0.1, 1.0, 4.0)
 Step = Callable[[], Awaitable[None]]
@@ -24,14 +26,18 @@ Step = Callable[[], Awaitable[None]]
 
 class Day:
     def __init__(self, run: Run, mq: trmq.Client) -> None:
-        self._run, self._mq, self._rng = run, mq, run.rng
-        self._bed, self._servers = run.bed, run.servers
+        self._run = run
+        self._mq = mq
+        self._rng = run.rng
+        self._bed = run.bed
+        self._servers = run.servers
         self._end = 0
         """Of the queue, as far as the producer knows it."""
         self._applications = [KINDS[name](run, name) for name in run.rng.sample(list(KINDS), CONSUMERS)]
 
     async def play(self) -> None:
-        run, rng = self._run, self._rng
+        run = self._run
+        rng = self._rng
         self._bed.world.net.tap = ConsumerTap(KINDS, TOPIC, run.note, self._is_slave)
         async with self._mq.producer() as producer, trio.open_nursery() as sending:
             for _ in range(FIRST_MESSAGES):
@@ -102,7 +108,9 @@ class Day:
             await self._run.insist(lambda: self._mq.admin.reset_offset(one.name, TOPIC, to_ms=0))
 
     async def _change(self, what: str, make: Step) -> None:
-        began, bed, servers = trio.current_time(), self._bed, self._servers
+        began = trio.current_time()
+        bed = self._bed
+        servers = self._servers
         await make()
         assert await bed.whole(HEALS_S), f"the group is not whole after {what}"
         assert await until(lambda: [bed.listed_master(servers.name)] == servers.masters(), HEALS_S), f"no master is listed after {what}"
@@ -130,7 +138,8 @@ class Day:
             else:
                 await self._mq.admin.elections.transfer(servers.serving[old].public_address, servers.serving[new].public_address)
 
-        servers, old = self._servers, self._servers.masters()[0]
+        servers = self._servers
+        old = self._servers.masters()[0]
         new = self._rng.choice([node for node in servers.brokers if node != old])
         await self._change(f"the hand-over to {new}", hand_over)
 

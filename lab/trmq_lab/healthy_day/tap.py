@@ -39,7 +39,10 @@ class ConsumerTap:
     """A consumer has the name of its host. Only requests about `topic` count."""
 
     def __init__(self, consumers: Container[str], topic: str, note: Callable[[Event], None], is_slave: Callable[[str], bool]) -> None:
-        self._consumers, self._topic, self._note, self._is_slave = consumers, topic, note, is_slave
+        self._consumers = consumers
+        self._topic = topic
+        self._note = note
+        self._is_slave = is_slave
         self._outgoing: dict[Pipe, Connection] = {}
         self._incoming: dict[Pipe, Connection] = {}
 
@@ -63,7 +66,8 @@ class ConsumerTap:
 
     def _request(self, connection: Connection, command: Command) -> None:
         connection.has_heartbeat |= command.code == RequestCode.HEART_BEAT
-        ext, now = command.ext, trio.current_time()
+        ext = command.ext
+        now = trio.current_time()
         if ext.get("topic") != self._topic:
             return
         flags = int(ext["sysFlag"]) if command.code in PULLS else 0
@@ -74,9 +78,12 @@ class ConsumerTap:
             connection.asked[command.opaque] = Asked(command, now, not (flags & PULL_SUBSCRIPTION or connection.has_heartbeat))
 
     def _answer(self, connection: Connection, asked: Asked, answer: Command) -> None:
-        consumer, now, succeeded = connection.consumer, trio.current_time(), answer.code == ResponseCode.SUCCESS
+        consumer = connection.consumer
+        now = trio.current_time()
+        succeeded = answer.code == ResponseCode.SUCCESS
         if asked.request.code in PULLS:
-            offset, remark = int(asked.request.ext["queueOffset"]), f"{answer.code} {answer.remark}"
+            offset = int(asked.request.ext["queueOffset"])
+            remark = f"{answer.code} {answer.remark}"
             told = int(answer.ext.get("nextBeginOffset", offset))
             moved_to = told if answer.code == ResponseCode.PULL_OFFSET_MOVED or (told != offset and not succeeded) else None
             self._note(PullReturned(consumer, offset, succeeded, moved_to, asked.at, now, asked.is_anonymous, remark))

@@ -100,7 +100,8 @@ def _can_share(one: str, other: str) -> bool:
 
 
 def draw_setup(rng: Random, choices: Choices) -> Setup:
-    mode, workloads = rng.choice(choices.modes), list[str]()
+    mode = rng.choice(choices.modes)
+    workloads = list[str]()
     fitting = [name for name in choices.workloads if mode in features()[name].modes]
     for _ in range(rng.choice((1, 2, 2, 3, 3))):
         if fitting:

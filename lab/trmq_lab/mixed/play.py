@@ -32,11 +32,14 @@ class Mix:
     """`met` has each workload with each fault that struck while it ran."""
 
     def __init__(self, setup: Setup, stage: Stage) -> None:
-        self.setup, self.stage, self.bed = setup, stage, stage.bed
+        self.setup = setup
+        self.stage = stage
+        self.bed = stage.bed
         self.met: set[tuple[str, str]] = set()
         self.ended_at = 0.0
         self._rng = self.bed.world.rng("steps")
-        self._last_node, self._faults_end_at = "", 0.0
+        self._last_node = ""
+        self._faults_end_at = 0.0
 
     async def strike(self, step: Step) -> None:
         stage = self.stage
@@ -45,7 +48,8 @@ class Mix:
         if stage.is_quiet() or not self._last_node:
             stage.stir()
             await trio.sleep(WARM_UP_S)
-        node, working = self._target(step), stage.running - stage.idle
+        node = self._target(step)
+        working = stage.running - stage.idle
         if node is None or not await stage.faults.strike(step.fault, node, step.seconds):
             if stage.faults.waited_in_vain:
                 assert await stage.faults.wait_until_whole(3 * self.bed.plan.patience_s), f"the cluster did not heal at {step}"
@@ -94,7 +98,8 @@ class Mix:
     def verdict(self) -> Verdict:
         verdict = Verdict()
         for name in self.setup.workloads:
-            feature, witnesses_before = features()[name], verdict.witnesses.total()
+            feature = features()[name]
+            witnesses_before = verdict.witnesses.total()
             if feature.judged_by_group:
                 for group in self.stage.clients:
                     verdict.judge(self.bed.groups[group].history(), feature.clauses)

@@ -57,7 +57,8 @@ def results(campaign: Mixed, seeds: Iterator[int], jobs: int, seconds: float) ->
     """Each example has its own process, so none can spoil the next. Those that have begun in time are played to their end."""
     if sys.platform == "win32":
         raise NotImplementedError("the search needs fork, which Windows lacks")
-    deadline, context = time.monotonic() + seconds, multiprocessing.get_context("fork")
+    deadline = time.monotonic() + seconds
+    context = multiprocessing.get_context("fork")
     playing: dict[Connection, tuple[int, BaseProcess]] = {}
     while True:
         for seed in islice(seeds, jobs - len(playing) if time.monotonic() < deadline else 0):
@@ -82,7 +83,8 @@ def results(campaign: Mixed, seeds: Iterator[int], jobs: int, seconds: float) ->
 
 def search(campaign: Mixed, first: int, jobs: int, seconds: float, command: str = COMMAND) -> Tally:
     """Prints each failure at once, and the table in the end. `command` has the options of the campaign."""
-    tally, said_at = Tally(), time.monotonic()
+    tally = Tally()
+    said_at = time.monotonic()
     say(f"searching from seed {first} for {seconds / 60:g} minutes in {jobs} processes")
     try:
         for seed, part in results(campaign, seeds_from(first, campaign, tally), jobs, seconds):
@@ -105,7 +107,8 @@ def search(campaign: Mixed, first: int, jobs: int, seconds: float, command: str 
 
 def _simpler(example: Example) -> Iterator[Example]:
     """The cheapest to play come first."""
-    setup, steps = example.setup, example.steps
+    setup = example.setup
+    steps = example.steps
     for name in setup.workloads if len(setup.workloads) > 1 else ():
         yield Example(attrs.evolve(setup, workloads=tuple(other for other in setup.workloads if other != name)), steps)
     for size in sorted({len(steps), len(steps) // 2, 1} - {0}, reverse=True):
@@ -123,7 +126,8 @@ def shrink(example: Example, clause: str) -> Example:
 
 def replay(campaign: Mixed, seed: int, *, shrinks: bool) -> int:
     logging.disable(logging.CRITICAL)
-    example, violations = campaign.draw(seed), campaign.search([seed]).violations
+    example = campaign.draw(seed)
+    violations = campaign.search([seed]).violations
     for found in violations:
         say(f"VIOLATION of {found['clause']}: {found['witness']}")
     say(str(shrink(example, violations[0]["clause"]) if shrinks and violations else example))
@@ -150,7 +154,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = _parser()
     given = parser.parse_args(arguments)
     narrowed = {name: getattr(given, name) for name in NARROWING if getattr(given, name)}
-    campaign, writes = Mixed(Choices(**narrowed)), given.record or given.renew is not None
+    campaign = Mixed(Choices(**narrowed))
+    writes = given.record or given.renew is not None
     if given.jobs < 1 or not given.minutes >= 0:
         parser.error("--jobs must be at least 1, and --minutes at least 0")
     if given.seed is None and (given.show or given.shrink):
@@ -163,7 +168,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if given.seed is not None:
         return replay(campaign, given.seed, shrinks=given.shrink)
     command = " ".join([COMMAND, *(f"--{name} {' '.join(values)}" for name, values in narrowed.items())])
-    began, commit = time.monotonic(), records.commit() if writes else ""
+    began = time.monotonic()
+    commit = records.commit() if writes else ""
     tally = search(campaign, given.first, given.jobs, 60 * given.minutes, command) if given.minutes else Tally()
     if given.record:
         records.write_mixed(campaign.figures(tally), given.first, time.monotonic() - began, commit)

@@ -16,7 +16,8 @@ from trmq_lab.official.link import Link
 from trmq_lab.official.producer import Producer
 from trmq_lab.official.queue_reader import Member, Observer, QueueReader, Settings
 
-COMMIT_S, REBALANCE_S = 5.0, 20.0
+COMMIT_S = 5.0
+REBALANCE_S = 20.0
 NO_ROUTE_S = 0.1
 """The first pause while the topic has no route. It doubles up to the pause after an error."""
 
@@ -35,19 +36,22 @@ class PushConsumer:
     """It needs a link of its own."""
 
     def __init__(self, link: Link, settings: Settings, observer: Observer, rng: random.Random) -> None:
-        self._link, self._settings = link, settings
+        self._link = link
+        self._settings = settings
         self._member = Member(link, settings, observer, rng, Producer(link), link.host.wall_ms())
         self._broadcasts = settings.file is not None
         self._topics = (settings.topic,) if settings.only_queue or self._broadcasts else (settings.topic, settings.retry_topic)
         self._readers: dict[MessageQueue, QueueReader] = {}
-        self._running, self._between_polls = trio.CancelScope(), trio.CancelScope()
+        self._running = trio.CancelScope()
+        self._between_polls = trio.CancelScope()
         self._rebalance_wanted = trio.Event()
         link.on_connect = self._connected
         link.on_request = self._requested
 
     async def run(self) -> None:
         """Returns after `stop`, when the consumer has left its group."""
-        link, settings = self._link, self._settings
+        link = self._link
+        settings = self._settings
         with self._running:
             await link.poll(settings.topic)
             pause_s = NO_ROUTE_S

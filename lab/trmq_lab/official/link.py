@@ -24,7 +24,8 @@ from trmq.wire.signature import ACCESS_KEY, SIGNATURE, signature, signed_values
 from trmq_lab.official.habits import Habits
 
 MASTER = 0
-CONNECT_S, ANSWER_S = 3.0, 3.0
+CONNECT_S = 3.0
+ANSWER_S = 3.0
 
 
 class Channel:
@@ -78,12 +79,15 @@ class Link:
     """Its tasks, and those of the consumer that uses it, run in `nursery`. `name_server` may be a list with ';'."""
 
     def __init__(self, host: Host, nursery: trio.Nursery, habits: Habits, name_server: str, user: Credentials | None = None) -> None:
-        self.host, self.nursery, self.habits = host, nursery, habits
+        self.host = host
+        self.nursery = nursery
+        self.habits = habits
         self.brokers: dict[str, dict[int, str]] = {}
         """Broker group -> broker id -> address, from the last route that had the group."""
         self.on_connect: Callable[[str], None] = lambda address: None
         self.on_request: Callable[[Command], None] = lambda command: None
-        self._name_servers, self._user = deque(name_server.split(";")), user
+        self._name_servers = deque(name_server.split(";"))
+        self._user = user
         self._queues: dict[str, list[QueueData]] = {}
         self._polled_at: dict[str, float] = {}
         self._channels: dict[str, Channel] = {}
@@ -106,7 +110,8 @@ class Link:
             await channel.write(self._frame(code, next(self._opaques), fields, body, oneway=True))
 
     def _frame(self, code: int, opaque: int, fields: Header | None, body: bytes, *, oneway: bool) -> bytes:
-        habits, signed = self.habits, None
+        habits = self.habits
+        signed = None
         if (user := self._user) is not None:
             signed = ({} if fields is None else fields_of(fields)) | {ACCESS_KEY: user.access_key}
             signed[SIGNATURE] = signature(user.secret_key.encode(), signed_values(signed, habits.version), body).decode()
@@ -139,7 +144,8 @@ class Link:
 
     async def _ask_for_route(self, topic: str) -> Command | None:
         """Go asks its name servers in turn, until one answers. Java has one try, and keeps a name server until that fails."""
-        servers, takes_turns = self._name_servers, self.habits.language == "GO"
+        servers = self._name_servers
+        takes_turns = self.habits.language == "GO"
         if not takes_turns and servers[0] in self._channels and self._open_channel(servers[0]) is None:
             servers.rotate(-1)
         for _ in range(len(servers) if takes_turns else 1):

@@ -38,11 +38,13 @@ class Producer:
     """It polls a route before a send, if the poll is due or the route has no queue to write to. `on_try` gets the body of each try."""
 
     def __init__(self, link: Link, on_try: Callable[[bytes], None] = lambda body: None) -> None:
-        self._link, self._on_try = link, on_try
+        self._link = link
+        self._on_try = on_try
         self._turns = count()
 
     async def send(self, topic: str, body: bytes, properties: Mapping[str, str], selector: Selector | None = None) -> Sent:
-        link, habits = self._link, self._link.habits
+        link = self._link
+        habits = self._link.habits
         if link.is_poll_due(topic) or not link.writable(topic):
             await link.poll(topic)
         sent = Sent(trio.current_time())

@@ -27,7 +27,9 @@ from trmq.wire.headers.pull import (
 from trmq_lab.official.link import Link
 from trmq_lab.official.queue_reader import GOES_ON, PULL_S
 
-SUSPEND_S, ERROR_S, FIRST_BEAT_S = 20, 1.0, 1.0
+SUSPEND_S = 20
+ERROR_S = 1.0
+FIRST_BEAT_S = 1.0
 
 
 class PullConsumer:
@@ -35,7 +37,11 @@ class PullConsumer:
 
     def __init__(self, link: Link, group: str, queue: MessageQueue, handle: Callable[[StoredMessage], None], *, is_lite: bool) -> None:
         self.position = 0
-        self._link, self._group, self._queue, self._handle, self._is_lite = link, group, queue, handle, is_lite
+        self._link = link
+        self._group = group
+        self._queue = queue
+        self._handle = handle
+        self._is_lite = is_lite
         self._pulling = trio.CancelScope()
         link.on_connect = self._connected
 

@@ -34,10 +34,17 @@ from trmq.wire.headers.send import ConsumerSendMsgBack
 from trmq_lab.official.link import MASTER, Link
 from trmq_lab.official.producer import Producer
 
-QUERY_S, SEND_BACK_S, SUSPEND_S, PULL_S = 5.0, 5.0, 15, 30.0
-KEPT_S, IN_PLACE_S = 5.0, 1.0
-"""The pause before a failed message comes again: if no broker took it back, and in an orderly consumer."""
-RENEW_S, LEASE_S = 20.0, 30.0
+QUERY_S = 5.0
+SEND_BACK_S = 5.0
+SUSPEND_S = 15
+PULL_S = 30.0
+
+# The pause before a failed message comes again: if no broker took it back, and in an orderly consumer.
+KEPT_S = 5.0
+IN_PLACE_S = 1.0
+
+RENEW_S = 20.0
+LEASE_S = 30.0
 GOES_ON = (ResponseCode.SUCCESS, ResponseCode.PULL_NOT_FOUND, ResponseCode.PULL_RETRY_IMMEDIATELY)
 Cache = dict[int, StoredMessage]
 """The unfinished messages, by queue offset."""
@@ -98,8 +105,12 @@ class QueueReader:
     """It runs until `dropped` is set."""
 
     def __init__(self, member: Member, queue: MessageQueue) -> None:
-        self.dropped, self.ended = trio.Event(), trio.Event()
-        self._member, self._link, self._settings, self._queue = member, member.link, member.settings, queue
+        self.dropped = trio.Event()
+        self.ended = trio.Event()
+        self._member = member
+        self._link = member.link
+        self._settings = member.settings
+        self._queue = queue
         self._is_serial = member.settings.orderly or member.settings.one_thread
         self._suggested = MASTER
         self._next: int | None = None
@@ -135,7 +146,8 @@ class QueueReader:
         return trio.current_time() < self._lease_ends
 
     def _lock_body(self) -> bytes:
-        settings, queues = self._settings, [WireQueue.of(self._queue)]
+        settings = self._settings
+        queues = [WireQueue.of(self._queue)]
         return encode_body(LockBatchRequestBody(consumer_group=settings.group, client_id=settings.client_id, mq_set=queues))
 
     async def _keep_locking(self) -> None:
@@ -167,7 +179,9 @@ class QueueReader:
         await self._link.tell(address, RequestCode.UPDATE_CONSUMER_OFFSET, fields)
 
     async def _start_offset(self) -> int | None:
-        link, settings, queue = self._link, self._settings, self._queue
+        link = self._link
+        settings = self._settings
+        queue = self._queue
         if settings.file is not None:
             return settings.file[queue] if queue in settings.file else await self._first_offset()
         _, address = self._member.choose(queue.broker_name)
@@ -181,7 +195,9 @@ class QueueReader:
         return await self._first_offset()
 
     async def _first_offset(self) -> int | None:
-        link, settings, queue = self._link, self._settings, self._queue
+        link = self._link
+        settings = self._settings
+        queue = self._queue
         if settings.from_first or queue.topic == settings.retry_topic:
             return 0
         answer = await link.ask(self._master, RequestCode.GET_MAX_OFFSET, GetMaxOffset(queue.topic, queue.queue_id))
@@ -272,7 +288,8 @@ class QueueReader:
 
     async def _send_back(self, message: StoredMessage) -> bool:
         """Returns whether the consumer believes that a broker has the message."""
-        settings, id = self._settings, message.properties[UNIQ_KEY]
+        settings = self._settings
+        id = message.properties[UNIQ_KEY]
         fields = ConsumerSendMsgBack(message.phy_offset, settings.group, 0, id, settings.topic, max_reconsume_times=settings.retries_max)
         answer = await self._link.ask(self._master, RequestCode.CONSUMER_SEND_MSG_BACK, fields, within=SEND_BACK_S)
         if self._link.habits.refused_send_back == "drop":

@@ -36,10 +36,13 @@ SLOW_S = 0.04
 
 
 async def one_fault(fault: str, run: Run) -> None:
-    servers, clients, net = run.servers, run.clients, run.servers.world.net
+    servers = run.servers
+    clients = run.clients
+    net = run.servers.world.net
     master, slow, other = sorted(servers.brokers, key=lambda name: name not in servers.masters())
     rng = servers.world.rng("faults")
-    target, delay = other if servers.plan.seed % 4 == 3 else master, net.delay
+    target = other if servers.plan.seed % 4 == 3 else master
+    delay = net.delay
     net.delay = lambda source, to, dice: SLOW_S if (source, to) == (master, slow) else dice.random() * servers.plan.network_s
     for _ in range(5):
         clients.send_soon()
@@ -64,7 +67,8 @@ def lost(history: History) -> int:
 class ElectedCells(Elections):
     """Each cell has `SEEDS_A_CELL` seeds in a row."""
 
-    level, plan_field = "shell", "scenario"
+    level = "shell"
+    plan_field = "scenario"
 
     def draw(self, seed: int) -> Plan:
         mode, flush, fault = CELLS[seed // SEEDS_A_CELL]
@@ -77,7 +81,8 @@ class ElectedCells(Elections):
 
     def judge(self, plan: Plan, run: Played) -> Tally:
         """A fault has hit if a send had succeeded before it."""
-        cell, history = CELLS[plan.seed // SEEDS_A_CELL], run.history
+        cell = CELLS[plan.seed // SEEDS_A_CELL]
+        history = run.history
         tally = judge(attrs.evolve(run, sometimes=Counter()), ELECTIONS if DEPLOYMENTS[cell[0]].all_ack else WITHOUT_ALL_ACK)
         hit = any(ack.at <= history.last_time(NodeStopped) for ack in history.all(SendAcknowledged))
         figures = Counter(runs=1, hits=int(hit), lost=lost(history), events=tally.events, simulated_s=round(tally.simulated_s))

@@ -32,7 +32,8 @@ def join(parts: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
         end = before["first_seed"] + before["seeds"]
         if part["first_seed"] != end:
             raise ConfigError(f"a part begins at seed {part['first_seed']}, but the one before ends at {end}")
-    first, last = parts[0], parts[-1]
+    first = parts[0]
+    last = parts[-1]
     once = {*SAME, "first_seed", "date", "commit", "never"}
     whole: dict[str, Any] = reduce(added, ({key: part[key] for key in part if key not in once} for part in parts))
     whole |= {name: first[name] for name in SAME} | {"first_seed": first["first_seed"], "date": last["date"]}

@@ -15,7 +15,8 @@ from trmq_lab.elections.search import Elections
 from trmq_lab.reports import cells, elected_cells, guarantees
 from trmq_lab.search import Scenarios
 
-FOLDER, PAGE = "reports/searches", "reports/fault-counts.md"
+FOLDER = "reports/searches"
+PAGE = "reports/fault-counts.md"
 CELL_RUNS = 4
 ELECTED_SEEDS = [cell * elected_cells.SEEDS_A_CELL + run for cell in range(len(elected_cells.CELLS)) for run in range(CELL_RUNS)]
 CAMPAIGNS: Mapping[str, tuple[Campaign[Any, Any], Sequence[int] | None]] = {

@@ -97,10 +97,14 @@ def measure(load: Load) -> Speed:
             await lab.nursery.start(lab.clients.consume, "consumer")
             await lab.clients.producer()
             await trio.sleep(1)
-            simulated, steps, history_events = trio.current_time(), lab.world.net.steps, len(lab.events)
-            wall, cpu = time.perf_counter(), time.process_time()
+            simulated = trio.current_time()
+            steps = lab.world.net.steps
+            history_events = len(lab.events)
+            wall = time.perf_counter()
+            cpu = time.process_time()
             await drive(lab, load)
-            wall, cpu = time.perf_counter() - wall, time.process_time() - cpu
+            wall = time.perf_counter() - wall
+            cpu = time.process_time() - cpu
             acknowledged = sum(isinstance(event, SendFinished) and event.status == "OK" for event in lab.events)
             found.append(
                 Speed(

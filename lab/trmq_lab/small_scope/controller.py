@@ -38,7 +38,8 @@ Ids = tuple[int, ...]
 PLACES = (0, 1, 2)
 SILENT = -1
 """The report of a slave that is connected, but has not reported yet."""
-NOW, SET_EPOCH = 100.0, 5
+NOW = 100.0
+SET_EPOCH = 5
 GAP = "a member of the SyncStateSet lacks a committed record"
 ONE_EPOCH = "two sets have one epoch"
 STALE = "the controller accepts a proposal with an old epoch"
@@ -134,7 +135,8 @@ def applied(group: Group) -> list[tuple[Group, str]]:
 @remembered
 def elected(group: Group, reported: tuple[Position, ...], unclean: bool, apache: bool) -> list[tuple[Group, str]]:
     """Each result of an election, whichever brokers the controller takes for alive. The master itself may be elected again."""
-    found, vacant = set[tuple[Group, str]](), replace(_thawed(group), master=None)
+    found = set[tuple[Group, str]]()
+    vacant = replace(_thawed(group), master=None)
     for alive in chain.from_iterable(combinations(PLACES, size) for size in (1, 2, 3)):
         rules = _rules(vacant, {place: reported[place] for place in alive}, unclean=unclean, apache=apache)
         if (new := rules.elector(vacant, NOW).repaired()) is not None:
@@ -154,7 +156,8 @@ def _rule(all_ack: bool, place: int, span: tuple[int, int], lead: Lead) -> SyncS
     """`span` has the start and the end of the master's epoch."""
     rule = SyncStateSet(_config(all_ack), place + 1, lambda: span[1], lambda: NOW, lambda: None)
     rule.confirmed(_ids(lead.members), SET_EPOCH, NOW)
-    rule.start, rule.committed = span[0], lead.committed
+    rule.start = span[0]
+    rule.committed = lead.committed
     rule._unsettled = frozenset(_ids(lead.unsettled))
     rule._count()
     return rule
@@ -182,7 +185,8 @@ def looked(all_ack: bool, place: int, span: tuple[int, int], lead: Lead, ends: t
             if ack is not None:
                 rule.replicas.report(slave + 1, "", 0, ack)
         rule._goals = dict.fromkeys(rule.replicas.identified, (0, NOW))
-        rule._shrink_refused, rule._additions_refused = refusals == 1, refusals
+        rule._shrink_refused = refusals == 1
+        rule._additions_refused = refusals
         rule.note_progress()
         rule.advance()
         found.add((_frozen(rule, current=lead.current), ()))
@@ -251,7 +255,8 @@ class ControllerModel:
         return State(brokers, group, *state[2:])
 
     def steps(self, state: State) -> Iterator[Step[State]]:
-        brokers, group = state.brokers, state.group
+        brokers = state.brokers
+        group = state.group
         for new, error in applied(group):
             yield "has its proposal accepted", new.master, State(_outdated(brokers), new, state.written, state.committed, error)
         if group.epoch < self.epochs:
@@ -273,7 +278,9 @@ class ControllerModel:
 
     def _lead(self, state: State, place: int, master: Broker) -> Iterator[Step[State]]:
         """A slave learns of an epoch when it first follows its master."""
-        (epoch, log, lead), group, ends = master, state.group, [SILENT] * 3
+        epoch, log, lead = master
+        group = state.group
+        ends = [SILENT] * 3
         if state.written < self.records:
             yield "writes", place, _with(state, place, Broker(epoch, logs.appended(log, epoch), lead))._replace(written=state.written + 1)
         if epoch == group.epoch and not lead.current:
@@ -296,7 +303,8 @@ class ControllerModel:
 
     def broken(self, state: State) -> str:
         """Without `all_ack` a member may lack a record, so only the election of that member counts."""
-        brokers, group = state.brokers, state.group
+        brokers = state.brokers
+        group = state.group
         lacking = [place for place in group.members if not brokers[place].log.records.startswith(state.committed)]
         if group.master in lacking:
             return state.error or logs.LOST

@@ -30,8 +30,10 @@ class _Failover(assignment.Failover):
     """Without a disk, so that its coroutines never wait."""
 
     def __init__(self, log: Log, epoch: int = 0) -> None:
-        self.epochs, self.assignment = EpochList(log.epochs), assignment.RoleAssignment(epoch)
-        self._records, self.lost_tail = log.records, cast(Any, SimpleNamespace(damaged_at=None))
+        self.epochs = EpochList(log.epochs)
+        self.assignment = assignment.RoleAssignment(epoch)
+        self._records = log.records
+        self.lost_tail = cast(Any, SimpleNamespace(damaged_at=None))
         self._store = cast(Any, SimpleNamespace(min_phy=0, max_phy=len(log.records)))
         self.replica = ReplicaState(self._store, cast(Any, self))
 
@@ -70,7 +72,8 @@ def appended(log: Log, epoch: int) -> Log:
 @remembered
 def joining(mine: Log, masters: Log, epoch: int) -> tuple[str, Log] | None:
     """The next step of a slave before it may copy and report, or None. It may crash between two steps."""
-    end, theirs = len(mine.records), EpochList(masters.epochs)
+    end = len(mine.records)
+    theirs = EpochList(masters.epochs)
     common = assignment.common_end(EpochList(mine.epochs), end, theirs, len(masters.records))  # type: ignore[attr-defined]
     if common is not None and common < end:
         return "truncates", Log(mine.records[:common], mine.epochs)

@@ -40,10 +40,13 @@ def explore(model: Model[S]) -> Explored:
     """`seen` counts the transitions by their kind."""
     for cached in _CACHES:
         cached.cache_clear()
-    level, depth, seen = [model.canonical(model.start())], 0, Counter[str]()
+    level = [model.canonical(model.start())]
+    depth = 0
+    seen = Counter[str]()
     parents: dict[S, S | None] = {level[0]: None}
     while level:
-        states, level = level, []
+        states = level
+        level = []
         for state in states:
             for kind, _, after in model.steps(state):
                 seen[kind] += 1
@@ -61,7 +64,8 @@ def _schedule(model: Model[S], parents: dict[S, S | None], last: S) -> tuple[str
     path = [last]
     while (parent := parents[path[-1]]) is not None:
         path.append(parent)
-    state, said = model.start(), []
+    state = model.start()
+    said = []
     for wanted in reversed(path[:-1]):
         kind, broker, state = next(step for step in model.steps(state) if model.canonical(step[2]) == wanted)
         said.append(f"{NAMES[broker]} {kind}")

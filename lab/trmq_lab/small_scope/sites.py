@@ -108,7 +108,8 @@ def _running(broker: Broker) -> tuple[Election, Reconfiguration]:
     roster = broker.unsaved or broker.roster
     election = Election(broker.id, roster.members, broker.vote, lambda: broker.position, random.Random(0), 0.0)
     if broker.is_master:
-        election.role, election.leader = Role.LEADER, broker.id
+        election.role = Role.LEADER
+        election.leader = broker.id
     elif broker.votes:
         election.role = Role.CANDIDATE
     return election, Reconfiguration(election, _view(roster), int, IDS)
@@ -299,7 +300,8 @@ class SiteModel:
     def _tally(self, state: State, candidate: Broker) -> State:
         if not wins(candidate):
             return state.having(candidate)
-        term, generation = candidate.vote.term, candidate.generation
+        term = candidate.vote.term
+        generation = candidate.generation
         listed = [one for one in state.brokers if one.id in candidate.roster.members and one.generation <= generation]
         if term in state.led:
             state = state._replace(error=TWO_MASTERS)

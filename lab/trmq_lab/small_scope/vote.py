@@ -234,7 +234,8 @@ class VoteModel:
 
     def broken(self, state: State) -> str:
         """It also looks at the election after the last epoch of the scope."""
-        voters, term = state.voters, self.epochs + 1
+        voters = state.voters
+        term = self.epochs + 1
         for one, other in permutations(voters, 2):
             lacks = BLANK not in (one.role, other.role) and not one.log.records.startswith(state.committed)
             if lacks and campaign(one) is not None and asked(other, term, logs.position(one.log))[1]:

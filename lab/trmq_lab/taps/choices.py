@@ -29,7 +29,8 @@ class Choices:
 
     def bad(self, id: str, topic: str, group: str) -> frozenset[str]:
         """The broker groups that were known to be bad for an attempt at `group`."""
-        slow, route = self._sender.chooser.slow(trio.current_time() * 1000), self._sender.instance.known_route(topic)
+        slow = self._sender.chooser.slow(trio.current_time() * 1000)
+        route = self._sender.instance.known_route(topic)
         tried = self._chosen.get(id, set())  # a group that was chosen for this message before has failed
         lost = tried if route is None else tried | self._sender.routes.lost(route)
         return frozenset(slow | (lost - {group}))  # the producer may have learned of the loss after it chose

@@ -91,7 +91,8 @@ class DiskLog:
 
     def _original(self, offset: int, data: bytes) -> bytes:
         for at, (now, before) in self.corruptions.items():
-            low, high = max(at, offset), min(at + len(now), offset + len(data))
+            low = max(at, offset)
+            high = min(at + len(now), offset + len(data))
             if low < high and data[low - offset : high - offset] == now[low - at : high - at]:
                 data = data[: low - offset] + before[low - at : high - at] + data[high - offset :]
         return data
@@ -147,12 +148,14 @@ class DiskLog:
             self.restart()  # the log was truncated
         while True:
             front = self.read(self._end, FRONT)
-            size, magic = int.from_bytes(front[:4], "big"), int.from_bytes(front[4:8], "big")
+            size = int.from_bytes(front[:4], "big")
+            magic = int.from_bytes(front[4:8], "big")
             if len(front) < 8 or size < 8 or magic not in (MAGIC_V1, MAGIC_V2, MAGIC_BLANK):
                 break
             if magic != MAGIC_BLANK and int.from_bytes(front[28:36], "big") != self._end:
                 break  # this record belongs to another offset
-            self._last, self._end = self._end, self._end + size
+            self._last = self._end
+            self._end = self._end + size
             self._front = front[:size]
         self._seen = tuple((self._path(at), *self._stamp(at)) for at in dict.fromkeys((self._last, self._end)))
         return self._end
@@ -178,7 +181,8 @@ class DiskLog:
             return self.safe
         while self.safe < end:
             size = min(4096, end - self.safe)
-            seen, held = self.read(self.safe, size), self.read(self.safe, size, durable=True)
+            seen = self.read(self.safe, size)
+            held = self.read(self.safe, size, durable=True)
             if seen != held:
                 self.safe += next((n for n, (a, b) in enumerate(zip(seen, held, strict=False)) if a != b), min(len(seen), len(held)))
                 break
@@ -194,7 +198,8 @@ class DiskLog:
             return end if self.start <= end else 0
         while self.same < end:
             size = min(4096, end - self.same)
-            mine, theirs = self.read(self.same, size), master.read(self.same, size)
+            mine = self.read(self.same, size)
+            theirs = master.read(self.same, size)
             if mine != theirs:
                 shorter = min(len(mine), len(theirs))
                 return self.same + next((n for n, (a, b) in enumerate(zip(mine, theirs, strict=False)) if a != b), shorter)
@@ -205,7 +210,9 @@ class DiskLog:
         return int.from_bytes(self.read(phy, 4), "big")
 
     def records(self) -> tuple[LogRecord, ...]:
-        found, at, end = [], self.start, self.end
+        found = []
+        at = self.start
+        end = self.end
         while at < end:
             size = self.size_at(at)
             raw = self.read(at, size)

@@ -101,7 +101,8 @@ class GroupTap:
                 self._answer(asked, pipe.name[1], pipe.name[0], command, given_up)
 
     def _request(self, connection: object, client: str, node: str, command: Command) -> None:
-        now, ext = trio.current_time(), command.ext
+        now = trio.current_time()
+        ext = command.ext
         match command.code:
             case RequestCode.SEND_MESSAGE_V2 | RequestCode.SEND_MESSAGE:
                 self._send(connection, client, node, command, now)
@@ -127,7 +128,8 @@ class GroupTap:
 
     def _commit(self, client: str, node: str, ext: dict[str, str]) -> None:
         queue = (ext["topic"], int(ext["queueId"]))
-        group, now = self.cluster.group_of(node), trio.current_time()
+        group = self.cluster.group_of(node)
+        now = trio.current_time()
         self.cluster.note(OffsetCommitted(ext["consumerGroup"], group, queue, int(ext["commitOffset"]), now, client, node))
 
     def _record(self, node: str, offset: int) -> tuple[str, int]:
@@ -137,8 +139,11 @@ class GroupTap:
         return message.properties.get(UNIQ_KEY, "?"), message.reconsume_times
 
     def _send(self, connection: object, client: str, node: str, command: Command, now: float) -> None:
-        properties, topic, ext = properties_of(command), topic_of(command), command.ext
-        id, level = properties.get(UNIQ_KEY, "?"), int(properties.get(DELAY, "0"))
+        properties = properties_of(command)
+        topic = topic_of(command)
+        ext = command.ext
+        id = properties.get(UNIQ_KEY, "?")
+        level = int(properties.get(DELAY, "0"))
         if topic.startswith(RETRY_PREFIX):
             times = int(ext.get("j") or ext.get("reconsumeTimes") or 0)
             limit = limit_of(ext)
@@ -156,10 +161,12 @@ class GroupTap:
             late = good and bool(answer.code or answer.remark)
             self.cluster.note(SendBackAnswered(client, node, asked.consumer_group, asked.id, good, now, late))
         elif isinstance(asked, Command) and asked.code == RequestCode.LOCK_BATCH_MQ and answer.code == 0:
-            body, found = fastjson.loads(asked.body), fastjson.loads(answer.body).get("lockOKMQSet") or []
+            body = fastjson.loads(asked.body)
+            found = fastjson.loads(answer.body).get("lockOKMQSet") or []
             self.cluster.note(QueuesLocked(client, node, body["consumerGroup"], queues_of(found) - given_up, now))
         elif isinstance(asked, Command) and asked.code == RequestCode.QUERY_CONSUMER_OFFSET and answer.code in (0, NOT_FOUND):
-            ext, group = asked.ext, self.cluster.group_of(node)
+            ext = asked.ext
+            group = self.cluster.group_of(node)
             if ext.get(BEGAN_MS) == "":  # the consumer asked only for its group's start time
                 return
             offset = int(answer.ext["offset"]) if answer.code == 0 else -1

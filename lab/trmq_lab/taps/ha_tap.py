@@ -13,7 +13,8 @@ import trio
 from trmq_lab.taps import group_tap
 from trmq_specs.history import AckReceived, AckSent, LogEndSeen, LogSent, SlaveConnected, SlaveDisconnected
 
-BARE_LIMIT, OWN_LIMIT = 32 * 1024, 1 << 20
+BARE_LIMIT = 32 * 1024
+OWN_LIMIT = 1 << 20
 
 
 class Watched(group_tap.Watched, Protocol):
@@ -57,7 +58,8 @@ class HaTap:
 
     def _attach(self, session: HaSession, announced: bool) -> None:
         if not session.attached:
-            session.attached, session.announced = True, announced
+            session.attached = True
+            session.announced = announced
             limit = OWN_LIMIT if announced else BARE_LIMIT
             self.cluster.note(SlaveConnected(session.number, session.master, session.slave, limit, trio.current_time()))
 
@@ -79,7 +81,8 @@ class HaTap:
             session.head += data[at : at + step]
             at += step
             if len(session.head) == 12:
-                offset, size = int.from_bytes(session.head[:8], "big"), int.from_bytes(session.head[8:], "big")
+                offset = int.from_bytes(session.head[:8], "big")
+                size = int.from_bytes(session.head[8:], "big")
                 session.head.clear()
                 session.body_left = size
                 log = self.cluster.log_of(session.master)
@@ -98,7 +101,8 @@ class HaTap:
     def holdings(self, group: str) -> None:
         """Record how much of the master's log each broker of the group holds, if that has changed."""
         for node in (*self.cluster.slaves_of(group), self.cluster.master_of(group)):
-            log, master = self.cluster.log_of(node), self.cluster.log_of(self.cluster.master_of(group))
+            log = self.cluster.log_of(node)
+            master = self.cluster.log_of(self.cluster.master_of(group))
             if log is None or master is None:
                 continue
             end = log.common(master)

@@ -38,7 +38,9 @@ from trmq_specs.history import (
     SendReceived,
 )
 
-HA_PORT, PORT, NAMES_PORT = 10912, 10911, 9876
+HA_PORT = 10912
+PORT = 10911
+NAMES_PORT = 9876
 ROGUE_HOST = "stranger"
 """The host of rogue peers. The tap does not decode its requests. The name seeds its connections: a new name changes recorded runs."""
 STATUS = {0: "OK", 10: "FLUSH_DISK_TIMEOUT", 11: "SLAVE_NOT_AVAILABLE", 12: "FLUSH_SLAVE_TIMEOUT"}
@@ -77,7 +79,8 @@ class _Direction:
     def put(self, data: bytes) -> list[Command]:
         """The commands that `data` completes."""
         begun = self.decoder.begun
-        at, stretch = self.sent - len(begun), begun + data
+        at = self.sent - len(begun)
+        stretch = begun + data
         self.sent += len(data)
         found = self.decoder.feed(data)
         end = 0
@@ -230,7 +233,9 @@ class NetworkTap:
         if topic.startswith(RETRY_PREFIX):
             return  # a consumer sends the message back: see `group_tap`
         connection.asked[command.opaque] = command
-        id, producer, node = key_of(command), pipe.name[0], pipe.name[1]
+        id = key_of(command)
+        producer = pipe.name[0]
+        node = pipe.name[1]
         if op == "read":
             wait = properties_of(command).get("WAIT") != "false"
             self.cluster.note(SendReceived(id, node, wait, now))
@@ -261,7 +266,8 @@ class NetworkTap:
 
     def _registration(self, pipe: Pipe, command: Command, now: float) -> None:
         """Record a broker's request to a name server. A query of the data version counts as a heartbeat."""
-        ext, link = command.ext, self.connections[pipe].link
+        ext = command.ext
+        link = self.connections[pipe].link
         assert link is not None
         who = (ext["brokerName"], int(ext["brokerId"]), ext["brokerAddr"])
         if command.code == RequestCode.UNREGISTER_BROKER:
@@ -298,7 +304,9 @@ class NetworkTap:
     def _pull(self, pipe: Pipe, request: Command, command: Command, now: float) -> None:
         if command.code not in PULL_STATUS:
             return
-        node, ask, ext = pipe.name[0], request.ext, command.ext
+        node = pipe.name[0]
+        ask = request.ext
+        ext = command.ext
         log = self.cluster.log_of(node)
         records = [
             (message.queue_offset, message.phy_offset, zlib.crc32(raw))

@@ -25,7 +25,8 @@ class Faults(ScriptedFaults):
 
     async def run(self) -> None:
         """Strike the plan's faults in quick succession. Many wait for a step of a failover."""
-        plan, rng = self.bed.plan, self.rng
+        plan = self.bed.plan
+        rng = self.rng
         for _ in range(plan.faults):
             node = await self._moment()
             kind = rng.choice(plan.kinds)
@@ -50,7 +51,10 @@ class Faults(ScriptedFaults):
 
     async def wait_for(self, moments: Collection[str], seconds: float) -> str | None:
         """Return within a few messages or writes after one of these steps of a failover, with its node. None if the time is over first."""
-        bed, rng, wanted, found = self.bed, self.rng, set(moments), list[str]()
+        bed = self.bed
+        rng = self.rng
+        wanted = set(moments)
+        found = list[str]()
 
         def seen(moment: str, node: str) -> None:
             if moment in wanted and not found:
@@ -68,6 +72,7 @@ class Faults(ScriptedFaults):
         return found[0] if found else None
 
     def _target(self) -> str:
-        bed, dice = self.bed, self.rng.random()
+        bed = self.bed
+        dice = self.rng.random()
         masters = [node for servers in bed.groups.values() for node in servers.masters()[:1]]
         return self.rng.choice((dice < 0.5 and masters) or (bed.brokers if dice < 0.75 else bed.nodes))

@@ -79,7 +79,9 @@ def reset(strike: Strike) -> bool:
 
 def slow_link(strike: Strike) -> bool:
     """To one other host, or to all."""
-    slow, node, rng = strike.bed.slow, strike.node, strike.rng
+    slow = strike.bed.slow
+    node = strike.node
+    rng = strike.rng
     others = [*_peers(strike), *_clients(strike)]
     delay_s = rng.choice((0.1, 0.5, 2.0))
     for other in rng.choice((others, [rng.choice(others)])):
@@ -108,7 +110,8 @@ def _cut_links(strike: Strike, links: Sequence[tuple[str, str]], one_way_share: 
 
 async def garbage(strike: Strike) -> bool:
     """A stranger sends one entry of `bad_input` to each port of the node."""
-    bed, streams = strike.bed, 0
+    bed = strike.bed
+    streams = 0
     for port in (PORT, HA_PORT, VOTE_PORT, NAMES_PORT, CONTROLLER_PORT, PROXY_PORT):
         if port in bed.world.hosts[strike.node].listeners:
             entries = bad_input.BAD_INPUTS["slaves" if port == HA_PORT else "clients"]
@@ -142,7 +145,8 @@ def pause(strike: Strike) -> bool:
 
 def busy(strike: Strike) -> bool:
     """The process runs for some milliseconds at a time, and then waits for up to a second."""
-    host, scope = strike.bed.world.hosts[strike.node], trio.CancelScope()
+    host = strike.bed.world.hosts[strike.node]
+    scope = trio.CancelScope()
     if host.dead or host.paused:
         return False
     rng = strike.bed.world.rng(f"busy {strike.rng.random()}")
@@ -249,7 +253,8 @@ def nearly_full(strike: Strike) -> bool:
 
 def write_fails(strike: Strike) -> bool:
     """The next write or fsync of the log fails with EIO."""
-    bed, node = strike.bed, strike.node
+    bed = strike.bed
+    node = strike.node
     if node not in bed.serving:
         return False
     op = strike.rng.choice(("write", "sync"))
@@ -262,9 +267,12 @@ def write_fails(strike: Strike) -> bool:
 
 async def unreadable(strike: Strike) -> bool:
     """Reads of the log or the queues fail: at this node, or at a new master just before it derives its state from the log."""
-    bed, servers, rng = strike.bed, strike.servers, strike.rng
+    bed = strike.bed
+    servers = strike.servers
+    rng = strike.rng
     folders = rng.choice((("commitlog/",), ("consumequeue/",), ("commitlog/", "consumequeue/")))
-    struck, spoiled = trio.Event(), list[str]()
+    struck = trio.Event()
+    spoiled = list[str]()
 
     def spoil(node: str) -> None:
         if not struck.is_set():

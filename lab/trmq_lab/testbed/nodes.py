@@ -49,7 +49,8 @@ class Nodes:
     """A node is a host with one server. `events` is the history."""
 
     def __init__(self, world: World, nursery: trio.Nursery) -> None:
-        self.world, self.nursery = world, nursery
+        self.world = world
+        self.nursery = nursery
         self.events: list[Event] = []
         self.slow: dict[tuple[str, str], float] = {}
         """Further seconds for each piece on a link. They count after `delay_links`."""

@@ -20,7 +20,9 @@ class Observer:
     """Taps the network from its creation on. `is_up` says whether a broker has recovered its log and runs."""
 
     def __init__(self, nodes: Nodes, group_of: Callable[[str], str], is_up: Callable[[str], bool]) -> None:
-        self._nodes, self._group_of, self._is_up = nodes, group_of, is_up
+        self._nodes = nodes
+        self._group_of = group_of
+        self._is_up = is_up
         self.logs: dict[str, DiskLog] = {}
         self.roles: dict[str, int] = {}
         """Node -> its broker id, now or last."""

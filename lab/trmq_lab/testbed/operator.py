@@ -11,7 +11,8 @@ from trmq_specs.elections import HEALS_S
 
 async def switch(strike: Strike, how: Stop) -> bool:
     """End the master of a whole pair, and promote its slave."""
-    servers, rng = strike.servers, strike.rng
+    servers = strike.servers
+    rng = strike.rng
     if not await strike.faults.make_whole():
         return False
     await trio.sleep(rng.random() * 0.3)

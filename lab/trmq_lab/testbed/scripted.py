@@ -37,7 +37,8 @@ class ScriptedFaults:
     """Each fault ends by itself, or at `heal`. `struck` counts the table's faults that really struck."""
 
     def __init__(self, bed: Testbed, clients: Requests) -> None:
-        self.bed, self.clients = bed, clients
+        self.bed = bed
+        self.clients = clients
         self.rng = bed.world.rng("faults")
         self.in_force = InForce(bed)
         self.struck: Counter[str] = Counter()
@@ -81,7 +82,8 @@ class ScriptedFaults:
 
     async def transfer(self, node: str) -> None:
         """Ask for this broker as the master of a group that elects, as an operator does."""
-        servers, ask = self.bed.group_of(node), self.clients.ask
+        servers = self.bed.group_of(node)
+        ask = self.clients.ask
         if node not in servers.serving or (failover := servers.serving[node].failover) is None:
             return
         self.in_force.passes(node, "transfer")

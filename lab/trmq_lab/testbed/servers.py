@@ -39,7 +39,8 @@ GROUP = "a"
 """The name of the first group."""
 KEYS = {"slave_read_enable": True, "clean_file_forcibly_enable": False, "auto_create_topic_enable": False}
 """A full disk must delete no record, and a send must not hide that a master has lost the topic."""
-WINDOW_KEYS, WINDOW_S = 10_000, 3_600
+WINDOW_KEYS = 10_000
+WINDOW_S = 3_600
 WRITES = {"trmq/vote": "a vote", EPOCHS: "a change of epochs", "trmq/tail": "a truncation"}
 """The beginning of a path -> the moment that a write to it shows."""
 
@@ -114,11 +115,20 @@ class Servers:
     """
 
     def __init__(self, bed: Supervisor, name: str, config: Mapping[str, Any]) -> None:
-        self.bed, self.name, self._config = bed, name, dict(config)
-        self.plan, self.nursery, self.world = bed.plan, bed.nursery, bed.world
-        self.controllers, self.ips, self.entrance = bed.controllers, bed.ips, bed.entrance
-        self.failures, self.sometimes = bed.failures, bed.sometimes
-        self.crash, self.stop, self.start = bed.crash, bed.stop, bed.start
+        self.bed = bed
+        self.name = name
+        self._config = dict(config)
+        self.plan = bed.plan
+        self.nursery = bed.nursery
+        self.world = bed.world
+        self.controllers = bed.controllers
+        self.ips = bed.ips
+        self.entrance = bed.entrance
+        self.failures = bed.failures
+        self.sometimes = bed.sometimes
+        self.crash = bed.crash
+        self.stop = bed.stop
+        self.start = bed.start
         plan = bed.plan
         self.brokers = broker_nodes(name, plan.brokers)
         self.nodes = (*self.brokers, *bed.shared)
@@ -147,7 +157,8 @@ class Servers:
         return broker
 
     def _keys(self, node: str) -> dict[str, Any]:
-        plan, keys = self.plan, SMALL | KEYS
+        plan = self.plan
+        keys = SMALL | KEYS
         keys["broker_name"] = self.name
         keys["flush_disk_type"] = "SYNC_FLUSH" if plan.sync_flush else "ASYNC_FLUSH"
         if NEARLY_FULL in plan.kinds:
@@ -163,7 +174,8 @@ class Servers:
         return keys | self._keys_of_mode(node) | self._config
 
     def _keys_of_mode(self, node: str) -> dict[str, Any]:
-        plan, number = self.plan, self.brokers.index(node)
+        plan = self.plan
+        number = self.brokers.index(node)
         if plan.manual and node == self.master:
             return {"broker_id": 0, "broker_role": "SYNC_MASTER" if plan.mode == "sync-pair" else "ASYNC_MASTER"}
         if plan.manual:
@@ -227,7 +239,8 @@ class Servers:
         self._states.append(group)
         self.group = group
         nodes = {id: self.bed.node_at(member.address) for id, member in group.members.items()}
-        members, master = tuple(nodes[id] for id in group.in_sync), nodes.get(group.master or 0)
+        members = tuple(nodes[id] for id in group.in_sync)
+        master = nodes.get(group.master or 0)
         logs = tuple(self.kept(node, 0, 1 << 30) for node in members)
         self.events.append(SyncStateSetChanged(master, group.master_epoch, group.set_epoch, members, logs, trio.current_time()))
         self._moment("a change at the controller", master or controller)
@@ -262,7 +275,8 @@ class Servers:
         self.events += log_spans(self.serving)
         for node, broker in self.serving.items():
             assert broker.failover is not None
-            log, epochs = self.log(node), tuple((number, start) for number, start in broker.failover.epochs.entries)
+            log = self.log(node)
+            epochs = tuple((number, start) for number, start in broker.failover.epochs.entries)
             self.events.append(EpochsSeen(node, epochs, log.read(0, min(log.end, broker.store.max_phy)), trio.current_time()))
 
     def history(self) -> History:

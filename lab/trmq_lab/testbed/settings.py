@@ -7,8 +7,10 @@ from typing import Any
 from trmq_lab.taps.network_tap import HA_PORT, PORT
 
 NAMES = "10.0.0.1"
-PROXY, PROXY_PORT = "10.0.3.1", 8080
-VOTE_PORT, CONTROLLER_PORT = 40911, 9878
+PROXY = "10.0.3.1"
+PROXY_PORT = 8080
+VOTE_PORT = 40911
+CONTROLLER_PORT = 9878
 GRPC_PORT = 8081
 ENDPOINT: dict[str, Any] = {"grpc_server_port": GRPC_PORT, "min_invisible_time_mills_for_recv": 1}
 SEGMENT = 4096

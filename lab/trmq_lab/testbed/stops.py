@@ -43,7 +43,8 @@ def group_down(strike: Strike) -> bool:
 
 def new_address(strike: Strike) -> bool:
     """The node returns with another IP address, as a pod does."""
-    bed, node = strike.bed, strike.node
+    bed = strike.bed
+    node = strike.node
     if node in ("names", "proxy") or not bed.crash(node, "kill", strike.seconds):
         return False
     host = bed.world.hosts[node]
@@ -53,7 +54,8 @@ def new_address(strike: Strike) -> bool:
 
 async def rolling_restart(strike: Strike) -> bool:
     """Each serving broker of the group stops in order, the master last. The next one waits until it serves again."""
-    bed, before = strike.bed, strike.servers.serving
+    bed = strike.bed
+    before = strike.servers.serving
 
     def is_back(node: str) -> bool:
         return node in bed.serving and bed.is_running(node)
@@ -92,7 +94,9 @@ async def power(strike: Strike) -> bool:
 
 async def blackout(strike: Strike) -> bool:
     """All nodes lose power, or all brokers, or two of one group."""
-    bed, rng, brokers = strike.bed, strike.rng, strike.servers.brokers
+    bed = strike.bed
+    rng = strike.rng
+    brokers = strike.servers.brokers
     if bed.plan.mode in PAIRS:
         return await operator.blackout(strike)
     how = _power_or_os(strike)
@@ -103,7 +107,9 @@ async def blackout(strike: Strike) -> bool:
 
 async def wipe(strike: Strike) -> bool:
     """Of the voters and of the controllers, only one may be without its data."""
-    bed, faults, node = strike.bed, strike.faults, strike.node
+    bed = strike.bed
+    faults = strike.faults
+    node = strike.node
     if bed.plan.manual:
         return not has_the_only_copy(strike) and await _strike_a_pair(strike, "disk")
     if node in ("names", "proxy"):
@@ -131,7 +137,9 @@ async def _strike_a_pair(strike: Strike, how: Stop) -> bool:
 
 async def _crash(strike: Strike, how: Stop) -> bool:
     """Now, or inside one of the next disk calls."""
-    bed, rng, host = strike.bed, strike.rng, strike.bed.world.hosts[strike.node]
+    bed = strike.bed
+    rng = strike.rng
+    host = strike.bed.world.hosts[strike.node]
     if rng.random() >= 0.3 or host.dead:
         return bed.crash(strike.node, how, strike.seconds, rng.choice(("none", None)))
     _light_the_fuse(strike, how)
@@ -142,7 +150,8 @@ async def _crash(strike: Strike, how: Stop) -> bool:
 
 
 def _light_the_fuse(strike: Strike, how: Stop) -> None:
-    bed, host = strike.bed, strike.bed.world.hosts[strike.node]
+    bed = strike.bed
+    host = strike.bed.world.hosts[strike.node]
 
     async def crash() -> None:
         if not host.crashed:

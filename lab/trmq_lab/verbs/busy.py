@@ -47,7 +47,9 @@ class Busy:
     """A producer sends plain, delayed and failing messages. Consumers handle them, commit offsets and send failed messages back."""
 
     def __init__(self, lab: Cluster, scenario: Scenario, sometimes: Counter[str]) -> None:
-        self.lab, self.scenario, self.sometimes = lab, scenario, sometimes
+        self.lab = lab
+        self.scenario = scenario
+        self.sometimes = sometimes
         self._members: list[GroupMember] = []
         self._joined = 0
         self._is_producing = False

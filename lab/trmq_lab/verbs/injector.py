@@ -25,7 +25,8 @@ class Injector:
     """
 
     def __init__(self, lab: Cluster, sometimes: Counter[str]) -> None:
-        self.lab, self.sometimes = lab, sometimes
+        self.lab = lab
+        self.sometimes = sometimes
         self.busy: set[str] = set()
         self.paused: set[str] = set()
         self.dead: set[str] = set()
@@ -120,7 +121,8 @@ class Injector:
 
     def slow(self, one: str, other: str, seconds: str) -> None:
         """Delay the link. The fault hits when bytes use the link."""
-        one, other = self.place(one), self.place(other)
+        one = self.place(one)
+        other = self.place(other)
         self.lab.slow[one, other] = self.lab.slow[other, one] = float(seconds)
 
     def clog(self, node: str) -> None:

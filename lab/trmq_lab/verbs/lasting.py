@@ -17,7 +17,8 @@ Partition = Literal["cut", "one-way", "reset", "slow"]
 """Bytes wait in both directions; they wait in one; the connections break and no new one opens; each piece takes `SLOW_LINK_S`."""
 Hindrance = Literal["pause", "write-fails", "slow-disk", "sync-fails"]
 Lasting = Literal["dead", "cut off", "paused", "slow"]
-SLOW_LINK_S, SLOW_SYNC_S = 0.5, 4.0
+SLOW_LINK_S = 0.5
+SLOW_SYNC_S = 4.0
 DELIVERIES = 3
 
 
@@ -29,7 +30,8 @@ class LastingFaults:
         self._in_force = InForce(cluster)
 
     def partition(self, source: str, target: str, how: Partition) -> Fault:
-        cluster, link = self._cluster, (source, target)
+        cluster = self._cluster
+        link = (source, target)
         if how == "slow":
             fault = Fault("slow", link, partial(cluster.slow.pop, link, None), renew=partial(cluster.slow.update, {link: SLOW_LINK_S}))
         else:

@@ -22,7 +22,8 @@ from trmq_specs.history import BadInputReceived, Disconnected, ErrorAnswered, Ne
 
 NEIGHBOUR = "neighbour"
 PORTS: Mapping[Port, int] = MappingProxyType({"clients": PORT, "names": NAMES_PORT, "slaves": HA_PORT})
-STAYS_S, NEIGHBOUR_WAITS_S = 140.0, 5.0
+STAYS_S = 140.0
+NEIGHBOUR_WAITS_S = 5.0
 GOOD: Mapping[Port, int] = MappingProxyType({"clients": 28, "names": 206})
 """The neighbour's request codes: a broker's runtime information, a name server's topic list."""
 
@@ -75,7 +76,9 @@ async def send_garbage(lab: Cluster, node: str, port: Port, what: str) -> bool:
 
 async def ask_as_neighbour(lab: Cluster, node: str, port: Port) -> None:
     """Send one valid request and record how long the answer takes."""
-    began, decoder, answered = trio.current_time(), FrameDecoder(), False
+    began = trio.current_time()
+    decoder = FrameDecoder()
+    answered = False
     with suppress(OSError, trio.BrokenResourceError), trio.move_on_after(NEIGHBOUR_WAITS_S):
         async with await lab.dial(node, PORTS[port], NEIGHBOUR) as stream:
             await stream.send_all(request(GOOD[port]))

@@ -34,7 +34,8 @@ async def _change_role(injector: Injector, node: str, broker_id: int) -> None:
     lab = injector.lab
     if not injector.up(node):
         return
-    rounds, disk = lab.brokers[node].rounds, lab.world.host(node).disk
+    rounds = lab.brokers[node].rounds
+    disk = lab.world.host(node).disk
     change = RoleChange(lab.role_of(broker_id), broker_id)
     if not rounds.stopping.is_set():
         lab.note(RoleChangeRequested(node, trio.current_time()))

@@ -36,7 +36,9 @@ class Deliveries:
         self.had: dict[str, set[str]] = {}
 
     def delivered(self, event: MessageDelivered) -> None:
-        queue, offset, who = self.cluster.queues[event.group, event.queue], event.queue_offset, event.consumer_group
+        queue = self.cluster.queues[event.group, event.queue]
+        offset = event.queue_offset
+        who = event.consumer_group
         self.reads.check_sent(event.id, event.group, "delivered to {} from {} offset {}", event.consumer, queue, offset)
         self.had.setdefault(who, set()).add(event.id)
         self.reads.check_stable(queue, offset, event.id, self.pulled_before(event))
@@ -61,7 +63,8 @@ class Deliveries:
 
     def check_redelivery(self, line: GroupProgress, queue: Queue, event: MessageDelivered) -> None:
         """Checks a delivery below the group's position."""
-        offset, who = event.queue_offset, event.consumer_group
+        offset = event.queue_offset
+        who = event.consumer_group
         happened = self.reasons_for(who, queue.group) > line.reasons
         if not line.may_return(event.consumer, offset, happened=happened):
             said = f"after {line.latest(event.consumer)}, and before that up to {line.next - 1}"
@@ -81,7 +84,8 @@ class Deliveries:
             queue.told[event.consumer_group, event.client] = event.offset
         line = queue.lines.get(event.consumer_group)
         if line is not None:
-            line.committed, line.reasons = event.offset, self.reasons_for(event.consumer_group, event.group)
+            line.committed = event.offset
+            line.reasons = self.reasons_for(event.consumer_group, event.group)
 
     def offset_answered(self, event: OffsetAnswered) -> None:
         """Records the broker's answer. Other clauses check whether it is correct."""

@@ -80,7 +80,8 @@ class FinalCheck:
             for number, id in enumerate(cohort.ids):
                 if id in there or self._expired(id, group):
                     continue
-                self.report.lost += number >= standing
+                if number >= standing:
+                    self.report.lost += 1
                 if number < standing:
                     said = f"{cohort.debt.told.node} answered {id} with SEND_OK at {cohort.times[number]:.3f}"
                     self.report.add("H1", f"{said}, but the message is lost, and no fault allows that")

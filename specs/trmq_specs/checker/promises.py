@@ -19,7 +19,8 @@ class Cohort:
     __slots__ = ("debt", "ends", "ids", "index", "times")
 
     def __init__(self, debt: Owed, index: int) -> None:
-        self.debt, self.index = debt, index
+        self.debt = debt
+        self.index = index
         self.times: list[float] = []
         self.ids: list[str] = []
         self.ends: dict[float, int] = {}
@@ -52,7 +53,8 @@ class Promises:
     def add(self, told: SendAnswered, master: BrokerStarted, waited: bool, index: int | None = None) -> None:
         """Records the copies that a SEND_OK promises. `index` is the number of earlier faults, if not all came before the send."""
         if self.current_as_of != self.cluster.fault_count:
-            self.current, self.current_as_of = {}, self.cluster.fault_count
+            self.current_as_of = self.cluster.fault_count
+            self.current = {}
         copies = self.cluster.copies.of(told)
         cohort = self.current.get((master.node, waited)) if index is None and not copies else None
         if cohort is None:

@@ -20,10 +20,12 @@ class GroupProgress:
         self.lasts: dict[str, int] = {}
         self.given: set[int] = set()
         self.failed: set[tuple[str, int]] = set()
-        self.committed, self.reasons = 0, reasons
+        self.committed = 0
+        self.reasons = reasons
 
     def step(self, consumer: str, offset: int, *, alone: bool = False) -> None:
-        self.first, self.next = min(self.first, offset), max(self.next, offset + 1)
+        self.first = min(self.first, offset)
+        self.next = max(self.next, offset + 1)
         self.given.add(offset)
         if alone or (consumer, offset) in self.failed:
             self.failed.discard((consumer, offset))
@@ -55,7 +57,8 @@ class Queue:
     __slots__ = ("final", "front", "group", "lines", "name", "placed", "seen", "start", "told")
 
     def __init__(self, group: str, name: QueueName) -> None:
-        self.group, self.name = group, name
+        self.group = group
+        self.name = name
         self.placed: dict[int, str] = {}
         self.seen: dict[int, tuple[str, int]] = {}
         self.front: tuple[int, str, int] | None = None

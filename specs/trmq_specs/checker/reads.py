@@ -59,7 +59,8 @@ class Reads:
 
     def queue_read(self, event: QueueRead) -> None:
         queue = self.cluster.queues[event.group, event.queue]
-        queue.start, queue.final = event.start, dict(enumerate(event.ids, event.start))
+        queue.start = event.start
+        queue.final = dict(enumerate(event.ids, event.start))
         for offset, id in queue.final.items():
             self.check_sent(id, event.group, "read from {} offset {}", queue, offset)
             self.check_stable(queue, offset, id)
@@ -91,7 +92,8 @@ class Reads:
 
     def _compare_replicas(self, event: LogSnapshot) -> None:
         for link in [self.cluster.sessions[session] for session in sorted(self.cluster.served)]:
-            one, other = self.snapshots.get(link.master), self.snapshots.get(link.slave)
+            one = self.snapshots.get(link.master)
+            other = self.snapshots.get(link.slave)
             if event.node in (link.master, link.slave) and one and other and one.moment == other.moment:
                 if self.cluster.copies.corrupted.intersection((link.master, link.slave)):
                     continue  # replication is not to blame for corrupted bytes

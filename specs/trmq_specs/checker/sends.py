@@ -28,7 +28,9 @@ class Attempt:
     __slots__ = ("faults", "front", "offset", "queue")
 
     def __init__(self, queue: Queue | None, front: tuple[int, str, int] | None, faults: int) -> None:
-        self.queue, self.front, self.faults = queue, front, faults
+        self.queue = queue
+        self.front = front
+        self.faults = faults
         self.offset = -1
 
 

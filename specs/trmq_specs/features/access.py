@@ -28,7 +28,8 @@ from trmq_specs.history.event import FeatureEvent
 
 SIGNATURES = "ref:features#5.1"
 POLICIES = "ref:features#5.2"
-FREE_GUESSES, GUESSES_A_SECOND = 21, 10
+FREE_GUESSES = 21
+GUESSES_A_SECOND = 10
 
 
 @dataclass(frozen=True)

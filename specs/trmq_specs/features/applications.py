@@ -23,7 +23,8 @@ from trmq_specs.history.event import event
 
 Queue = tuple[str, int]
 """A broker group and a queue id."""
-FINISH_S, LEASE_S = 300.0, 30.0
+FINISH_S = 300.0
+LEASE_S = 30.0
 
 
 @event

@@ -49,8 +49,11 @@ NONE_LOST = "ref:articles#reliability"
 SCHEDULE = "org.apache.rocketmq.broker.schedule.ScheduleMessageService"
 LEVELS_S = (1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200)
 FIRST_RETRY = 3
-PUNCTUAL_S, FINDS_S = 2.0, 45.0
-"""The allowed lateness, and the time that consumers need to find a restarted broker or to take over queues."""
+
+# The allowed lateness, and the time that consumers need to find a restarted broker or to take over queues.
+PUNCTUAL_S = 2.0
+FINDS_S = 45.0
+
 CLOCK_S = 0.002
 """Wall clocks count milliseconds."""
 RECORDED_S = 70.0

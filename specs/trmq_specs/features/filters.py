@@ -121,7 +121,8 @@ def only_matches(history: History) -> Witnesses:
     visible="client",
 )
 def every_match(history: History) -> Witnesses:
-    model, got = Filters(history.events), {(each.group, each.id) for each in received(history)}
+    model = Filters(history.events)
+    got = {(each.group, each.id) for each in received(history)}
     if any(isinstance(each, FilteringEnded) for each in history.events):
         for group in model.conditions:
             yield from (((group, id), (group, id) in got) for id, sent in model.sent.items() if sent.acked and model.selects(group, id))

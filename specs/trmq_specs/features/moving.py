@@ -24,7 +24,9 @@ from trmq_specs.history import History
 from trmq_specs.history.event import FeatureEvent
 from trmq_specs.history.faults import Faults
 
-ROUTES, STARTS, RECALL = "ref:client#3", "ref:client#5", "ref:features#2.4"
+ROUTES = "ref:client#3"
+STARTS = "ref:client#5"
+RECALL = "ref:features#2.4"
 NO_PERMISSION = 16
 CLOCK_S = 0.002
 
@@ -138,7 +140,8 @@ def no_group_skips_a_new_queue(history: History) -> Witnesses:
     upstream="it has no such command",
 )
 def nothing_stays_behind(history: History) -> Witnesses:
-    debts, faults = Debts(history), Faults.of(history)
+    debts = Debts(history)
+    faults = Faults.of(history)
     sent_at = {event.id: event.sent_at for event in history.all(MoveAnswered)}
     for event in history.events:
         if isinstance(event, MoveHandled) and event.id in debts.due:
@@ -180,7 +183,8 @@ def a_pause_keeps_the_order(history: History) -> Witnesses:
     last: dict[int, KeyedAccepted] = {}
     for event in history.events:
         if isinstance(event, KeyedAccepted):
-            before, last[event.key] = last.get(event.key), event
+            before = last.get(event.key)
+            last[event.key] = event
             if before is not None and before.queue != event.queue and event.id in handled:
                 yield (before, event), handled.get(before.id, len(history.events)) < handled[event.id]
 

@@ -23,7 +23,8 @@ from trmq_specs.history.event import FeatureEvent, event
 from trmq_specs.history.faults import Faults
 
 SOURCE = "ref:client#4"
-SLACK, BURST_S = 0.1, 2.0
+SLACK = 0.1
+BURST_S = 2.0
 LATE_S = 45.0
 """For so long after a fault, clients may still see what a broker has allowed earlier."""
 
@@ -89,7 +90,8 @@ class Budgets:
 
     def take(self, name: str, at: float, count: int = 1) -> bool:
         """Whether something was left. A batch may take more than that."""
-        limit, before = self.limits[name], self.used[name]
+        limit = self.limits[name]
+        before = self.used[name]
         starts = [each.at for each in self.starts if each.node in limit.brokers]
         earned = limit.rate * (1 + SLACK) * (at - limit.at)
         before -= limit.rate * BURST_S * sum(self.used_at[name] < start <= at for start in starts)  # the bucket is full again
@@ -150,9 +152,11 @@ def nothing_while_paused(history: History) -> Witnesses:
     visible="client",
 )
 def sends_within_the_rate(history: History) -> Witnesses:
-    model, next_single_at = Budgets(history), dict[str, float]()
+    model = Budgets(history)
+    next_single_at = dict[str, float]()
     for each in (each for each in history.events if isinstance(each, LimitedSent)):
-        rate, due = model.limits[each.topic].rate, next_single_at.pop(each.topic, float("inf"))
+        rate = model.limits[each.topic].rate
+        due = next_single_at.pop(each.topic, float("inf"))
         is_within = model.take(each.topic, each.at, each.count)
         yield each, is_within or (each.count == 1 and each.at >= due)
         if each.count > rate:

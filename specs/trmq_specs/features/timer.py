@@ -26,8 +26,11 @@ from trmq_specs.history import History
 from trmq_specs.history.event import FeatureEvent
 from trmq_specs.history.faults import Faults
 
-DELIVERY, RESTART, RECALL = "ref:features#2.1", "ref:features#2.3", "ref:features#2.4"
-CLOCK_S, PUNCTUAL_S = 0.002, 0.5
+DELIVERY = "ref:features#2.1"
+RESTART = "ref:features#2.3"
+RECALL = "ref:features#2.4"
+CLOCK_S = 0.002
+PUNCTUAL_S = 0.5
 SLOT_S = 1.0
 """A delay counts from the store time, but ends within the second that the broker has noted at the send."""
 
@@ -194,7 +197,8 @@ def recalled_stays_away(history: History) -> Witnesses:
 def delivered_once(history: History) -> Witnesses:
     for event in history.events:
         if isinstance(event, TimersSettled):
-            left, repeated = Counter(id for id, _ in event.copies), set()
+            left = Counter(id for id, _ in event.copies)
+            repeated = set()
             for id, store_ms in event.copies:
                 left[id] -= 1
                 if left[id]:

@@ -120,7 +120,8 @@ class Shelf:
                 case KeptRead():
                     self.read.add(each.id)
                 case PurgeBegan():
-                    asked[each.topic], self.may_be_purged[each.topic] = each.at, inf
+                    asked[each.topic] = each.at
+                    self.may_be_purged[each.topic] = inf
                 case PurgeEnded():
                     self.may_be_purged[each.topic] = each.at
                     confirmed += [(each.at, each.topic, asked[each.topic])] * each.confirmed
@@ -204,7 +205,8 @@ def purged_is_gone(history: History) -> Witnesses:
     visible="client",
 )
 def expired_is_gone(history: History) -> Witnesses:
-    model, gone_at = Shelf(), dict[int, float]()
+    model = Shelf()
+    gone_at = dict[int, float]()
     for listed, sent in model.pairs(history.events):
         if gone_at.get(sent.id, inf) <= listed.began:
             yield (sent, listed.node, listed.at), _is_gone(model, listed, sent)

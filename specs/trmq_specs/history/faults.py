@@ -11,7 +11,8 @@ from .elections import GroupFormed
 from .nodes import BrokerStarted, FaultBegan, FaultEnded, FaultsHealed, LogCorrupted, NodePaused, NodeRestarted, NodeResumed, NodeStopped
 from .routes import NameServerStarted
 
-PAUSED, CORRUPTED = "paused", "corrupted"
+PAUSED = "paused"
+CORRUPTED = "corrupted"
 REBOOTS = frozenset({"os", "power", "disk"})
 CRASHES = REBOOTS | {"kill", "machine"}
 DOWN = CRASHES | {"close"}

@@ -141,7 +141,8 @@ def rebuilt_queues_are_equal(history: History) -> Witnesses:
             if last is not None and removed:
                 yield event.max_phy, event.queues == last.queues
                 yield "keys", all(r.by_key for r in event.records)
-            last, removed = event, False
+            last = event
+            removed = False
 
 
 @clause(

@@ -58,7 +58,8 @@ class DurableLog:
             case PutRefused(id=id):
                 self.ends.pop(id, None)
             case StoreSnapshot(final=True):
-                self.start, self.ends = event.max_phy, {}
+                self.start = event.max_phy
+                self.ends = {}
             case LogDurable(end=end):
                 self.line = end
 
@@ -115,7 +116,9 @@ def nothing_served_before_durable(history: History) -> Witnesses:
 )
 def mark_only_grows(history: History) -> Witnesses:
     for incarnation in history.incarnations():
-        last, appended, durable = -1, 0, 0
+        last = -1
+        appended = 0
+        durable = 0
         for event in incarnation:
             if isinstance(event, PutAccepted):
                 appended = max(appended, event.end)
@@ -162,7 +165,8 @@ def everyone_is_answered(history: History) -> Witnesses:
 def async_flush_catches_up(history: History) -> Witnesses:
     if history.sync_flush:
         return
-    log, answered = DurableLog(), list[PutAnswered]()
+    log = DurableLog()
+    answered = list[PutAnswered]()
     for event in history.events:
         log.step(event)
         if isinstance(event, PutAnswered) and event.status == "OK":

@@ -86,7 +86,8 @@ class Log:
                     self.safe.add(id)
             case RecordCorrupted(id=id):
                 lost = {i for i, end in self.order.items() if end >= self.order[id]}
-                self.owed, self.safe = self.owed - lost, self.safe - lost
+                self.owed = self.owed - lost
+                self.safe = self.safe - lost
             case StoreStopped(how=how):
                 self.stops.append(how)
                 if how == "close":
@@ -95,7 +96,10 @@ class Log:
                     self.owed = set(self.safe)
             case StoreSnapshot(final=True):
                 self.order = {r.id: r.end for r in event.records}
-                self.owed, self.safe, self.refused, self.stops = set(self.order), set(self.order), {}, []
+                self.owed = set(self.order)
+                self.safe = set(self.order)
+                self.refused = {}
+                self.stops = []
 
     def kept(self, image: StoreSnapshot) -> list[str]:
         """The expected ids in order, without those that retention removed."""
@@ -160,7 +164,8 @@ def kill_loses_nothing_acked(history: History) -> Witnesses:
 def power_cut_leaves_a_prefix(history: History) -> Witnesses:
     for model, image in starts(history):
         if "power" in model.stops:
-            found, wanted = [id for id in ids(image) if id not in model.refused], model.kept(image)
+            found = [id for id in ids(image) if id not in model.refused]
+            wanted = model.kept(image)
             yield image.max_phy, found == wanted[: len(found)]
             pieces = sum(r.size for r in image.records) + sum(size for _, size in image.blanks)
             yield image.max_phy, image.min_phy + pieces == image.max_phy
@@ -197,7 +202,8 @@ def nothing_altered(history: History) -> Witnesses:
                 yield r, r.intact and r.id in sent
             if damaged is not None:
                 yield damaged, not damaged.proven and ids(event) == order[: order.index(damaged.id)]
-            order, damaged = ids(event), None
+            order = ids(event)
+            damaged = None
 
 
 @clause(
@@ -245,7 +251,8 @@ def recovery_is_idempotent(history: History) -> Witnesses:
             if last is not None and not fragile and event.min_phy == last.min_phy:
                 same = (event.max_phy, event.records, event.queues) == (last.max_phy, last.records, last.queues)
                 yield (last.max_phy, event.max_phy), same
-            last, fragile = event, False
+            last = event
+            fragile = False
 
 
 @clause(
@@ -315,10 +322,12 @@ def config_survives(history: History) -> Witnesses:
 )
 def truncation_removes_the_tail(history: History) -> Witnesses:
     began: TruncationBegan | None = None
-    is_done, removed = False, set[str]()
+    is_done = False
+    removed = set[str]()
     for event in history.of(TruncationBegan, TruncationEnded, StoreSnapshot):
         if isinstance(event, TruncationBegan):
-            began, is_done = event, False
+            began = event
+            is_done = False
         elif isinstance(event, TruncationEnded) and began is not None:
             is_done = True
             removed |= {id for id, end in began.ends if end > began.offset}
@@ -345,7 +354,8 @@ def a_store_starts_again(history: History) -> Witnesses:
     for event in history.of(RecordCorrupted, StoreSnapshot, StoreStopped, StartRefused):
         if isinstance(event, StoreSnapshot):
             yield event.max_phy, True
-            is_damaged, is_in_use = is_damaged and not event.final, event.final
+            is_damaged = is_damaged and not event.final
+            is_in_use = event.final
         elif isinstance(event, StartRefused):
             yield event, is_damaged or is_in_use
         elif isinstance(event, StoreStopped):

@@ -125,7 +125,9 @@ class Rounds:
                     await self._role.finish()
 
     async def _serve_all(self) -> None:
-        broker, names, first = self._broker, self._broker.registration, True
+        broker = self._broker
+        names = self._broker.registration
+        first = True
         async with _running() as nursery:
             broker.remoting = RemotingClient(
                 broker.host,
@@ -147,8 +149,11 @@ class Rounds:
             raise broker.rounds.failure
 
     async def _carry_out_requests(self, *, first: bool) -> RoleChange | None:
-        broker, requests = self._broker, self._broker.rounds
-        change, truncation, requests.truncation = requests.change, requests.truncation, None
+        broker = self._broker
+        requests = self._broker.rounds
+        change = requests.change
+        truncation = requests.truncation
+        requests.truncation = None
         requests.leaving.clear()
         if truncation is not None:
             note_damage(broker, truncation)
@@ -181,7 +186,8 @@ class Rounds:
                     await broker.commit()
         if not broker.rounds.closes_store:
             await role.release()
-            self._role, broker.last_stop = None, "clean"
+            self._role = None
+            broker.last_stop = "clean"
 
     async def _serve(self, role: Role, change: RoleChange | None) -> None:
         broker = self._broker
@@ -209,7 +215,8 @@ class Rounds:
     @asynccontextmanager
     async def _closing_ports(self, tasks: trio.Nursery) -> AsyncIterator[None]:
         """The ports end in the same step as the role's `tasks`, unless the broker forwards sends and has answered all that it stored."""
-        broker, kept = self._broker, False
+        broker = self._broker
+        kept = False
         rule = None if broker.failover is None else broker.failover.serving.rule
         try:
             yield
@@ -247,8 +254,15 @@ class Rounds:
 
 
 def _new_roles(broker: BrokerState, nursery: trio.Nursery) -> Roles:
-    tables = broker.tables, broker.offsets, broker.deleted, broker.metadata
-    reader = ChangeReader(log_topic(broker.config), broker.store, *tables, from_apache=broker.last_stop.startswith("apache"))
+    reader = ChangeReader(
+        log_topic(broker.config),
+        broker.store,
+        broker.tables,
+        broker.offsets,
+        broker.deleted,
+        broker.metadata,
+        from_apache=broker.last_stop.startswith("apache"),
+    )
     nursery.start_soon(reader.run)
     return ManualRoles(broker, reader) if broker.failover is None else ElectedRoles(broker, broker.failover, reader, nursery)
 

@@ -117,7 +117,8 @@ class Broker(BrokerState):
 
     async def _open_and_serve(self) -> None:
         await find_own_ip(self)
-        drop_log, self.rounds.drops_log = self.rounds.drops_log, False
+        drop_log = self.rounds.drops_log
+        self.rounds.drops_log = False
         progress = ProgressLog(trio.current_time)
         opening = partial(open_store, self.host, store_config(self.config, self.store_host), drop_log=drop_log)
         try:

@@ -194,7 +194,8 @@ class BrokerState:
         self.tables.add(self.updates)
         self.users = self.tables.add(users.UserTable(config, partial(self.metadata.mark, users.PATH)))
         self.topics = self.tables.add(TopicTable(config, self.now_ms, self._topics_changed, self.clock_ms))
-        auto, made_max = config.auto_create_subscription_group, config.auto_create_subscription_group_max
+        auto = config.auto_create_subscription_group
+        made_max = config.auto_create_subscription_group_max
         changed = partial(self.metadata.mark, groups.PATH)
         self.groups = self.tables.add(GroupTable(auto, self.now_ms, changed, made_max=made_max, in_use=self._keeps_group))
         self.offsets: OffsetTable = self.tables.add(OffsetTable(self.now_ms, lambda: self.offset_writer.soon(), elects=config.elects))
@@ -202,7 +203,8 @@ class BrokerState:
         self.modes = self.tables.add(modes.ModeTable(partial(self.metadata.mark, modes.PATH)))
         self.divergences = self.tables.add(divergences.Divergences(partial(self.metadata.mark, divergences.PATH)))
         self.deleted = DeletedTopics(partial(self.metadata.mark, deletion.PATH))
-        self.groups.on_made, self.topics.on_made = self._group_made, self._topic_made
+        self.groups.on_made = self._group_made
+        self.topics.on_made = self._topic_made
         self.changes = Changes(self.tables, self.deleted, self.metadata)
         """What a change of a table waits for. A master replaces it for its round."""
         self.guard = Guard(self.host, config, self.users)
@@ -281,8 +283,17 @@ class BrokerState:
         features = self.features
         waiting = {one.waiting: one.needed_from for one in features if one.waiting}
         self.group_file = GroupFile(self.store)
-        parts = self.store, self.offsets, self.topics, self.group_file
-        self.log_start = LogStart(*parts, lambda: self.is_slave, features.copied_out, waiting, self.now_ms, elects=self.config.elects)
+        self.log_start = LogStart(
+            self.store,
+            self.offsets,
+            self.topics,
+            self.group_file,
+            lambda: self.is_slave,
+            features.copied_out,
+            waiting,
+            self.now_ms,
+            elects=self.config.elects,
+        )
         self.retention = TopicRetention(self, lambda: self.delay.working and not self.unsure(), self.note_hidden, self._deletions_shared)
         self.log_start.has_left = self.clients.has_left
         self.log_start.holders_below = self.retention.holders_below
@@ -314,23 +325,34 @@ class BrokerState:
         self.clock_keeper.begin_round(self.replication)
         if self.is_slave or self.config.elects or self.group_file.known.slaves:  # a master in a group reads them from its log
             self.locks = QueueLocks()
-        service, holders = self.store_service, rule or self.replication.replicas
+        service = self.store_service
+        holders = rule or self.replication.replicas
         frames = PendingBatch.frames if rule is None else partial(committed_frames, rule)
         self.acks = AckService(self.config, holders, service.flushed, service.request_flush, self.stats.stored, frames)
-        of_round = service, self.replication, self.acks, self.failover
-        self.admission = Admission(lambda: self.config, self.topics, self.not_sendable, *of_round)
-        of_log = self.store, self.deleted, self.transactions, self.acks, self.replication.can_vouch_for
-        self.stored_sends = StoredSends(*of_log, self.commit, self.rounds.stop, self.send_ok, self.config.broker_name)
-        parts = self.store, self.stats, self.topics, self.deleted, self.not_sendable, self._stamp
-        self.kernel_writer = KernelWriter(*parts) if kernel.compiled else None
+        self.admission = Admission(lambda: self.config, self.topics, self.not_sendable, service, self.replication, self.acks, self.failover)
+        self.stored_sends = StoredSends(
+            self.store,
+            self.deleted,
+            self.transactions,
+            self.acks,
+            self.replication.can_vouch_for,
+            self.commit,
+            self.rounds.stop,
+            self.send_ok,
+            self.config.broker_name,
+        )
+        self.kernel_writer: KernelWriter | None = None
+        if kernel.compiled:
+            self.kernel_writer = KernelWriter(self.store, self.stats, self.topics, self.deleted, self.not_sendable, self._stamp)
 
     def deletion_copy(self) -> DeletionCopy:
         return DeletionCopy(self.store, self.offsets, self.deleted, self.metadata, self.holds, self.stats, self.retention.hide)
 
     def master_parts(self) -> MasterParts:
         """What the `changes` of a master need in this round."""
-        tables = self.tables, self.deleted, self.metadata
-        return MasterParts(lambda: self.config, self.store_service, self.batcher, self.replication, *tables, self.locks)
+        return MasterParts(
+            lambda: self.config, self.store_service, self.batcher, self.replication, self.tables, self.deleted, self.metadata, self.locks
+        )
 
     def use_handlers(self, handlers: RoleHandlers) -> None:
         """Answer the next requests as `Role.handlers` says. The parts are attributes, because each request reads one."""
@@ -338,11 +360,20 @@ class BrokerState:
         self.accepts_sends = handlers.accepts_sends
 
     def _stamp(self) -> Stamp:
-        config, own = self.store.config, self.own_properties
+        config = self.store.config
+        own = self.own_properties
         fields = [(name.encode(), own[name].encode(), msgspec.json.encode(own[name])[1:-1]) for name in (TRACE_ON, MSG_REGION)]
-        of_records = config.store_host, self.properties_suffix, config.max_message_size, config.batch_bytes_max
         rare = (self.put_hooks.alone - {TRAN_MSG, *TIMERS}) | {name for feature in self.features for name in feature.private_properties}
-        return kernel.native.Stamp(*of_records, self.message_id_prefix.encode(), fields, VERSION, [name.encode() for name in rare])
+        return kernel.native.Stamp(
+            config.store_host,
+            self.properties_suffix,
+            config.max_message_size,
+            config.batch_bytes_max,
+            self.message_id_prefix.encode(),
+            fields,
+            VERSION,
+            [name.encode() for name in rare],
+        )
 
     # --- for handlers and services
 
@@ -422,10 +453,21 @@ class BrokerState:
         stored = encode_properties(draft.properties)
         if len(stored) > PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the message's properties have {len(stored)} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")
-        content = draft.topic, draft.queue_id, draft.body, stored, draft.flag, draft.sys_flag
-        born = self.now_ms() if draft.born_ms is None else draft.born_ms, draft.born_host or self.store.config.store_host
-        indexed = tags_code(draft.properties.get(TAGS)), index_keys(draft.properties)
-        put = self.store.append(*content, *born, draft.reconsume_times, *indexed, draft.prepared_offset, draft.again)
+        put = self.store.append(
+            draft.topic,
+            draft.queue_id,
+            draft.body,
+            properties=stored,
+            flag=draft.flag,
+            sys_flag=draft.sys_flag,
+            born_ms=self.now_ms() if draft.born_ms is None else draft.born_ms,
+            born_host=draft.born_host or self.store.config.store_host,
+            reconsume_times=draft.reconsume_times,
+            tags_code=tags_code(draft.properties.get(TAGS)),
+            keys=index_keys(draft.properties),
+            prepared_offset=draft.prepared_offset,
+            again=draft.again,
+        )
         if draft.again and LOST_SECTOR in stored:  # only Apache's broker accepts such a message
             self.store_service.durability.looks_torn_below = put.phy_offset + put.size
         self.stats.put(draft.topic, inner_count(draft.sys_flag, put.queue_offset, stored) or 1, put.size)
@@ -482,7 +524,8 @@ class BrokerState:
     def refuse(self, batch: PendingBatch, error: DiskFull) -> list[bytes]:
         """The error answers for a batch that was not stored."""
         self.disk_full.refused(error)
-        code, remark = ResponseCode.SERVICE_NOT_AVAILABLE, f"service not available now, nothing was stored: {error}"
+        code = ResponseCode.SERVICE_NOT_AVAILABLE
+        remark = f"service not available now, nothing was stored: {error}"
         self.stats.refused(batch.answers, (self.batcher.now() - batch.began) * 1000, code)
         return [encode_response(one.request, code, remark=remark) for one in batch.singly() if one.answer is not None]
 

@@ -50,7 +50,9 @@ def run_tool(arguments: list[str]) -> object:
 
 def _without_config_option(arguments: list[str]) -> tuple[str | None, list[str]]:
     """The file of `-c`, and the other words. So no command has to declare that option, and to pass it on."""
-    file, others, words = None, list[str](), iter(arguments)
+    file = None
+    others = list[str]()
+    words = iter(arguments)
     for word in words:
         name, has_value, value = word.partition("=")
         if name not in ("--config", "-c") or "--" in others:

@@ -37,7 +37,8 @@ def changes(sent: Any, arrived: Any, place: str = "$") -> Iterator[Change]:
     """Each difference, with its place."""
     if _equal(sent, arrived):
         return
-    ours, theirs = _fields_of(sent), _fields_of(arrived)
+    ours = _fields_of(sent)
+    theirs = _fields_of(arrived)
     if ours is not None and theirs is not None and isinstance(sent, type(arrived)):
         for name, value in ours.items():
             if name in theirs:

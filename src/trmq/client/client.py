@@ -210,7 +210,8 @@ class Client:
         outbox.raise_unseen()
 
     async def _close_producer(self, sender: Sender, outbox: Outbox) -> None:
-        producers, leave_by = self._instance.producers, trio.current_time() + self._drain_timeout
+        producers = self._instance.producers
+        leave_by = trio.current_time() + self._drain_timeout
         with trio.CancelScope(deadline=leave_by, shield=True):
             await outbox.close()
         with trio.CancelScope(deadline=leave_by, shield=True):

@@ -56,12 +56,16 @@ class Codec:
     def __init__(self, kind: Any, format: str, converter: cattrs.BaseConverter | None) -> None:
         if format not in FORMATS:
             raise ConfigError(f"codec={format!r}: give {' or '.join(map(repr, FORMATS))}")
-        self._kind, self._format, self.type_name = kind, format, name_of(kind)
+        self._kind = kind
+        self._format = format
+        self.type_name = name_of(kind)
         self._dump, self._load = FORMATS[format]
-        self._refused, self._warned = Harm.ALTERED if converter is None else Harm.GARBLED, False
+        self._refused = Harm.ALTERED if converter is None else Harm.GARBLED
+        self._warned = False
         converter = converter or _STANDARD
         try:
-            self._read, self._write = converter.get_structure_hook(kind), converter.get_unstructure_hook(kind)
+            self._read = converter.get_structure_hook(kind)
+            self._write = converter.get_unstructure_hook(kind)
         except cattrs.StructureHandlerNotFoundError as error:
             remedy = "use an attrs class, a dataclass or a Pydantic model, or pass as converter= a trmq.make_converter() with hooks for it"
             raise ConfigError(f"{name_of(error.type_)} cannot be part of a message: {remedy}") from None

@@ -59,7 +59,11 @@ class Topic(Generic[T]):
     ) -> None:
         if (problem := check_topic(name)) is not None:
             raise ConfigError(problem)
-        self._name, self._codec, self._client, self._instance, self._producer = name, codec, client, instance, producer
+        self._name = name
+        self._codec = codec
+        self._client = client
+        self._instance = instance
+        self._producer = producer
 
     @property
     def name(self) -> str:

@@ -50,7 +50,8 @@ class Tracing:
     """The tracer of one client."""
 
     def __init__(self, instance: Instance) -> None:
-        self._client_id, self._namespace = instance.client_id, instance.namespace
+        self._client_id = instance.client_id
+        self._namespace = instance.namespace
         self._tracer: trace.Tracer = trace.NoOpTracer()
 
     def use(self, provider: trace.TracerProvider | None) -> None:
@@ -87,7 +88,8 @@ def _number(properties: Mapping[str, str], name: str) -> int:
 
 def _about(message_id: str, properties: Mapping[str, str], born_ms: int) -> dict[str, Any]:
     """The attributes of one message."""
-    delay, after_ms = _number(properties, DELAY), _number(properties, TIMER_DELAY_MS)
+    delay = _number(properties, DELAY)
+    after_ms = _number(properties, TIMER_DELAY_MS)
     due_ms = (after_ms and born_ms + after_ms) or _number(properties, TIMER_DELIVER_MS) or _number(properties, TIMER_OUT_MS)
     kind = "delay" if delay or due_ms else "fifo" if SHARDING_KEY in properties else "normal"
     found = {
@@ -199,7 +201,8 @@ class TracedDelivery(Delivery):
         return other
 
     async def __aenter__(self) -> Self:
-        block, outer = ExitStack(), getattr(self, "_blocks", ())
+        block = ExitStack()
+        outer = getattr(self, "_blocks", ())
         if not outer:
             self._begin_span(block)
         self._blocks = (*outer, block)
@@ -212,14 +215,16 @@ class TracedDelivery(Delivery):
             "messaging.destination.partition.id": str(self.queue.queue_id),
             "messaging.rocketmq.consumption_model": "broadcasting" if consumer.options.broadcasting else "clustering",
         }
-        around, sent = trace.get_current_span(), trace.get_current_span(propagate.extract(self.properties))
+        around = trace.get_current_span()
+        sent = trace.get_current_span(propagate.extract(self.properties))
         related = [span.get_span_context() for span in (sent, around)] if sent.get_span_context().is_valid else []
         block.callback(context.detach, context.attach(propagate.extract(self.properties, context.get_current())))
         links = [trace.Link(each) for each in related if each.is_valid]
         block.enter_context(consumer.instance.feature(Tracing).span("process", self.topic, attributes, links))
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> bool:
-        blocks, self._blocks = self._blocks, self._blocks[:-1]
+        blocks = self._blocks
+        self._blocks = self._blocks[:-1]
         try:
             return await super().__aexit__(kind, error, traceback)
         finally:

@@ -40,7 +40,10 @@ class TimedCall:
     __slots__ = ("began", "blocks_loop", "ended", "work")
 
     def __init__(self, work: Work, began: float, ended: float = inf, *, blocks_loop: bool = False) -> None:
-        self.work, self.began, self.ended, self.blocks_loop = work, began, ended, blocks_loop
+        self.work = work
+        self.began = began
+        self.ended = ended
+        self.blocks_loop = blocks_loop
 
 
 class DiskMeter:
@@ -101,5 +104,6 @@ class DiskMeter:
 
     def has_slow_call(self, since: float, longer_s: float) -> bool:
         """Whether a running call, or the last noted one of a kind, is that long. It is cheap, so an idle broker can ask often."""
-        now, latest = self.clock(), [calls[-1] for calls in self._noted.values() if calls]
+        now = self.clock()
+        latest = [calls[-1] for calls in self._noted.values() if calls]
         return any(call.ended > since and min(now, call.ended) - call.began > longer_s for call in latest + self.running())

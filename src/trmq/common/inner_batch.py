@@ -70,8 +70,11 @@ class InnerBatch:
 
     def with_id(self, unique: str) -> list[int]:
         """The numbers of the messages with this UNIQ_KEY."""
-        pair, body, starts = f"{UNIQ_KEY}\x01{unique}".encode(), self.stored.body, self._starts
-        found, following = [], 0
+        pair = f"{UNIQ_KEY}\x01{unique}".encode()
+        body = self.stored.body
+        starts = self._starts
+        found = []
+        following = 0
         while following < len(starts) and (at := body.find(pair, starts[following])) >= 0:
             following = bisect_right(starts, at)
             if pair in self.part(following - 1)[2].split(b"\x02"):
@@ -80,15 +83,34 @@ class InnerBatch:
 
     def record(self, number: int) -> bytes:
         """One message as an ordinary record, which any client can read."""
-        stored, (flag, body, properties), (born_host, store_host) = self.stored, self.part(number), self._hosts
-        topic, offset, sys_flag = stored.topic.encode(), stored.queue_offset + number, stored.sys_flag & ~FLAGS
-        origin = stored.born_ms, born_host, stored.store_ms, store_host, stored.reconsume_times
-        return encode_record(topic, stored.queue_id, offset, stored.phy_offset, body, properties, flag, sys_flag, *origin)
+        stored = self.stored
+        flag, body, properties = self.part(number)
+        born_host, store_host = self._hosts
+        topic = stored.topic.encode()
+        offset = stored.queue_offset + number
+        sys_flag = stored.sys_flag & ~FLAGS
+        return encode_record(
+            topic,
+            stored.queue_id,
+            offset,
+            stored.phy_offset,
+            body,
+            properties,
+            flag,
+            sys_flag,
+            stored.born_ms,
+            born_host,
+            stored.store_ms,
+            store_host,
+            stored.reconsume_times,
+        )
 
 
 def _starts(body: bytes, count: int) -> list[int]:
     """Where each message begins. Empty unless the body is a batch of `count` messages."""
-    starts, at, end = [], 0, len(body)
+    starts = []
+    at = 0
+    end = len(body)
     for _ in range(count):
         if at + _PART.size > end:
             return []

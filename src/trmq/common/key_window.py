@@ -16,10 +16,15 @@ from typing import cast
 KEYS_MAX = 20_000_000
 ABSENT = -1
 REMOVED_AT_ONCE = 5_000
-FIELDS, VALUE, PREVIOUS = 3, 1, 2
-"""An entry has three 64-bit fields in the ring. The first is its hash."""
+
+# An entry has three 64-bit fields in the ring. The first is its hash.
+FIELDS = 3
+VALUE = 1
+PREVIOUS = 2
+
 _ENTRY = struct.Struct("3q")
-_ENTRY_BYTES, _put_entry = _ENTRY.size, _ENTRY.pack_into
+_ENTRY_BYTES = _ENTRY.size
+_put_entry = _ENTRY.pack_into
 
 
 def _column(length: int) -> memoryview:
@@ -35,7 +40,8 @@ class KeyWindow:
         self.size = size
         self.seconds = seconds
         self._mask = (1 << (5 * size - 1).bit_length()) - 1  # few slots are in use, so most searches read only the slot
-        self._slots, self._ring = _column(self._mask + 1), _column(FIELDS * size)
+        self._slots = _column(self._mask + 1)
+        self._ring = _column(FIELDS * size)
         self._bytes = cast("bytearray", self._ring.obj)
         self._oldest = self._next = 1  # an unused slot names entry 0
         """`add` saves time and does not move `_oldest`. So call `_first` before you read an entry."""
@@ -53,7 +59,9 @@ class KeyWindow:
 
     def find(self, hashed: int) -> int:
         """The value of the entry with this hash, or `ABSENT`."""
-        number, first, ring = self._slots[hashed & self._mask], self._first(), self._ring
+        number = self._slots[hashed & self._mask]
+        first = self._first()
+        ring = self._ring
         while number >= first:
             at = number % self.size * FIELDS
             if ring[at] == hashed:
@@ -74,13 +82,16 @@ class KeyWindow:
 
     def remove(self, hashed: int) -> None:
         """Take the entry with this hash out of its chain, if there is one. It still counts for the size."""
-        links, link, first = self._slots, hashed & self._mask, self._first()
+        links = self._slots
+        link = hashed & self._mask
+        first = self._first()
         while links[link] >= first:
             at = links[link] % self.size * FIELDS
             if self._ring[at] == hashed:
                 links[link] = self._ring[at + PREVIOUS]
                 return
-            links, link = self._ring, at + PREVIOUS
+            links = self._ring
+            link = at + PREVIOUS
 
     def take_back(self, value: int) -> bool:
         """Undo the newest entries while their values are `value` or more. Returns whether another call is needed."""

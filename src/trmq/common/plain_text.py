@@ -22,10 +22,17 @@ def printable(body: bytes) -> str:
     return "hex:" + body.hex() if text.startswith("hex:") else text
 
 
+def count_of(count: int, noun: str) -> str:
+    """A number with its noun: `1 message`, `1,200 messages`."""
+    return f"1 {noun}" if count == 1 else f"{count:,} {noun}s"
+
+
 def amount(count: float) -> str:
     """A readable size: `0 B`, `512 B`, `1.5 KiB`, `98.3 GiB`."""
-    value, units = float(count), iter(("KiB", "MiB", "GiB", "TiB", "PiB"))
+    value = float(count)
+    units = iter(("KiB", "MiB", "GiB", "TiB", "PiB"))
     unit = "B"
     while abs(value) >= 1024 and (larger := next(units, None)) is not None:
-        value, unit = value / 1024, larger
+        value = value / 1024
+        unit = larger
     return f"{value:.0f} B" if unit == "B" else f"{value:.1f} {unit}"

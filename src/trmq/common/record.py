@@ -44,7 +44,8 @@ STORE_TIME_END = BORN_HOST_AT + HOST_V6_SIZE + 8
 """Every record has its store time within this many bytes."""
 _LENGTH = {1: struct.Struct(">b").unpack_from, 2: struct.Struct(">h").unpack_from}
 _PREFIX = struct.Struct(">II")
-_BODY_AT, _V2_BYTE = HEAD_V4.size, MAGIC_V2 & 0xFF
+_BODY_AT = HEAD_V4.size
+_V2_BYTE = MAGIC_V2 & 0xFF
 _kind_and_body_size = struct.Struct(">7xB31xB44xI").unpack_from
 """The low bytes of magic and sysFlag, and bodyLen if both hosts are IPv4."""
 
@@ -80,7 +81,8 @@ def encode_record(
     prepared_offset: int = 0,
 ) -> bytes:
     """One record. Hosts are already encoded; sysFlag's address bits are set here from their sizes."""
-    born_v6, store_v6 = len(born_host) == HOST_V6_SIZE, len(store_host) == HOST_V6_SIZE
+    born_v6 = len(born_host) == HOST_V6_SIZE
+    store_v6 = len(store_host) == HOST_V6_SIZE
     sys_flag = with_host_bits(sys_flag, born_host, store_host)
     v2 = len(topic) > V1_TOPIC_BYTES_MAX
     size = record_size(len(body), len(topic), len(properties), len(born_host), len(store_host))
@@ -141,8 +143,10 @@ def decode_record(
     body = view[body_at : body_at + body_size].tobytes()
     if check_crc and zlib.crc32(body) & CRC_MASK != crc:
         raise CorruptRecord("the body does not match its CRC")
-    topic, properties = str(view[topic_at : topic_at + topic_size], "utf-8", "replace"), read_properties(view[properties_at:size])
-    born, stored = decode_host(born_host), decode_host(store_host)
+    topic = str(view[topic_at : topic_at + topic_size], "utf-8", "replace")
+    properties = read_properties(view[properties_at:size])
+    born = decode_host(born_host)
+    stored = decode_host(store_host)
     return StoredMessage(  # by position, which is faster
         topic, queue_id, queue_offset, phy, body, properties, flag, sys_flag, crc, born_ms, born, store_ms, stored, times, prepared, size
     )
@@ -175,7 +179,8 @@ def store_time(front: memoryview) -> int | None:
 
 def decode_records(data: bytes | memoryview) -> Iterator[StoredMessage]:
     """The concatenated records of a pull, query or view answer. Raises `CorruptRecord` at a bad one (Java drops the rest)."""
-    view, at = memoryview(data), 0
+    view = memoryview(data)
+    at = 0
     while at < len(view):
         message = decode_record(view, at)
         yield message

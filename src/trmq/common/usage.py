@@ -9,8 +9,10 @@ from typing import NamedTuple
 NEARLY_FULL = 0.8
 RELIEVED = 0.7
 """A limit that has warned must fall below this share before it warns again."""
-FULL_FIELD, NEARLY_FULL_FIELD = "trmqLimitsFull", "trmqLimitsNearlyFull"
-"""Keys of GET_BROKER_RUNTIME_INFO."""
+
+# Keys of GET_BROKER_RUNTIME_INFO.
+FULL_FIELD = "trmqLimitsFull"
+NEARLY_FULL_FIELD = "trmqLimitsNearlyFull"
 
 
 class Usage(NamedTuple):

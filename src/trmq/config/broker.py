@@ -268,7 +268,8 @@ class BrokerConfig(MachineConfig):
             return "enableDLegerCommitLog=true needs the whole log on every voter: set syncFromLastFile and asyncLearner to false"
         if not self.dleger_peers or not self.dleger_self_id:
             return "enableDLegerCommitLog=true needs dLegerPeers (n0-host:port;n1-host:port;n2-host:port) and dLegerSelfId (such as n0)"
-        me, port = self.dleger_self_id, self.ha_listen_port
+        me = self.dleger_self_id
+        port = self.ha_listen_port
         for key, peers in (("dLegerPeers", self.dleger_peers), ("standbyPeers", self.standby_peers)):
             if port and dict(f.peer_entries(peers)).get(me, "").endswith(f":{port}"):
                 return f"{key} gives {me} the port {port}, which a master needs for its slaves (haListenPort): use another, such as 40911"
@@ -294,10 +295,12 @@ class BrokerConfig(MachineConfig):
 
         The servers cannot raise it by themselves: a send that waits longer than its producer is stored after that producer's retry."""
         if self.enable_controller_mode:
-            key, value = "controllerHeartBeatTimeoutMills", self.controller_heartbeat_timeout_ms
+            key = "controllerHeartBeatTimeoutMills"
+            value = self.controller_heartbeat_timeout_ms
             noticed_ms = value
         else:
-            key, value = "voterElectionTimeoutMs", self.voter_election_timeout_ms
+            key = "voterElectionTimeoutMs"
+            value = self.voter_election_timeout_ms
             noticed_ms = 2 * value  # each voter adds a random wait
         needed_ms = min(noticed_ms + NEW_MASTER_MS, SEND_TIMEOUT_MS_MAX)
         if self.client_send_timeout_ms >= needed_ms:
@@ -310,7 +313,8 @@ class BrokerConfig(MachineConfig):
     @property
     def access_problem(self) -> str | None:
         """The error text if the keys of access control would protect less than they seem to (ref:features#A5), else None."""
-        first, inner = self.first_user, self.inner_credentials
+        first = self.first_user
+        inner = self.inner_credentials
         if not self.authentication_enabled:
             if self.authorization_enabled or self.signature_nonce_required or first is not None:
                 keys = "authorizationEnabled, signatureNonceRequired and initAuthenticationUser"
@@ -363,7 +367,8 @@ class BrokerConfig(MachineConfig):
 
     def resolved(self, host_name: str, ip: str) -> BrokerConfig:
         """Fill the empty keys from the machine: its `host_name`, and `ip`, its address as other machines see it."""
-        bind, own = self.bind_address.strip("[]"), self.broker_ip1
+        bind = self.bind_address.strip("[]")
+        own = self.broker_ip1
         if not bind:
             loopback, everywhere = ("::1", "::") if ":" in own else (LOOPBACK, "0.0.0.0")
             bind = everywhere if own and not is_loopback(own) else own if own.startswith("127.") else loopback

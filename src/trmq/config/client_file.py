@@ -14,7 +14,8 @@ from .properties import parse_properties, read_properties, with_home
 
 logger = logging.getLogger("trmq.client")
 
-VARIABLE, USUAL_NAME = "TRMQ_CONFIG", "trmq.conf"
+VARIABLE = "TRMQ_CONFIG"
+USUAL_NAME = "trmq.conf"
 
 
 def file_in_variable(environment: Mapping[str, str]) -> Path | None:

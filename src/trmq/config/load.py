@@ -101,7 +101,9 @@ def load_leniently(
     kind: type[Running], settings: Iterable[Setting], environment: Mapping[str, str], last: Iterable[Setting] = ()
 ) -> Loaded[Running]:
     """For Apache's scripts. Later `settings` override earlier ones; then come trmq's variables, and then `last`. Raises `ConfigError`."""
-    prefix, kept, ignored = "TRMQ_" if kind is BrokerConfig else "TRMQ_NAMESRV_", list[Setting](), list[str]()
+    prefix = "TRMQ_" if kind is BrokerConfig else "TRMQ_NAMESRV_"
+    kept = list[Setting]()
+    ignored = list[str]()
     variables: list[Setting] = [setting for setting in _from_environment(kind, environment, prefix) if setting.origin != APACHE_VARIABLE]
     for setting in (*settings, *variables, *last):
         if setting.key in keys.TUNING:
@@ -121,13 +123,14 @@ def load_broker(
     text: str = "", file: str = "broker.conf", *, environment: Mapping[str, str] | None = None, flags: Mapping[str, object] | None = None
 ) -> Loaded[BrokerConfig]:
     """The broker's configuration. `text` is the content of `file` (named in errors only). Raises `ConfigError`."""
-    loaded = _load(BrokerConfig, text, file, environment or {}, flags or {}, "TRMQ_")
+    loaded = _load(kind=BrokerConfig, text=text, file=file, environment=environment or {}, flags=flags or {}, prefix="TRMQ_")
     _check_broker(loaded)
     return loaded
 
 
 def _check_broker(loaded: Loaded[Any]) -> None:
-    config, origins = loaded.config, loaded.origins
+    config = loaded.config
+    origins = loaded.origins
     if not isinstance(config, BrokerConfig):
         return
     if config.role_problem is not None:
@@ -141,7 +144,7 @@ def load_namesrv(
     text: str = "", file: str = "namesrv.conf", *, environment: Mapping[str, str] | None = None, flags: Mapping[str, object] | None = None
 ) -> Loaded[NamesrvConfig]:
     """The name server's configuration; see `load_broker`."""
-    return _load(NamesrvConfig, text, file, environment or {}, flags or {}, "TRMQ_NAMESRV_")
+    return _load(kind=NamesrvConfig, text=text, file=file, environment=environment or {}, flags=flags or {}, prefix="TRMQ_NAMESRV_")
 
 
 def load_controller(
@@ -152,13 +155,13 @@ def load_controller(
     flags: Mapping[str, object] | None = None,
 ) -> Loaded[ControllerConfig]:
     """The controller's configuration; see `load_broker`. Its variables have a name server's prefix, because that can run a controller."""
-    return _load(ControllerConfig, text, file, environment or {}, flags or {}, "TRMQ_NAMESRV_")
+    return _load(kind=ControllerConfig, text=text, file=file, environment=environment or {}, flags=flags or {}, prefix="TRMQ_NAMESRV_")
 
 
 def load_tls(environment: Mapping[str, str]) -> TlsConfig:
     """The keys for TLS in a broker's environment variables, for the command line. Raises `ConfigError`."""
     own = tls_variables(environment)
-    return _load(BrokerConfig, "", "", own, {}, "TRMQ_").config if own else TlsConfig()
+    return _load(kind=BrokerConfig, text="", file="", environment=own, flags={}, prefix="TRMQ_").config if own else TlsConfig()
 
 
 def tls_variables(environment: Mapping[str, str]) -> dict[str, str]:
@@ -203,12 +206,14 @@ def _from_settings(kind: type[C], settings: list[Setting]) -> Loaded[C]:
     values: dict[str, Any] = {}
     origins = dict.fromkeys(attributes(kind), "default")
     unneeded: dict[str, None] = {}
-    problems, warnings = list[str](), list[str]()
+    problems = list[str]()
+    warnings = list[str]()
     for setting in settings:
         key = ALIASES.get(setting.key, setting.key)
         try:
             if (attribute := attributes(kind).get(key)) is not None:
-                values[attribute.name], origins[key] = read_value(attribute, setting), setting.origin
+                values[attribute.name] = read_value(attribute, setting)
+                origins[key] = setting.origin
                 warnings += _warnings(attribute, setting)
             elif key in _others(kind) or (key in _ANY_SERVER and (setting.in_file or _asks_nothing(setting))):
                 if key in keys.PROMISES:
@@ -301,7 +306,8 @@ def read_value(attribute: attrs.Attribute[Any], setting: Setting) -> Any:
     try:
         return read(attribute, setting.value.strip())
     except ValueError:
-        value, cause = shown(attribute, setting.value), pitfalls.in_value(setting.value)
+        value = shown(attribute, setting.value)
+        cause = pitfalls.in_value(setting.value)
         problem = f"{setting.origin}: {setting.key}={value!r} must be {attribute.metadata['expects']}"
         raise ConfigError(f"{problem}; {cause}" if cause else problem) from None
 

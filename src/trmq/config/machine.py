@@ -14,7 +14,10 @@ from . import fields as f
 from .access import FIRST_USER
 from .proxy import ProxyConfig
 
-NAMESRV_PORT, PROXY_PORT, GRPC_PORT, CONSOLE_PORT = 9876, 9900, 8081, 8080
+NAMESRV_PORT = 9876
+PROXY_PORT = 9900
+GRPC_PORT = 8081
+CONSOLE_PORT = 8080
 VOTE_PORT_STEP = 2
 """A voter's port is this far above listenPort, so that one range has all ports of a broker."""
 GROUPS_MAX = 64

@@ -50,7 +50,8 @@ def read_properties(path: Path) -> str:
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
-    pending, start = "", 0
+    pending = ""
+    start = 0
     for number, raw in enumerate(re.split(r"\r\n|\n|\r", text), 1):
         line = raw.lstrip(_BLANK)
         if not pending:

@@ -14,7 +14,8 @@ import attrs
 
 from trmq.errors import ConfigError
 
-GROUPS_MAX, SLAVES_MAX = len(ascii_lowercase), 9
+GROUPS_MAX = len(ascii_lowercase)
+SLAVES_MAX = 9
 Mode = Literal["manual", "controller", "raft"]
 SMALL = {"mappedFileSizeCommitLog": "67108864", "maxHashSlotNum": "500000", "maxIndexNum": "2000000"}
 """Small files that suit a laptop."""
@@ -61,7 +62,8 @@ class ClusterShape:
             role = {"enableControllerMode": "true", "controllerAddr": elections["controller"]}
         elif self.mode == "raft":
             peers = [f"n{one}-{elections[f'{group}-{one}']}" for one in range(1 + self.slaves + self.standbys)]
-            voters, standbys = ";".join(peers[: 1 + self.slaves]), ";".join(peers[1 + self.slaves :])
+            voters = ";".join(peers[: 1 + self.slaves])
+            standbys = ";".join(peers[1 + self.slaves :])
             role = {"enableDLegerCommitLog": "true", "dLegerPeers": voters, "dLegerSelfId": f"n{member}"}
             if standbys:
                 role["standbyPeers"] = standbys

@@ -112,7 +112,8 @@ def updated(loaded: Loaded[C], updates: Updates, path: str = PATH) -> tuple[Load
     elected = ("brokerRole", "brokerId") if isinstance(loaded.config, BrokerConfig) and loaded.config.elects else ()
     known = {key: update for key, update in updates.items() if key in loaded.origins and key not in elected}
     valid = {key: update for key, update in known.items() if in_effect(loaded, key, update)}
-    values, origins = {}, dict(loaded.origins)
+    values = {}
+    origins = dict(loaded.origins)
     for key, update in valid.items():
         attribute = attributes(type(loaded.config))[key]
         values[attribute.name] = read_value(attribute, Setting(key, update.value, f"{path} in the store"))

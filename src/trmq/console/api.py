@@ -136,7 +136,8 @@ class Api:
     async def _as_visitor(
         self, work: Callable[[Client, T], Awaitable[object]], kind: type[T], request: Request, lock: trio.Lock | None = None
     ) -> object:
-        asked, user = await _read(request, kind), self._logins.user(_token(request))
+        asked = await _read(request, kind)
+        user = self._logins.user(_token(request))
         if user is None and self._guarded():
             raise HTTPException(401, "the brokers have access control: log in as one of their users")
         async with lock or nullcontext(), self._clients, self._connect(credentials=user) as mq:
@@ -158,7 +159,8 @@ class Api:
 
     def _audit(self, request: Request, what: str) -> None:
         """The brokers log changes too, but they see only the console's address."""
-        user, browser = self._logins.user(_token(request)), request.client and request.client.host
+        user = self._logins.user(_token(request))
+        browser = request.client and request.client.host
         audit.info("user %r at %s confirms %.500s", user and user.access_key, browser, what)
 
     async def _changing(self, work: Callable[[Client, A], Awaitable[object]], kind: type[A], request: Request) -> object:
@@ -181,7 +183,8 @@ class Api:
         if await self._is_locked_out(request):
             return {"login_required": True, "user": None}
         user = self._logins.user(_token(request))
-        picture, switches = self._watcher.picture, self._switches
+        picture = self._watcher.picture
+        switches = self._switches
         rights = {"read_only": switches.read_only, "may_change": switches.refusal_to_change(picture.all_guarded) is None}
         return {"login_required": self._requires_login, "guarded": bool(picture.guarded), "user": user and user.access_key, **rights}
 

@@ -24,9 +24,12 @@ from trmq.message import MessageQueue
 
 from .fields import END_MS, PAGE, Moment, Offset, QueueId, Text, message_row
 
-SCAN_MAX, SCAN_S = 20_000, 5.0
-"""A filter that matches little ends its page after this many messages or seconds. The next page goes on from there."""
-READ_MAX, READ_S = 128, 3.0
+# A filter that matches little ends its page after this many messages or seconds. The next page goes on from there.
+SCAN_MAX = 20_000
+SCAN_S = 5.0
+
+READ_MAX = 128
+READ_S = 3.0
 Row = dict[str, Any]
 
 
@@ -59,10 +62,14 @@ async def browse(mq: Client, asked: Browse) -> dict[str, Any]:
     matches = matcher(Sql(asked.filter) if asked.sql and asked.filter.strip() else asked.filter)
     stats = await mq.admin.topic_stats(asked.topic)
     ends = [(one.queue.broker_name, one.queue.queue_id, one.max_offset) for one in stats]
-    wanted, rows, parts, scanned = _wanted(stats, asked), list[Row](), list[Part](), 0
+    wanted = _wanted(stats, asked)
+    rows = list[Row]()
+    parts = list[Part]()
+    scanned = 0
     if wanted:
         async with mq.reader(asked.topic) as reader:
-            readable, step = set(reader.queues()), max(1, PAGE // len(wanted))
+            readable = set(reader.queues())
+            step = max(1, PAGE // len(wanted))
             for one, offsets in wanted.items():
                 if one.queue in readable:
                     parts.append(Part(one.queue, await _in_time(reader, one, offsets, asked), one.last_update_ms, step))
@@ -86,7 +93,8 @@ def _wanted(stats: list[QueueStats], asked: Browse) -> dict[QueueStats, range]:
 async def _in_time(reader: Reader, stats: QueueStats, offsets: range, asked: Browse) -> range:
     if asked.page is not None:
         return offsets
-    start, stop = offsets.start, offsets.stop
+    start = offsets.start
+    stop = offsets.stop
     if asked.since_ms:
         start = max(start, await offset_since(reader, stats, asked.since_ms))
     if asked.until_ms < END_MS:
@@ -109,7 +117,9 @@ class Merge:
 
     async def page(self, parts: list[Part]) -> tuple[list[Row], int]:
         """The rows, and the number of messages that it has passed. These are taken out of the parts."""
-        rows, scanned, end = list[Row](), 0, trio.current_time() + SCAN_S
+        rows = list[Row]()
+        scanned = 0
+        end = trio.current_time() + SCAN_S
         heap = [(self._rank(part), index) for index, part in enumerate(parts) if part.left]
         heapq.heapify(heap)
         while heap and len(rows) < PAGE and scanned < SCAN_MAX and (not scanned or trio.current_time() < end):

@@ -27,8 +27,11 @@ class _Connection(TCPServer):
 
 
 async def serve_http(app: ASGIApp, listener: trio.SocketListener) -> None:
-    config, context, wrapped = Config(), WorkerContext(None), ASGIWrapper(cast(ASGIFramework, app))
-    config.errorlog, config.include_server_header = logger, False
+    config = Config()
+    context = WorkerContext(None)
+    wrapped = ASGIWrapper(cast(ASGIFramework, app))
+    config.errorlog = logger
+    config.include_server_header = False
 
     async def serve_one(stream: Any) -> None:
         try:

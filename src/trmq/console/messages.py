@@ -121,7 +121,8 @@ async def dead_letters(mq: Client, asked: Letters) -> object:
     left = await _unlisted(mq, asked)
     page = {queue: left[queue][-max(1, PAGE // len(left)) :] for queue in list(left)[:PAGE]}
     left |= {queue: left[queue][: -len(part)] for queue, part in page.items()}
-    rows, problem = [], None
+    rows = []
+    problem = None
     try:
         async for letter in mq.admin.dead_letters_of(asked.group, offsets=page):
             rows.append(message_row(letter) | {"origin_topic": letter.origin_topic, "reason": letter.reason})
@@ -146,11 +147,13 @@ async def _unlisted(mq: Client, asked: Letters) -> dict[MessageQueue, range]:
 
 async def resend(mq: Client, asked: Resend, dry_run: bool = False) -> object:
     """The outcome for each dead-letter id, also after an error."""
-    ids, offsets = [one.offset_message_id for one in asked.letters], dict[MessageQueue, range]()
+    ids = [one.offset_message_id for one in asked.letters]
+    offsets = dict[MessageQueue, range]()
     for one in sorted(asked.letters, key=lambda one: one.queue_offset):
         queue = MessageQueue(DLQ_PREFIX + asked.group, one.broker_name, one.queue_id)
         offsets[queue] = range(offsets[queue].start if queue in offsets else one.queue_offset, one.queue_offset + 1)
-    letters, done = mq.admin.dead_letters_of(asked.group, ids=ids, offsets=offsets), dict[str, object]()
+    letters = mq.admin.dead_letters_of(asked.group, ids=ids, offsets=offsets)
+    done = dict[str, object]()
     others = {"outcome": "unknown", "detail": "the time ran out: resend it again"}
     with trio.move_on_at(trio.current_effective_deadline() - ANSWER_S):
         try:

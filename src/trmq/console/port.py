@@ -8,7 +8,8 @@ from ipaddress import ip_address
 
 from trmq.errors import ConfigError
 
-LOOPBACK, DEFAULT_PORT = "127.0.0.1", 8080
+LOOPBACK = "127.0.0.1"
+DEFAULT_PORT = 8080
 
 
 def listen(bind: str, port: int | None) -> socket.socket:

@@ -9,7 +9,8 @@ POINTS_MAX = 720
 
 class Series:
     def __init__(self) -> None:
-        self._times, self._values = array("q"), array("d")
+        self._times = array("q")
+        self._values = array("d")
 
     def add(self, ms: int, value: float) -> None:
         self._times.append(ms)

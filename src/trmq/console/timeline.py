@@ -30,7 +30,8 @@ class Timeline:
         for group in groups:
             if not any(member["denied"] for member in group["members"]):
                 self._compare(self._groups.get(group["broker"]), group)
-        self._groups, self._name_servers = {group["broker"]: group for group in groups}, name_servers
+        self._groups = {group["broker"]: group for group in groups}
+        self._name_servers = name_servers
 
     def _compare(self, old: Group | None, new: Group) -> None:
         if old is not None:

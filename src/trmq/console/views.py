@@ -16,7 +16,10 @@ from trmq.survey.topics import queue_row, topic_row
 from .watcher import Watcher
 
 View = dict[str, Any]
-TREND_POINTS, LATEST_EVENTS, TOP_GROUPS, STUCK_SHOWN = 30, 7, 5, 3
+TREND_POINTS = 30
+LATEST_EVENTS = 7
+TOP_GROUPS = 5
+STUCK_SHOWN = 3
 TROUBLES = Cause.REFUSED, Cause.RETRY_STORM, Cause.TOO_SLOW
 """These need attention also in a group that is not stuck."""
 
@@ -68,7 +71,8 @@ def groups(watcher: Watcher) -> View:
 
 async def topic(watcher: Watcher, name: str) -> View:
     queues = [queue_row(one) | {"last_ms": one.last_update_ms} for one in await watcher.mq.admin.topic_stats(name)]
-    numbers, settings = await topic_row(watcher.mq, name), None
+    numbers = await topic_row(watcher.mq, name)
+    settings = None
     with suppress(TrmqError):
         settings = await topic_settings(watcher.mq, name)
     return {"queues": queues, "groups": _groups_of(numbers, _readers(watcher)), "numbers": numbers, "settings": settings}

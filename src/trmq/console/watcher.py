@@ -30,7 +30,9 @@ from .timeline import Timeline
 
 logger = logging.getLogger("trmq.console")
 
-BROKERS_S, TABLES_S, PAUSE_MAX_S = 2.0, 5.0, 60.0
+BROKERS_S = 2.0
+TABLES_S = 5.0
+PAUSE_MAX_S = 60.0
 REST = 10
 """After reading a table, the watcher rests this many times as long. So a large cluster is asked less often."""
 NO_BROKER_YET = "no broker has answered the console yet"
@@ -48,8 +50,10 @@ class Sampled:
 
 class Watcher:
     def __init__(self, mq: Client, wall_ms: Callable[[], int]) -> None:
-        self.mq, self._wall_ms = mq, wall_ms
-        self.picture, self.timeline = Picture(), Timeline()
+        self.mq = mq
+        self._wall_ms = wall_ms
+        self.picture = Picture()
+        self.timeline = Timeline()
         self.name_servers: dict[str, str] = {}
         """Address -> its error, empty if it answers."""
         self.topics: dict[str, dict[str, Any]] = {}
@@ -104,7 +108,8 @@ class Watcher:
             self.requires_login = await self._any_requires_login(reports)
         controllers = await ask_controllers(self.mq, [report.config for report in reports])
         unreached = await unreached_masters(servers, self._wall_ms()) if listed else {}
-        now, self.name_servers = self._wall_ms(), name_servers
+        now = self._wall_ms()
+        self.name_servers = name_servers
         groups = describe(reports, now, controllers, unreached, generations_of(known))
         for group in groups:
             main = {member["address"] for member in group["members"] if "standby" not in member}
@@ -163,7 +168,8 @@ class Watcher:
         return None
 
     def _record_lags(self) -> None:
-        now, kept = self._wall_ms(), self.groups[:HISTORIES_MAX]
+        now = self._wall_ms()
+        kept = self.groups[:HISTORIES_MAX]
         self.lags = {row["group"]: self.lags.get(row["group"]) or Series() for row in kept}
         for row in kept:
             if row["lag"] is not None:

@@ -22,8 +22,11 @@ from .elect import Elector
 from .liveness import Liveness
 from .state import BrokerGroup, Event, Member, State
 
-BROKERS_MAX, MEMBERS_MAX, TEXT_MAX = 4096, 32, 255
-"""All brokers, those of one group, and the bytes of a name or an address. So a snapshot fits one frame."""
+# All brokers, those of one group, and the bytes of a name or an address. So a snapshot fits one frame.
+BROKERS_MAX = 4096
+MEMBERS_MAX = 32
+TEXT_MAX = 255
+
 ID_MAX = 1 << 31
 UNKNOWN_STORE = "?"
 """The store of a broker that has claimed its former id, and has not registered yet."""
@@ -67,7 +70,9 @@ class Rules:
         return Decision(headers.GetNextBrokerIdResponse(id, request.cluster_name, request.broker_name))
 
     def apply_id(self, request: headers.ApplyBrokerId, now: float) -> Decision:
-        name, id, check_code = request.broker_name, request.applied_broker_id, request.register_check_code
+        name = request.broker_name
+        id = request.applied_broker_id
+        check_code = request.register_check_code
         group = self.state.groups.get(name) or BrokerGroup(name, request.cluster_name)
         if problem := _bad_names(group, request.cluster_name, check_code):
             return problem
@@ -93,16 +98,20 @@ class Rules:
     def register(self, request: headers.RegisterToController, now: float) -> Decision:
         """A broker registers once, at its start. So a master that registers has restarted, and may have lost the end of its log. It must
         not go on in its epoch: another member of the set takes over, if one is alive."""
-        name, id, address = request.broker_name, request.broker_id, request.broker_address
+        name = request.broker_name
+        id = request.broker_id
+        address = request.broker_address
         group = self.state.groups.get(name)
         if group is None or id not in group.members:
             return _unregistered(name, id)
         if problem := _bad_names(group, request.cluster_name, address, request.trmq_store or UNKNOWN_STORE):
             return problem
-        elector, old = self.elector(group, now), group.members[id]
+        elector = self.elector(group, now)
+        old = group.members[id]
         if old.address != address and (problem := _bad_move(elector, request)):
             return problem
-        has_master, new = elector.has_master, replace(old, address=address, store=request.trmq_store or old.store)
+        has_master = elector.has_master
+        new = replace(old, address=address, store=request.trmq_store or old.store)
         is_other_store = old.store not in ("", new.store)
         if group.master == id:
             if is_other_store:
@@ -115,14 +124,17 @@ class Rules:
         return Decision(headers.RegisterToControllerResponse(group.cluster, name, *master), set_of(group), self._event(group))
 
     def clean(self, request: headers.CleanBrokerData, now: float) -> Decision:
-        name, text, code = request.broker_name, request.broker_controller_ids_to_clean or "", Code.CONTROLLER_INVALID_CLEAN_BROKER_METADATA
+        name = request.broker_name
+        text = request.broker_controller_ids_to_clean or ""
+        code = Code.CONTROLLER_INVALID_CLEAN_BROKER_METADATA
         group = self.state.groups.get(name)
         if group is None:
             return refusal(code, f"the controller knows no broker group {name}")
         words = text[:TEXT_MAX].replace(";", " ").split()
         if len(text) > TEXT_MAX or not all(word.isdecimal() for word in words) or (text.strip() and not words):
             return refusal(code, "brokerControllerIdsToClean is not a list of ids: write it as 1;2")
-        elector, ids = self.elector(group, now), {int(word) for word in words} or set(group.members)
+        elector = self.elector(group, now)
+        ids = {int(word) for word in words} or set(group.members)
         living = sorted(id for id in ids & group.members.keys() if not elector.dead(id))
         if living and not request.is_clean_living_broker:
             return refusal(code, f"broker {living[0]} of {name} is still alive: stop it first, or set cleanLivingBroker")
@@ -137,7 +149,8 @@ class Rules:
     # --- the master and its set
 
     def elect(self, request: headers.ElectMaster, now: float) -> Decision:
-        name, id = request.broker_name, request.broker_id
+        name = request.broker_name
+        id = request.broker_id
         group = self.state.groups.get(name)
         if group is None or (id != -1 and id not in group.members):
             return _unregistered(name, id)
@@ -161,7 +174,8 @@ class Rules:
         return _elected(group)._replace(event=self._event(group))
 
     def alter(self, request: headers.AlterSyncStateSet, wanted: SyncStateSet, now: float) -> Decision:
-        name, ids = request.broker_name, set(wanted.sync_state_set)
+        name = request.broker_name
+        ids = set(wanted.sync_state_set)
         group = self.state.groups.get(name)
         if group is None:
             return refusal(Code.CONTROLLER_ALTER_SYNC_STATE_SET_FAILED, f"the controller knows no broker group {name}")
@@ -218,14 +232,17 @@ def _former_id(group: BrokerGroup, address: str | None) -> int | None:
 
 def _with_other_store(group: BrokerGroup, id: int, member: Member) -> BrokerGroup:
     """The set vouched for the former store. Its new epoch also fences a proposal that is under way."""
-    members, in_sync = group.members | {id: replace(member, replaced=True)}, tuple(one for one in group.in_sync if one != id)
+    members = group.members | {id: replace(member, replaced=True)}
+    in_sync = tuple(one for one in group.in_sync if one != id)
     return replace(group, members=members, in_sync=in_sync, set_epoch=group.set_epoch + 1)
 
 
 def _bad_move(elector: Elector, request: headers.RegisterToController) -> Decision | None:
     """A store at a new address may be a copy. A trmq broker gets the id only if it reports itself as rebooted from now on."""
-    id, group = request.broker_id, elector.group
-    address, if_copy = group.members[id].address, "if this store is a copy, run `trmq store forget STORE brokerIdentity`"
+    id = request.broker_id
+    group = elector.group
+    address = group.members[id].address
+    if_copy = "if this store is a copy, run `trmq store forget STORE brokerIdentity`"
     taken = f"the broker at {address} has the id {id} of {group.name}"
     if elector.alive(id):
         return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"{taken}: {if_copy}; if the broker has moved, stop the old one")

@@ -71,7 +71,8 @@ class Elector:
 
         A heartbeat shows that only if its sender knew that the group has no master. After an earlier one, it may have caught up.
         """
-        heard, group = self._heard(ids), self.group
+        heard = self._heard(ids)
+        group = self.group
         final = sum(group.master is None and one.known_epoch >= group.master_epoch for one in heard.values())
         if heard and max(1, final) < len(group.in_sync) and all(one.rebooted for one in heard.values()):
             return min(one.linked_at for one in heard.values()) + COMPARE_S if final == len(heard) else math.inf
@@ -85,7 +86,8 @@ class Elector:
         """Whether the master's word about this slave is about its present store. The connection of a wiped one may still seem open."""
         if not self.group.members[id].replaced:
             return True
-        slave, master = self._heard([id]).get(id), self.liveness.last(self.group, self.group.master or 0)
+        slave = self._heard([id]).get(id)
+        master = self.liveness.last(self.group, self.group.master or 0)
         return slave is not None and (slave.max_offset > 0 or (master is not None and not master.max_offset))
 
     def is_old_copy(self, id: int, end: int, rebooted: bool) -> bool:

@@ -66,11 +66,18 @@ class Liveness:
             return False
         timeout = max(0, beat.heartbeat_timeout_mills or 0) / 1000 or TIMEOUT_SECONDS
         priority = LAST_PRIORITY if beat.election_priority is None else beat.election_priority
-        heard = Heard(member, link, timeout, now + timeout, beat.epoch or 0, beat.max_offset or 0, priority)
-        heard.keeps_set, heard.has_room, heard.min_offset = bool(beat.trmq_keeps_set), beat.trmq_has_room, beat.trmq_min_offset
-        heard.rebooted, heard.all_ack = bool(beat.trmq_rebooted), bool(beat.trmq_all_ack)
-        heard.known_epoch, heard.confirm_offset = beat.trmq_known_epoch or 0, beat.confirm_offset or 0
-        heard.awaits, heard.was_member = beat.trmq_awaits or 0, bool(beat.trmq_was_member) or heard.max_offset > 0
+        heard = Heard(
+            member, link, timeout, expires=now + timeout, epoch=beat.epoch or 0, max_offset=beat.max_offset or 0, priority=priority
+        )
+        heard.keeps_set = bool(beat.trmq_keeps_set)
+        heard.has_room = beat.trmq_has_room
+        heard.min_offset = beat.trmq_min_offset
+        heard.rebooted = bool(beat.trmq_rebooted)
+        heard.all_ack = bool(beat.trmq_all_ack)
+        heard.known_epoch = beat.trmq_known_epoch or 0
+        heard.confirm_offset = beat.confirm_offset or 0
+        heard.awaits = beat.trmq_awaits or 0
+        heard.was_member = bool(beat.trmq_was_member) or heard.max_offset > 0
         before = self.last(group, beat.broker_id or 0)
         heard.linked_at = before.linked_at if before is not None and before.link is link else now
         self._heard.setdefault(group.name, {})[beat.broker_id or 0] = heard
@@ -80,7 +87,8 @@ class Liveness:
         """A connection with heartbeats of this group has closed."""
         for heard in self._heard.get(name, {}).values():
             if heard.link is link:
-                heard.link, heard.closed = None, True
+                heard.link = None
+                heard.closed = True
 
     def keep(self, name: str, group: BrokerGroup | None) -> None:
         """The group has changed: forget the brokers that have left it, have moved, or have another store."""
@@ -115,7 +123,8 @@ class Liveness:
 
     def deadline(self, group: BrokerGroup, id: int) -> float:
         """The time from which the broker is dead, unless a heartbeat comes."""
-        heard, since = self.last(group, id), max(self._since, self._expected.get(group.name, NEVER))
+        heard = self.last(group, id)
+        since = max(self._since, self._expected.get(group.name, NEVER))
         if heard is None:
             return since + max((other.timeout for other in self._heard.get(group.name, {}).values()), default=TIMEOUT_SECONDS)
         if heard.closed and heard.expires > since:  # recent enough for a new leader too: the old one may have died with the broker

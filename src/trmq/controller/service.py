@@ -138,7 +138,8 @@ class Controller(Service):
             await self.node.until(lambda: self.node.raft.settled)
 
     async def _listen(self, nursery: trio.Nursery) -> Address:
-        config, (ip, port) = self.config, self.group.addresses[self.group.me]
+        config = self.config
+        ip, port = self.group.addresses[self.group.me]
         limits = Limits.of(config)
         budget = self.budget or server_budget(self._host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
         service = self if self._users is None else OnlyUsers(self, self._users)
@@ -198,7 +199,9 @@ class Controller(Service):
     # --- requests that every controller answers
 
     def _heartbeat(self, conn: Connection, command: Command) -> bytes:
-        beat, now, liveness = command.header(BrokerHeartbeat), trio.current_time(), self._rules.liveness
+        beat = command.header(BrokerHeartbeat)
+        now = trio.current_time()
+        liveness = self._rules.liveness
         if beat.broker_id is None:
             return encode_response(command, ResponseCode.CONTROLLER_INVALID_REQUEST, remark="the heartbeat has no brokerId")
         if (group := self.state.groups.get(beat.broker_name)) is not None:
@@ -211,10 +214,18 @@ class Controller(Service):
         return encode_response(command, ResponseCode.SUCCESS)
 
     def _metadata(self, command: Command) -> bytes:
-        group, leader = self.node.peers.group, self.node.raft.election.leader
+        group = self.node.peers.group
+        leader = self.node.raft.election.leader
         address = group.address_text(leader) if leader is not None and leader in group.addresses else None
         awaited = ", ".join(self.node.raft.election.awaited) or None
-        header = headers.GetControllerMetadataResponse(group.name, leader, address, leader == group.me, group.metadata, awaited)
+        header = headers.GetControllerMetadataResponse(
+            group=group.name,
+            controller_leader_id=leader,
+            controller_leader_address=address,
+            is_leader=leader == group.me,
+            peers=group.metadata,
+            awaited=awaited,
+        )
         return encode_response(command, ResponseCode.SUCCESS, header)
 
     async def _update_config(self, command: Command) -> bytes:
@@ -228,7 +239,8 @@ class Controller(Service):
 
     def _register(self, request: headers.RegisterToController, now: float) -> Decision:
         """A broker that registers has restarted. Its last heartbeat may name records that it has lost, so it must not win with that."""
-        group, decision = self.state.groups.get(request.broker_name), self._rules.register(request, now)
+        group = self.state.groups.get(request.broker_name)
+        decision = self._rules.register(request, now)
         liveness = self._rules.liveness
         if not decision.code and group is not None and (last := liveness.last(group, request.broker_id)):
             liveness.closed(group.name, last.link)

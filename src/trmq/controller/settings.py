@@ -22,7 +22,9 @@ class Settings:
     """`config` is the current configuration. The file at `path` has its difference from the configured one."""
 
     def __init__(self, config: ControllerConfig, disk: Disk, path: str) -> None:
-        self.config, self._disk, self._path = config, disk, path
+        self.config = config
+        self._disk = disk
+        self._path = path
         self._configured = Loaded(config, {UPDATABLE: "default"}, ())
         self._changing = trio.Lock()
 

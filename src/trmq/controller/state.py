@@ -84,5 +84,6 @@ class State:
 
     def take_changes(self) -> dict[str, BrokerGroup | None]:
         """The groups that have changed since the last call, with their values at that call."""
-        changes, self._before = self._before, {}
+        changes = self._before
+        self._before = {}
         return changes

@@ -56,7 +56,9 @@ class MasterWatch:
 
     def on_change(self) -> None:
         """Raft has done a round of work."""
-        raft, state, liveness = self._node.raft, self._rules.state, self._rules.liveness
+        raft = self._node.raft
+        state = self._rules.state
+        liveness = self._rules.liveness
         term = raft.election.term if raft.leading else None
         if term != self._term:
             self._term = term
@@ -95,7 +97,8 @@ class MasterWatch:
 
     def _changed(self, before: BrokerGroup | None, group: BrokerGroup) -> None:
         before = before or BrokerGroup(group.name, group.cluster)
-        self.elections[group.master is not None] += group.master_epoch != before.master_epoch
+        if group.master_epoch != before.master_epoch:
+            self.elections[group.master is not None] += 1
         if group.master_epoch == before.master_epoch:
             if group.set_epoch != before.set_epoch:
                 log.info("%s has the SyncStateSet %s", group.name, list(group.in_sync))

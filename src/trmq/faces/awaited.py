@@ -31,7 +31,8 @@ STATELESS = ("encode", "decode")
 
 class Awaited(Proxy):
     def __init__(self, guest: Guest, target: Any) -> None:
-        self._guest, self._target = guest, target
+        self._guest = guest
+        self._target = target
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
@@ -49,7 +50,8 @@ class Iterated(Awaited):
         self._asking = asyncio.Lock()
         """Block while Trio is asked. No other task may overtake the message that is on its way."""
         self._turn = asyncio.Lock()
-        self._left, self._yield_at = 0, 0.0
+        self._left = 0
+        self._yield_at = 0.0
         self._decisions = Decisions(target, guest.soon)
 
     def __aiter__(self) -> Self:
@@ -140,7 +142,8 @@ class _Serving:
     async def _run_worker(self, work: Callable[..., Coroutine[Any, Any, None]], consumer: Consumer, handler: Method, *args: Any) -> None:
         if consumer not in self._served:
             self._served[consumer] = _Served(self._guest, consumer)
-        served, ended = self._served[consumer], trio.Event()
+        served = self._served[consumer]
+        ended = trio.Event()
 
         async def finish(answer: Awaitable[object]) -> object:
             cancelled_before = task.cancelling()  # a `TaskGroup` that failed in an earlier handler may have left its count
@@ -184,7 +187,8 @@ def _method(name: str, method: Method) -> Method:
         return wrap(self._guest, getattr(self._target, name)(*args, **options))
 
     async def call(self: Awaited, *args: Any, **options: Any) -> Any:
-        guest, begin = self._guest, partial(getattr(self._target, name), *args, **options)
+        guest = self._guest
+        begin = partial(getattr(self._target, name), *args, **options)
         if takes_handler:
             with until_closed():
                 return await guest.run(partial(_Serving(guest).around, begin))

@@ -22,7 +22,9 @@ from .trio_thread import FORKED, TrioThread
 
 class Blocking(Proxy):
     def __init__(self, thread: TrioThread, target: Any, block: Block | None = None) -> None:
-        self._thread, self._target, self._block = thread, target, block
+        self._thread = thread
+        self._target = target
+        self._block = block
         self._in_use = thread.in_use()
 
     def __getattr__(self, name: str) -> Any:
@@ -92,7 +94,9 @@ class BlockingDelivery(Proxy, Received):
     """A delivery. Its methods run in the caller's thread and do not wait for Trio's."""
 
     def __init__(self, thread: TrioThread, target: Delivery) -> None:
-        self._thread, self._target, self._in_use = thread, target, thread.in_use()
+        self._thread = thread
+        self._target = target
+        self._in_use = thread.in_use()
         if (loan := thread.loans.by_consumer.get(target.owner)) is not None:
             target.owner = loan.decisions
         Decisions.take_over(target, thread.soon)
@@ -138,13 +142,15 @@ def _decision(name: str, method: Method) -> Method:
 
 
 def _method(name: str, method: Method) -> Method:
-    waits, signature = inspect.iscoroutinefunction(method), inspect.signature(method)
+    waits = inspect.iscoroutinefunction(method)
+    signature = inspect.signature(method)
     takes_handler = "handler" in signature.parameters
     positional = [each for each, it in signature.parameters.items() if it.kind is it.POSITIONAL_OR_KEYWORD][1:]
     several_at = {at for at, each in enumerate(positional) if each in SEVERAL}
 
     def call(self: Blocking, *args: Any, **options: Any) -> Any:
-        thread, target = self._thread, self._target
+        thread = self._thread
+        target = self._target
         if name == "receive" and isinstance(self, Iterated) and (message := self._borrow()) is not None:
             return message
         function = getattr(target, name)

@@ -61,7 +61,9 @@ class Call:
             self.scope.cancel()
 
     def end(self, error: BaseException | None = None, receipt: Receipt | None = None) -> None:
-        self.error, self.receipt, self.done = error, receipt, True
+        self.error = error
+        self.receipt = receipt
+        self.done = True
         self.wake()
 
     def unwrap(self) -> Any:
@@ -103,7 +105,8 @@ class Workers:
             call.context.run(self.nursery.start_soon, self._work, [call])
 
     async def _work(self, first: list[Call]) -> None:
-        task, call = trio.lowlevel.current_task(), first.pop()
+        task = trio.lowlevel.current_task()
+        call = first.pop()
 
         def abort(_: object) -> trio.lowlevel.Abort:
             del self._idle[task]
@@ -164,10 +167,12 @@ class Block:
         """The caller's block ends with an error. An error of closing must not replace that one, so it is logged."""
         self.finished = False
         """The caller's block has run to its end. Only then may leaving commit a transaction."""
-        self._manager, self._workers = manager, workers
+        self._manager = manager
+        self._workers = workers
         self._call: Call | None = None
         self._entered = self._logged = False
-        self._settled, self.ended = trio.Event(), trio.Event()
+        self._settled = trio.Event()
+        self.ended = trio.Event()
 
     async def open(self) -> Any:
         self._call = Call(self._hold, self._end)
@@ -215,7 +220,8 @@ class Block:
         self.log_error()
 
     def raise_error(self) -> None:
-        error, self.error = self.error, None
+        error = self.error
+        self.error = None
         if error is not None and not (self.body_failed and self._logged):
             raise error
 

@@ -17,7 +17,8 @@ def at_exit(function: Callable[[], object]) -> Callable[[], None]:
 
 class _AtExit:
     def __init__(self, function: Callable[[], object]) -> None:
-        self._function, self._pid = function, os.getpid()
+        self._function = function
+        self._pid = os.getpid()
         self._cancel_finalizer: Callable[[], None] = lambda: None
         atexit.register(function)
         self._late = None if threading.main_thread().is_alive() else _after_atexit(function)

@@ -100,5 +100,6 @@ class Feed:
         self._senders.unpark()
 
     def _end(self, error: Exception | None = None) -> None:
-        self._complete, self._error = True, error
+        self._complete = True
+        self._error = error
         self._senders.unpark_all()

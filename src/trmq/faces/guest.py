@@ -118,9 +118,11 @@ class Guest:
     async def hold(self, manager: AbstractAsyncContextManager[Any]) -> AsyncIterator[Any]:
         """If the manager fails while the body runs, the body is cancelled and the error is raised, as in `asyncio.TaskGroup`."""
         self.check_loop()
-        block, body = Block(manager, self._workers), asyncio.current_task()
+        block = Block(manager, self._workers)
+        body = asyncio.current_task()
         assert body is not None
-        cancelled_before, failed = body.cancelling(), False
+        cancelled_before = body.cancelling()
+        failed = False
 
         def interrupt() -> None:
             nonlocal failed

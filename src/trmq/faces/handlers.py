@@ -25,7 +25,9 @@ class InThreads:
     """One `serve`. `wrap(message)` makes the proxy that the handler gets."""
 
     def __init__(self, thread: TrioThread, handler: Callable[..., object], wrap: Callable[[Delivery], object]) -> None:
-        self._thread, self._handler, self._wrap = thread, handler, wrap
+        self._thread = thread
+        self._handler = handler
+        self._wrap = wrap
         self._drain_timeout = 0.0
         """The consumer's. It is known when the first worker starts."""
         if not callable(handler) or inspect.iscoroutinefunction(handler):
@@ -87,8 +89,11 @@ class _Run:
 
     def __init__(self, thread: TrioThread, consumer: Consumer, loan: Loan, first: Delivery) -> None:
         self.current = first
-        self.raise_errors, self.opened_in = consumer.raise_errors, consumer.opened_in
-        self._thread, self._consumer, self._loan = thread, consumer, loan
+        self.raise_errors = consumer.raise_errors
+        self.opened_in = consumer.opened_in
+        self._thread = thread
+        self._consumer = consumer
+        self._loan = loan
         self._begun = self._ended = False
 
     def work(self, work: Callable[..., Coroutine[Any, Any, None]], handler: object) -> None:

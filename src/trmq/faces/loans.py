@@ -30,7 +30,8 @@ class Loan:
     """
 
     def __init__(self, consumer: Consumer, soon: Callable[..., object], tell: Callable[..., object]) -> None:
-        self._ready, self._tell = consumer.ready, tell
+        self._ready = consumer.ready
+        self._tell = tell
         self._lent: deque[Delivery] = deque()
         self._count = 0
         self._acks: deque[tuple[Callable[..., object], tuple[object, ...]]] = deque()
@@ -74,7 +75,9 @@ class Loans(trio.abc.Instrument):
 
     def __init__(self, soon: Callable[..., object], tell: Callable[..., object], install: Callable[[Loans], object]) -> None:
         self.by_consumer: dict[Any, Loan] = {}
-        self._soon, self._tell, self._install = soon, tell, install
+        self._soon = soon
+        self._tell = tell
+        self._install = install
 
     def of(self, consumer: Any) -> Loan | None:
         """None if a message needs work before it is handed out: an orderly queue, a window of duplicates, or `decode`."""

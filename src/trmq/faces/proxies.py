@@ -82,7 +82,9 @@ class Decisions:
     __slots__ = ("_for_acks", "_owner", "_soon")
 
     def __init__(self, owner: DeliveryOwner, soon: Callable[..., object], for_acks: Callable[..., object] | None = None) -> None:
-        self._owner, self._soon, self._for_acks = owner, soon, for_acks or soon
+        self._owner = owner
+        self._soon = soon
+        self._for_acks = for_acks or soon
 
     @classmethod
     def take_over(cls, message: Delivery, soon: Callable[..., object]) -> Decisions:

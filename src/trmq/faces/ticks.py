@@ -71,7 +71,8 @@ class Ticks:
         if self.watched is None:
             return None
         self._runner.guest_tick_scheduled = True
-        library, sniffio.thread_local.name = sniffio.thread_local.name, "trio"
+        library = sniffio.thread_local.name
+        sniffio.thread_local.name = "trio"
         try:
             for number in range(ROUNDS):
                 timeout = self._send(self._poll(0) if polls and not number else ())
@@ -90,7 +91,8 @@ class Ticks:
         if at < self._timer_at - TIMER_S:  # an earlier timer stays: a needless turn is cheaper than a new timer for each request
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer, self._timer_at = self._loop.call_later(max(timeout, TIMER_S), self._timer_tick, context=self._context), at
+            self._timer = self._loop.call_later(max(timeout, TIMER_S), self._timer_tick, context=self._context)
+            self._timer_at = at
         return None
 
     def _end(self, outcome: object) -> None:

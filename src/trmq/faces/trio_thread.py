@@ -45,7 +45,8 @@ class Gate:
     def __init__(self) -> None:
         lock = threading.Lock()
         lock.acquire()
-        self.wait, self.open = lock.acquire, lock.release
+        self.wait = lock.acquire
+        self.open = lock.release
 
 
 def start_trio(main: Callable[[Gate], Awaitable[None]]) -> Callable[[], int]:
@@ -53,7 +54,10 @@ def start_trio(main: Callable[[Gate], Awaitable[None]]) -> Callable[[], int]:
 
     Returns a function that waits for the thread's end and for its log records. That returns the number of records that are held up.
     """
-    ready, started, failures, log = Gate(), False, [], LogRelay()
+    ready = Gate()
+    started = False
+    failures = []
+    log = LogRelay()
 
     async def relayed() -> None:
         with log.relaying():
@@ -115,7 +119,8 @@ class TrioThread:
         self.in_use = weakref.ref(in_use, self._dropped)
 
     async def _main(self, ready: Gate) -> None:
-        self._token, self._ident = trio.lowlevel.current_trio_token(), threading.get_ident()
+        self._token = trio.lowlevel.current_trio_token()
+        self._ident = threading.get_ident()
         async with trio.open_nursery() as nursery:
             self._workers = Workers(nursery)
             self.root = Block(self._client(), self._workers)
@@ -150,7 +155,8 @@ class TrioThread:
         for block in some:
             await block.close()
             self.loose.pop(block, None)
-            error, block.error = block.error, None
+            error = block.error
+            block.error = None
             if error is not None:
                 errors.append(error)
         return errors
@@ -305,7 +311,8 @@ class TrioThread:
         if lock is None or not _interrupts_a_post():
             yield
             return
-        relocked, released = trio.Event(), False
+        relocked = trio.Event()
+        released = False
         try:
             self._relocked.append(relocked)
             if not self.root.ended.is_set():  # else Trio's thread may be past its wait
@@ -339,7 +346,9 @@ class TrioThread:
             self._workers.nursery.cancel_scope.cancel()
             self._not_at_exit()
 
-        self.root.body_failed, self.root.on_end = True, end  # nobody could catch an error, so it is logged
+        # nobody could catch an error, so it is logged
+        self.root.body_failed = True
+        self.root.on_end = end
         self.root.leave.set()
 
     # --- handlers
@@ -349,7 +358,8 @@ class TrioThread:
     ) -> object:
         """Run a handler in a thread. Nothing can stop a thread, so after a cancellation it has `drain_timeout` seconds to finish."""
         outcomes: list[Outcome[object]] = []
-        ended, context = trio.Event(), copy_context()
+        ended = trio.Event()
+        context = copy_context()
         context.run(_handling.set, self)
 
         def work() -> None:

@@ -62,7 +62,10 @@ class Access:
     """`own` gives the address of the broker in this process."""
 
     def __init__(self, config: BrokerConfig, instance: Instance, tasks: Tasks, own: Callable[[], str] | None) -> None:
-        self._config, self._instance, self._tasks, self._own = config, instance, tasks, own
+        self._config = config
+        self._instance = instance
+        self._tasks = tasks
+        self._own = own
         self._known: dict[tuple[str, str], User | None] = {}
         self._known_until = -math.inf
         self._checks = SignatureChecks()
@@ -80,12 +83,15 @@ class Access:
 
     async def own_problem(self) -> str:
         """Why the brokers do not accept this proxy, or "". Raises `TrmqError` if none answers."""
-        remoting, user = self._instance.remoting, self._instance.remoting.credentials
+        remoting = self._instance.remoting
+        user = self._instance.remoting.credentials
         brokers = await self._listed()
         if user is None:  # the brokers would count and log a refused request
             _, told = await ask_first(brokers, lambda at: remoting.request(at, RequestCode.TRMQ_NONCE), head_start=SOON)
             return NOT_ACCEPTED if told.ext.get(NONCE) else ""
-        code, fields = RequestCode.UNREGISTER_CLIENT, {"clientID": "proxy"}  # each user may send it, and without a group it does nothing
+        # each user may send it, and without a group it does nothing
+        code = RequestCode.UNREGISTER_CLIENT
+        fields = {"clientID": "proxy"}
         try:
             await self._first_answer(brokers, code, fields)
         except RemoteRefused as error:
@@ -97,7 +103,8 @@ class Access:
         if not self.authenticates:
             return ANYONE
         if (now := trio.current_time()) > self._known_until:
-            self._known, self._known_until = {}, now + KEPT_S
+            self._known = {}
+            self._known_until = now + KEPT_S
         user = self._known.get(_signed(call))
         if user is not None and call.channel.needs_user:
             call.channel.keep_place()
@@ -197,7 +204,8 @@ class Access:
         async with self._listing:
             if trio.current_time() < self._listed_until and not self._has_fenced():
                 return
-            self._listed_until, self._moves_seen = trio.current_time() + KEPT_S, self._instance.table.moves
+            self._listed_until = trio.current_time() + KEPT_S
+            self._moves_seen = self._instance.table.moves
             with trio.move_on_after(SOON), suppress(TrmqError):
                 self._take((await names.roster(with_entries=False)).groups.values())
             self._drop_fenced()
@@ -207,7 +215,8 @@ class Access:
 
     def _drop_fenced(self) -> None:
         if self._has_fenced():
-            self._brokers, self._generations = [], {}
+            self._brokers = []
+            self._generations = {}
 
     def _take(self, groups: Collection[BrokerData]) -> None:
         """Keep the brokers of the proxy's cluster, the masters first. A stale or restarted name server may list none."""
@@ -218,7 +227,8 @@ class Access:
             self._generations = {group.broker_name: group.generation for group in own if group.broker_addrs}
 
     async def _listed(self) -> list[str]:
-        cluster, (groups, _) = self._config.broker_cluster_name, await self._instance.name_servers.groups()
+        cluster = self._config.broker_cluster_name
+        groups, _ = await self._instance.name_servers.groups()
         self._take(groups.values())
         self._drop_fenced()
         if not self._brokers:

@@ -42,8 +42,10 @@ from .receipts import TransactionId
 from .schema import Code
 from .status import OK
 
-STACK_S, DIRECT_S = 3.0, 9.0
-"""How long a client may take for its stack, and for a message. A broker waits 10 s for either."""
+# How long a client may take for its stack, and for a message. A broker waits 10 s for either.
+STACK_S = 3.0
+DIRECT_S = 9.0
+
 QUESTIONS_MAX = 16
 """Those that wait for one client."""
 NO_STREAM = "the gRPC client has no Telemetry stream now: try again later"
@@ -81,7 +83,8 @@ class BrokerRequests:
         """As in the client's settings."""
         self.lite_parent = ""
         """The parent topic of the client's lite topics."""
-        self._session, self._began_ms = session, session.shared.instance.host.wall_ms()
+        self._session = session
+        self._began_ms = session.shared.instance.host.wall_ms()
         self._questions: dict[str, Question] = {}  # by nonce
         self._nonces = map(str, count())
 
@@ -162,7 +165,8 @@ class BrokerRequests:
             return encode_response(command, ResponseCode.SYSTEM_ERROR, {ASK_ANOTHER: "true"}, remark=NO_STREAM)
         if not (found := decode_received(command.body, broker, Received)):
             raise RemoteProtocolError("the request has no message: send one in its body", ResponseCode.SYSTEM_ERROR)
-        asked, began = pb.TelemetryCommand(status=OK), trio.current_time()
+        asked = pb.TelemetryCommand(status=OK)
+        began = trio.current_time()
         asked.verify_message_command.nonce = nonce = next(self._nonces)
         yield from self._fill(asked.verify_message_command.message, found[0], found[0].full_topic, telemetry, "Sub")
         if (answer := (yield from self._ask(telemetry, asked, nonce, DIRECT_S))) is None:

@@ -17,7 +17,8 @@ if TYPE_CHECKING:
 
     Int64: TypeAlias = int
 else:
-    Proto, Int64 = object, type("Int64", (int,), {})
+    Proto = object
+    Int64 = type("Int64", (int,), {})
 
 __all__ = ["Int64", "Proto", "field", "message"]
 
@@ -51,10 +52,12 @@ def _describe(file: FileDescriptorProto, owner: DescriptorProto, name: str, numb
         entry = owner.nested_type.add(name=f"{name.title().replace('_', '')}Entry", options={"map_entry": True})
         _describe(file, entry, "key", 1, get_args(kind)[0])
         _describe(file, entry, "value", 2, get_args(kind)[1])
-        one.type, one.type_name = Field.TYPE_MESSAGE, entry.name
+        one.type = Field.TYPE_MESSAGE
+        one.type_name = entry.name
     elif (item := get_args(kind)[0] if container else kind) in _SCALARS:
         one.type = Field.Type.Value(f"TYPE_{_SCALARS[item]}")
     else:
-        one.type, one.type_name = Field.TYPE_MESSAGE, item.__name__
+        one.type = Field.TYPE_MESSAGE
+        one.type_name = item.__name__
         if item.__name__ not in file.dependency:
             file.dependency.append(item.__name__)

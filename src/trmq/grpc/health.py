@@ -40,7 +40,8 @@ class HealthCheckResponse(Proto):
 class Health:
     def __init__(self, instance: Instance, stop: trio.Event) -> None:
         self.methods = {CHECK: Method(self._check, REQUEST_BYTES_MAX)}
-        self._instance, self._stop = instance, stop
+        self._instance = instance
+        self._stop = stop
         self._no_name_server = "no name server has answered yet"
         self.refusal = ""
         """Why the brokers have not accepted the proxy's user since its start."""

@@ -34,17 +34,25 @@ log = logging.getLogger("trmq.grpc")
 
 STREAMS_MAX = 2048
 """Of one connection. A client queues further calls."""
-READ_BYTES, ANSWER_ROUNDS = 48 << 10, 3
-"""After a large read with requests, the next one waits for these rounds of the event loop. A broker in this process commits in them. So the
-client works on those responses during the next read. Else all its calls would travel together, and each side would wait for the other."""
+
+# After a large read with requests, the next one waits for these rounds of the event loop. A broker in this process commits in them. So the
+# client works on those responses during the next read. Else all its calls would travel together, and each side would wait for the other.
+READ_BYTES = 48 << 10
+ANSWER_ROUNDS = 3
+
 WINDOW_BYTES = 16 << 20
 """A connection is not read while its unanswered requests have more than this."""
-PING_GAP_S, PING_AHEAD_S = 0.05, 2.0
-"""A ping costs a write and a read on both sides. So the watched responses of `PING_GAP_S` share one, unless it would then leave less than
-`PING_AHEAD_S` before the deadline of one of them. The gap is short: a response may count as lost if its connection ends before the
-ping."""
-PING_BYTES, PING_ACK_HEAD = 17, bytes([0, 0, 8, 6, 1, 0, 0, 0, 0])
-"""The frame that answers a ping. Source: RFC 9113, 6.7."""
+
+# A ping costs a write and a read on both sides. So the watched responses of `PING_GAP_S` share one, unless it would then leave less than
+# `PING_AHEAD_S` before the deadline of one of them. The gap is short: a response may count as lost if its connection ends before the ping.
+PING_GAP_S = 0.05
+PING_AHEAD_S = 2.0
+
+
+# The frame that answers a ping. Source: RFC 9113, 6.7.
+PING_BYTES = 17
+PING_ACK_HEAD = bytes([0, 0, 8, 6, 1, 0, 0, 0, 0])
+
 CALL_BYTES = 1024
 """The memory of a call, without the texts of its headers."""
 _OPTIONS = ngh2.Configuration(stream_reset_rate_limit=(4 * STREAMS_MAX, STREAMS_MAX))
@@ -158,7 +166,8 @@ class Channel:
     def __init__(
         self, host: Host, methods: Mapping[bytes, Method], budget: Budget[Any], stream: trio.abc.Stream, local: Address, peer: Address
     ) -> None:
-        self.local, self.peer = local, peer
+        self.local = local
+        self.peer = peer
         self.closed = self._spoke = self._multiplexed = self._stopping = self._refuses_calls = False
         self.needs_user = False
         """While this is set, a new connection may replace this one at the limit of connections."""
@@ -168,18 +177,32 @@ class Channel:
         """Those in work. The service calls `finished` for each message that it took."""
         self.watched: dict[int, Watch] = {}
         """By stream, until its response has left."""
-        self._unpinged, self._pinged = deque[Watch](maxlen=STREAMS_MAX), list[Watch]()
-        self._ping_at, self._pings_later = -math.inf, False
-        """When the next ping for watched responses is due, and whether a task waits for that time."""
-        self._ping_ack, self._ping_ack_at, self._acks_later = b"", -math.inf, False
-        """The answer to the peer's ping that waits for the next write, when it must leave alone, and whether a task waits for that time."""
-        self._host, self._stream, self._methods, self._budget = host, stream, methods, budget
+        self._unpinged = deque[Watch](maxlen=STREAMS_MAX)
+        self._pinged = list[Watch]()
+
+        # When the next ping for watched responses is due, and whether a task waits for that time.
+        self._ping_at = -math.inf
+        self._pings_later = False
+
+        # The answer to the peer's ping that waits for the next write, when it must leave alone, and whether a task waits for that time.
+        self._ping_ack = b""
+        self._ping_ack_at = -math.inf
+        self._acks_later = False
+
+        self._host = host
+        self._stream = stream
+        self._methods = methods
+        self._budget = budget
         self._h2 = ngh2.Connection(ngh2.Role.SERVER, _OPTIONS)
         self._read_headers = kernel.native.HeaderReader(METADATA).read if kernel.compiled else read_headers
         self._calls: dict[int, Call] = {}
         self._arrived: dict[Callable[[Requests], None], Requests] = defaultdict(list)
-        self._call_bytes, self._counted, self._blocked = 0, False, False
-        self._to_write, self._room, self._scope = Signal(), Broadcast(), trio.CancelScope()
+        self._call_bytes = 0
+        self._counted = False
+        self._blocked = False
+        self._to_write = Signal()
+        self._room = Broadcast()
+        self._scope = trio.CancelScope()
         self._is_reading = False
         """The reader is taking the events of a read. It sees to the write of what they queue."""
         self._unsent: Buffer = b""
@@ -284,7 +307,8 @@ class Channel:
 
     async def _read(self) -> None:
         while data := await self._stream.receive_some(READ_BYTES):
-            previous_read_at, before = self.now, self.requests
+            previous_read_at = self.now
+            before = self.requests
             self.now = trio.current_time()
             self._h2.receive_data(data)
             self._is_reading = True
@@ -318,7 +342,8 @@ class Channel:
                     if watch[0] < self._ping_at + PING_AHEAD_S:
                         self._ping_at = -math.inf
             elif type(event) is ngh2.PingAcknowledged:
-                pinged, self._pinged = self._pinged, []
+                pinged = self._pinged
+                self._pinged = []
                 for deadline, then in pinged:
                     if self.now < deadline:
                         then()
@@ -331,7 +356,8 @@ class Channel:
         if self._unpinged and not self._pinged and (not self._pings_later or self.now >= self._ping_at):
             self._ping_when_due()
         if self._arrived:
-            arrived, self._arrived = self._arrived, defaultdict(list)
+            arrived = self._arrived
+            self._arrived = defaultdict(list)
             for take, requests in arrived.items():
                 take(requests)
 
@@ -362,8 +388,11 @@ class Channel:
         if call.begun is not None:
             self._call_bytes -= len(call.begun)
             call.begun += data
-            data, call.begun = call.begun, None
-        method, at, length = call.method, 0, len(data)
+            data = call.begun
+            call.begun = None
+        method = call.method
+        at = 0
+        length = len(data)
         while length - at >= 5 and call.open:
             compressed, size = _PREFIX.unpack_from(data, at)
             end = at + 5 + size
@@ -378,7 +407,8 @@ class Channel:
             elif end > length:
                 break
             else:
-                call.taken, at = True, end
+                call.taken = True
+                at = end
                 self.requests += 1
                 self.request_bytes += size
                 request = data[end - size : end]
@@ -414,7 +444,8 @@ class Channel:
     def _drop(self, call: Call) -> None:
         del self._calls[call.number]
         self._call_bytes -= call.size if call.begun is None else call.size + len(call.begun)
-        call.open, call.begun = False, None
+        call.open = False
+        call.begun = None
         if call.on_end is not None:
             call.on_end(call)
 
@@ -444,7 +475,8 @@ class Channel:
         for (call, request), response in zip(calls, responses, strict=True):
             size += len(request)
             if call.open:
-                h2, number = self._h2, call.number
+                h2 = self._h2
+                number = call.number
                 try:
                     h2.send_response(number, _HEAD)
                     h2.send_data(number, response)
@@ -500,7 +532,8 @@ class Channel:
 
     def _hold_ping_ack(self, frame: bytes) -> None:
         """Java and Go send a ping after each response, to measure the bandwidth. Its answer can share the next response's write."""
-        self._ping_ack, self._ping_ack_at = frame, self.now + PING_GAP_S
+        self._ping_ack_at = self.now + PING_GAP_S
+        self._ping_ack = frame
         if not self._acks_later:
             self._acks_later = True
             self._nursery.start_soon(self._ack_later)
@@ -518,7 +551,9 @@ class Channel:
             await self._to_write.wait()
             if self._blocked:
                 await self._stream.send_all(self._unsent)
-                self._blocked, self._unsent, self.now = False, b"", trio.current_time()
+                self._blocked = False
+                self._unsent = b""
+                self.now = trio.current_time()
                 self._room.notify_all()
                 self._budget.renew(self)
                 self._take_events()
@@ -540,10 +575,12 @@ class Channel:
         self._account()
 
     def _send(self, data: bytes) -> None:
-        data, self._ping_ack = self._ping_ack + data, b""
+        data = self._ping_ack + data
+        self._ping_ack = b""
         sent = self._host.send_now(self._stream, data)
         if sent < len(data):
-            self._blocked, self._unsent = True, memoryview(data)[sent:]
+            self._blocked = True
+            self._unsent = memoryview(data)[sent:]
         else:
             self._budget.renew(self)
         if self._blocked or len(data) >= CHUNK_BYTES:

@@ -184,7 +184,8 @@ class Keeper:
     async def _confirmations(self) -> list[Flow[None]]:
         """Take the queued receives, and return a flow for each request that they need. The flows are not started yet."""
         ready: dict[tuple[str, str], list[PushReceive]] = defaultdict(list)
-        receives, self._unreported = self._unreported, {}
+        receives = self._unreported
+        self._unreported = {}
         async for receive in paced(receives):
             # The client repeats a receive whose response it did not get, although a balancer may have answered the ping for it. Then
             # only an earlier confirmation needs a request, to withdraw it.

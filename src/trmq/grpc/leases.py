@@ -227,7 +227,14 @@ class Leases:
         """With `strict`, the broker refuses a simple consumer's ack after the invisible time, as Apache's proxy does."""
         group = lease.group
         handle, _, lite_topic = lease.receipt
-        fields = AckMessage(group, real_topic(lease.topic, group, handle.flag), handle.queue_id, str(handle), handle.offset, lite_topic)
+        fields = AckMessage(
+            consumer_group=group,
+            topic=real_topic(lease.topic, group, handle.flag),
+            queue_id=handle.queue_id,
+            extra_info=str(handle),
+            offset=handle.offset,
+            lite_topic=lite_topic,
+        )
         fields.trmq_strict = (strict and lease.receive is None) or None
         return self._request(caller, lease, RequestCode.ACK_MESSAGE, fields)
 
@@ -239,8 +246,17 @@ class Leases:
         """
         group = lease.group
         old, _, lite_topic = lease.receipt
-        place = group, real_topic(lease.topic, group, old.flag), old.queue_id, str(old), old.offset
-        fields = ChangeInvisibleTime(*place, invisible_ms, suspend or None, lite_topic, trmq_retry=retry or None)
+        fields = ChangeInvisibleTime(
+            consumer_group=group,
+            topic=real_topic(lease.topic, group, old.flag),
+            queue_id=old.queue_id,
+            extra_info=str(old),
+            offset=old.offset,
+            invisible_time=invisible_ms,
+            suspend=suspend or None,
+            lite_topic=lite_topic,
+            trmq_retry=retry or None,
+        )
         new = (yield from self._request(caller, lease, RequestCode.CHANGE_MESSAGE_INVISIBLETIME, fields)).header(
             ChangeInvisibleTimeResponse
         )
@@ -264,7 +280,15 @@ class Leases:
         # another consumer has now. The change fails for such a receipt, and else keeps the lease for the two requests below.
         yield from self.change(caller, LEASE_MS, False, lease)
         # The delay level -1 means the dead-letter topic.
-        fields = ConsumerSendMsgBack(lease.receipt.phy_offset, lease.group, -1, message_id, lease.topic, False, 0)
+        fields = ConsumerSendMsgBack(
+            offset=lease.receipt.phy_offset,
+            group=lease.group,
+            delay_level=-1,
+            origin_msg_id=message_id,
+            origin_topic=lease.topic,
+            unit_mode=False,
+            max_reconsume_times=0,
+        )
         # A client repeats a slow call, and Apache's broker accepts a receipt that was used already.
         if (lease.group, asked_with) not in self._forwarded:
             yield from self._request(caller, lease, RequestCode.CONSUMER_SEND_MSG_BACK, fields)

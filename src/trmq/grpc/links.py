@@ -209,7 +209,8 @@ class Links:
             self._instance.watch(topic, self._changed)
         self._open[address] = conn
         conn.state_of(LinkState).broker = broker
-        origin, former = encode_host(conn.local).hex(), self._origins.get(address, ())
+        origin = encode_host(conn.local).hex()
+        former = self._origins.get(address, ())
         conn.states[LinkState].origins = (*former, RETURNED_AS + origin) if former else ()
         self._origins[address] = (origin, *former)[:ORIGINS_MAX]
         self._changed()
@@ -240,7 +241,8 @@ class Links:
         """
         for address, conn in list(self._open.items()):
             state = conn.states[LinkState]
-            heard_at_probe, state.heard_at_probe = state.heard_at_probe, None
+            heard_at_probe = state.heard_at_probe
+            state.heard_at_probe = None
             if heard_at_probe == conn.heard and not conn.reason:
                 self._remoting.abandon(address)
                 self._instance.health.lost(address)

@@ -26,8 +26,12 @@ from .status import Refused
 if TYPE_CHECKING:
     from trmq._kernel import GrpcTranslator
 
-PROPERTIES_MAX, KEYS_MAX, PROPERTY_BYTES_MAX, GROUP_BYTES_MAX = 128, 1_000, 16 << 10, 63
-"""Apache's limits."""
+# Apache's limits.
+PROPERTIES_MAX = 128
+KEYS_MAX = 1_000
+PROPERTY_BYTES_MAX = 16 << 10
+GROUP_BYTES_MAX = 63
+
 ID_BYTES_MAX = 255
 TIME_MS_MAX = 253_402_300_799_000
 """The year 9999, where a Timestamp ends."""
@@ -80,7 +84,8 @@ def checked_id(message_id: str) -> str:
 def _user_properties(given: Mapping[str, str], tag: str, keys: Sequence[str]) -> dict[str, str]:
     if len(given) > PROPERTIES_MAX or len(keys) > KEYS_MAX:
         raise Refused(Code.MESSAGE_PROPERTIES_TOO_LARGE, f"a message may have {PROPERTIES_MAX} properties and {KEYS_MAX} keys: give fewer")
-    found, keys = {name: given[name] for name in sorted(given)}, list(filter(None, keys))
+    found = {name: given[name] for name in sorted(given)}
+    keys = list(filter(None, keys))
     text = "".join((*found, *found.values(), tag, *keys))
     if (size := len(text.encode())) > PROPERTY_BYTES_MAX:
         raise Refused(Code.MESSAGE_PROPERTIES_TOO_LARGE, f"properties, tag and keys have {size} bytes: give at most {PROPERTY_BYTES_MAX}")
@@ -117,7 +122,8 @@ def properties_of(message: pb.Message, system: pb.SystemProperties) -> dict[str,
     if system.HasField("priority"):
         found[names.PRIORITY] = str(max(0, system.priority))
     if system.message_type == TRANSACTION:
-        found[names.TRAN_MSG], found[names.PRODUCER_GROUP] = "true", message.topic.name
+        found[names.TRAN_MSG] = "true"
+        found[names.PRODUCER_GROUP] = message.topic.name
         if seconds := max(0, system.orphaned_transaction_recovery_duration.seconds) or given.get(CHECK_IMMUNITY):
             found[CHECK_IMMUNITY] = str(seconds)
     return found
@@ -146,7 +152,8 @@ def unzipped(body: bytes, size_max: int) -> bytes:
 
 def _set_time(time: pb.Time, ms: int) -> None:
     if 0 <= ms <= TIME_MS_MAX:
-        time.seconds, time.nanos = ms // 1000, ms % 1000 * 1_000_000
+        time.seconds = ms // 1000
+        time.nanos = ms % 1000 * 1_000_000
     else:
         time.seconds = 0
 
@@ -157,7 +164,9 @@ def _number(text: str, most: int) -> int:
 
 def fill(message: pb.Message, stored: Received, topic: pb.Resource) -> pb.SystemProperties:
     """The body is unpacked and has an MD5: the clients agree on no other encoding and digest. Raises `MessageIllegal`."""
-    properties, body, system = stored.properties, stored.body, message.system_properties
+    properties = stored.properties
+    body = stored.body
+    system = message.system_properties
     message.topic.CopyFrom(topic)
     message.body = body
     own: dict[str, str] = message.user_properties  # type: ignore[assignment]  # protobuf's map can be changed
@@ -165,11 +174,15 @@ def fill(message: pb.Message, stored: Received, topic: pb.Resource) -> pb.System
         if name not in SYSTEM:
             own[name] = value
     digest = system.body_digest
-    digest.type, digest.checksum = pb.DigestType.MD5, md5(body, usedforsecurity=False).hexdigest().upper()
-    system.message_id, system.body_encoding = stored.message_id, pb.Encoding.IDENTITY
-    system.queue_id, system.queue_offset = stored.queue.queue_id, stored.offset
+    digest.type = pb.DigestType.MD5
+    digest.checksum = md5(body, usedforsecurity=False).hexdigest().upper()
+    system.message_id = stored.message_id
+    system.body_encoding = pb.Encoding.IDENTITY
+    system.queue_id = stored.queue.queue_id
+    system.queue_offset = stored.offset
     system.delivery_attempt = min(max(0, stored.reconsume_times), 1 << 30) + 1
-    system.born_host, system.store_host = properties.get(BORN_HOST) or _host_text(stored.born_host), _host_text(stored.store_host)
+    system.born_host = properties.get(BORN_HOST) or _host_text(stored.born_host)
+    system.store_host = _host_text(stored.store_host)
     _set_time(system.born_timestamp, stored.born_ms)
     _set_time(system.store_timestamp, stored.store_ms)
     if names.TAGS in properties:
@@ -179,7 +192,8 @@ def fill(message: pb.Message, stored: Received, topic: pb.Resource) -> pb.System
     if TRACE_CONTEXT in properties:
         system.trace_context = properties[TRACE_CONTEXT]
     if names.RETRY_TOPIC in properties and topic.name.startswith(names.DLQ_PREFIX):
-        system.dead_letter_queue.topic, system.dead_letter_queue.message_id = properties[names.RETRY_TOPIC], stored.message_id
+        system.dead_letter_queue.topic = properties[names.RETRY_TOPIC]
+        system.dead_letter_queue.message_id = stored.message_id
     system.message_type = kind = type_of(properties)
     if kind is not NORMAL:
         _fill_typed(system, properties)

@@ -16,10 +16,13 @@ from .http2 import Call, GrpcStatus
 from .schema import Code
 from .status import cause_of, code_of
 
-log, access_log = logging.getLogger("trmq.grpc"), logging.getLogger("trmq.access")
+log = logging.getLogger("trmq.grpc")
+access_log = logging.getLogger("trmq.access")
 
-QUIET_S, CAUSES_MAX = 60.0, 3
-"""In this time, the log gets each cause once, and this many causes for each method and code."""
+# In this time, the log gets each cause once, and this many causes for each method and code.
+QUIET_S = 60.0
+CAUSES_MAX = 3
+
 CAUSE_CHARS_MAX = 600
 
 
@@ -50,9 +53,12 @@ class Meter:
 
     def log(self, method: str, code: Code | GrpcStatus, cause: str, call: Call) -> None:
         if (now := trio.current_time()) >= self._quiet_until:
-            self._logged, self._quiet_until = {}, now + QUIET_S
-        causes, cause = self._logged.setdefault((method, code.name), set()), cause[:CAUSE_CHARS_MAX]
+            self._logged = {}
+            self._quiet_until = now + QUIET_S
+        causes = self._logged.setdefault((method, code.name), set())
+        cause = cause[:CAUSE_CHARS_MAX]
         if len(causes) < CAUSES_MAX and cause not in causes:
             causes.add(cause)
-            logger, client = access_log if code in (Code.UNAUTHORIZED, Code.FORBIDDEN) else log, call.text(b"x-mq-client-id")
+            logger = access_log if code in (Code.UNAUTHORIZED, Code.FORBIDDEN) else log
+            client = call.text(b"x-mq-client-id")
             logger.warning("%s of client %.100r from %s:%d is refused with %s: %r", method, client, *call.channel.peer, code.name, cause)

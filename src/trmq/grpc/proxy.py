@@ -35,16 +35,19 @@ from .topics import Topics
 
 log = logging.getLogger("trmq.grpc")
 
-NOTICE_S, DRAIN_S, HAND_OVER_S = 1.0, 8.0, 1.0
-"""At a stop: how long a peer may take to confirm the first GOAWAY, all begun calls to end, and the least time that is left
-for the brokers to take the last leases."""
+# At a stop: how long a peer may take to confirm the first GOAWAY, all begun calls to end, and the least time that is left for the brokers
+# to take the last leases.
+NOTICE_S = 1.0
+DRAIN_S = 8.0
+HAND_OVER_S = 1.0
 
 
 class Port(trio.abc.Listener[trio.abc.Stream]):
     """At its end, `serve` gets the connections that wait to be accepted. nginx opens one for each call, so a reset would fail a call."""
 
     def __init__(self, below: trio.abc.Listener[trio.abc.Stream], serve: Callable[[trio.abc.Stream], None]) -> None:
-        self._below, self._serve = below, serve
+        self._below = below
+        self._serve = serve
 
     async def accept(self) -> trio.abc.Stream:
         return await self._below.accept()
@@ -67,28 +70,35 @@ class Proxy:
         if config.signature_nonce_required:
             raise ConfigError("the signature of a gRPC client has no nonce: leave out signatureNonceRequired, or the gRPC port")
         config.check_place(is_on_loopback=is_loopback(config.bind_address))
-        self._host, self._config, self._local = host, config, local
+        self._host = host
+        self._config = config
+        self._local = local
         self._port_host = grpc_host(host, config)
         self._budget: Budget[Any] = budget or server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
         self.meter = Meter()
-        self._accepting, self._stop, self._port_closed = trio.CancelScope(), trio.Event(), trio.Event()
+        self._accepting = trio.CancelScope()
+        self._stop = trio.Event()
+        self._port_closed = trio.Event()
         self._channels: set[Channel] = set()
         self._channel_ended = Broadcast()
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. Raises `ConfigError` for a busy port."""
-        config, local = self._config, self._local
+        config = self._config
+        local = self._local
         step_clock.set(self._host.step_clock)
         listeners = list(await self._port_host.listen((config.bind_address, config.grpc_server_port), key="grpcServerPort"))
         address = self._port_host.bound(listeners[0])
         async with trio.open_nursery() as nursery:
             name_servers = [parse_address(one) for one in config.namesrv_addr.split(";") if one.strip()]
-            instance, tasks = Instance(self._host_for(address), name_servers, nursery), Tasks(nursery)
+            instance = Instance(self._host_for(address), name_servers, nursery)
+            tasks = Tasks(nursery)
             instance.remoting.credentials = own_user(config)
             topics = Topics(instance, tasks, create=config.grpc_auto_create_topic)
             access = Access(config, instance, tasks, None if local is None else local.address)
             self._shared = shared = Shared(config, instance, tasks, topics, access, self._host_for, self.meter)
-            self.service, self.health = Service(shared, max(1, self._budget.connections_max // 2)), Health(instance, self._stop)
+            self.service = Service(shared, max(1, self._budget.connections_max // 2))
+            self.health = Health(instance, self._stop)
             nursery.start_soon(instance.run)
             nursery.start_soon(shared.ticker.run)
             nursery.start_soon(self.health.watch_name_servers)
@@ -103,7 +113,8 @@ class Proxy:
         """Returns when a broker has accepted the proxy. It does not give up: the cluster may start later, or get the user later."""
         while True:
             with suppress(TrmqError):
-                before, self.health.refusal = self.health.refusal, await self._shared.access.own_problem()
+                before = self.health.refusal
+                self.health.refusal = await self._shared.access.own_problem()
                 if not self.health.refusal:
                     return
                 if not before:

@@ -13,8 +13,10 @@ from google.protobuf.message import DecodeError
 
 from . import schema as pb
 
-REMEMBERED_MAX, REMEMBERED_BYTES_MAX = 4096, 1024
-"""How many requests are remembered, and the size of each."""
+# How many requests are remembered, and the size of each.
+REMEMBERED_MAX = 4096
+REMEMBERED_BYTES_MAX = 1024
+
 UUID_BYTES = 36
 ATTEMPT_ID_HEAD = bytes([8 << 3 | 2, UUID_BYTES])
 """The tag and the length of the field `attempt_id`. The official clients put a UUID there, and write that field last."""

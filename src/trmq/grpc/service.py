@@ -34,7 +34,8 @@ from .topics import Topic
 log = logging.getLogger("trmq.grpc")
 
 CLIENT_ID_BYTES_MAX = 255
-PUB, SUB = ("Pub",), ("Sub",)
+PUB = ("Pub",)
+SUB = ("Sub",)
 
 
 def _topic_of_send(request: pb.SendMessageRequest) -> str:
@@ -70,7 +71,8 @@ RECEIVE = Rpc(
     read=read_receive_request,
 )
 CHANGE = Rpc("ChangeInvisibleDuration", pb.ChangeInvisibleDurationRequest, settle.change_invisible_duration)
-TELEMETRY, TERMINATION = Rpc("Telemetry", pb.TelemetryCommand), Rpc("NotifyClientTermination", pb.GroupRequest)
+TELEMETRY = Rpc("Telemetry", pb.TelemetryCommand)
+TERMINATION = Rpc("NotifyClientTermination", pb.GroupRequest)
 TABLE = (
     Rpc("QueryRoute", pb.QueryRouteRequest, routes.query_route, (*PUB, *SUB)),
     Rpc("QueryAssignment", pb.QueryAssignmentRequest, routes.query_assignment),
@@ -111,12 +113,16 @@ def _with_equal_metadata(requests: Requests) -> list[Requests]:
 
 class Service:
     def __init__(self, shared: Shared, sessions_max: int) -> None:
-        self._shared, self._sessions_max, config = shared, sessions_max, shared.config
+        self._shared = shared
+        self._sessions_max = sessions_max
+        config = shared.config
         self.sessions: dict[tuple[str, bytes], Session] = {}
         """By user and client id."""
         self.methods = {OTHER: Method(lambda requests: None, 0, failed=partial(shared.meter.failed, "unknown"))}
         for rpc in TABLE:
-            size = config.request_body_bytes_max + config.max_message_size * (rpc is SEND or rpc is TELEMETRY)  # a stack can be long
+            size = config.request_body_bytes_max
+            if rpc is SEND or rpc is TELEMETRY:  # telemetry may carry a long stack trace
+                size += config.max_message_size
             take = partial(self._take, rpc, partial(self._begin, rpc), partial(self._go_on, rpc))
             self.methods[_path(rpc)] = Method(take, size, rpc is TELEMETRY, partial(shared.meter.failed, rpc.name))
 
@@ -161,13 +167,15 @@ class Service:
             self._shared.access.require(call, user, on_topic(rpc.actions, topic))
 
     def _serve(self, rpc: Rpc, call: Call, data: bytes) -> Flow[None]:
-        shared, size = self._shared, len(data)
+        shared = self._shared
+        size = len(data)
         request: Any = None
         try:
             if rpc is CHANGE:  # its refusal repeats the receipt
                 request = rpc.request.FromString(data)
             user = yield from shared.access.user_of(call)
-            request, data = request or (rpc.read or rpc.request.FromString)(data), b""
+            request = request or (rpc.read or rpc.request.FromString)(data)
+            data = b""
             session = self._session(call, user)
             if rpc.handler is not None:
                 self._permit(rpc, session, call, user, name := rpc.topic(request), rpc.group(request) if rpc.actions is SUB else "")
@@ -209,7 +217,8 @@ class Service:
             session.note_denied(topic)
 
     def _count(self, rpc: Rpc, call: Call, response: Any) -> None:
-        meter, status = self._shared.meter, response.status
+        meter = self._shared.meter
+        status = response.status
         if status.code != Code.MULTIPLE_RESULTS:
             meter.answered(rpc.name, status.code, status.message, call)
             return
@@ -227,7 +236,8 @@ class Service:
                 raise Refused(Code.TOO_MANY_REQUESTS, f"there are {self._sessions_max} gRPC clients: raise connectionsMax and ulimit -n")
             session = self.sessions[key] = Session(self._shared, call, user.name)
             self._shared.instance.nursery.start_soon(self._keep, key)
-        session.channel, session.heard = call.channel, call.channel.now
+        session.heard = call.channel.now
+        session.channel = call.channel
         session.limited_sender = user.name if user.has_send_rate else ""
         return session
 

@@ -114,10 +114,13 @@ class Session:
     """`call` is its first. A client has one group at most."""
 
     def __init__(self, shared: Shared, call: Call, user: str) -> None:
-        self.shared, self.client_id = shared, call.text(b"x-mq-client-id")
-        self.channel, self.heard = call.channel, call.channel.now
+        self.shared = shared
+        self.client_id = call.text(b"x-mq-client-id")
+        self.heard = call.channel.now
+        self.channel = call.channel
         self.telemetry: Call | None = None
-        self.group, self.request_timeout_s = "", API_TIMEOUT
+        self.group = ""
+        self.request_timeout_s = API_TIMEOUT
         self.subscriptions: dict[str, SubscriptionData] = {}
         self.plans: dict[tuple[str, str, int], ReceivePlan] = {}
         """Of the receives since the last tick, by topic, broker group and queue id."""
@@ -132,7 +135,8 @@ class Session:
         self.leaving = self._is_asked = False
         self.language = _LANGUAGES.get(call.text(b"x-mq-language"), "OTHER")
         self._alive_s = ALIVE_S_OF.get(self.language, ALIVE_S)
-        self._at_work, self._work_ended = 0, Broadcast()
+        self._at_work = 0
+        self._work_ended = Broadcast()
         self.receiving: set[Call] = set()
         """The receives that may have a pop at a broker."""
         self._receives_peak = self._receives_peak_before = 0
@@ -140,10 +144,12 @@ class Session:
         self._resting: Channel | None = None
         self.got_message_at = self._probed_at = self._routes_asked_at = self.heard
         self._chores = Chores()
-        config, instance = shared.config, shared.instance
+        config = shared.config
+        instance = shared.instance
         limits = Limits(FRAME_BYTES_MAX + config.max_message_size, ANSWER_HEADER_BYTES_MAX, outbox_bytes_max=config.buffer_bytes_max)
         limits = attrs.evolve(limits, idle_timeout=LINK_TIMEOUT_S, frame_timeout=LINK_TIMEOUT_S)
-        host, credentials = shared.host_for(call.channel.peer), instance.remoting.credentials
+        host = shared.host_for(call.channel.peer)
+        credentials = instance.remoting.credentials
         self.requests = BrokerRequests(self)
         remoting = RemotingClient(host, instance.nursery, on_request=self.requests.answer, limits=limits, credentials=credentials)
         self.unanswered = Unanswered()
@@ -155,15 +161,23 @@ class Session:
     # --- what the calls show
 
     def subscribe(self, group: str, topic: str, filter_type: int, expression: str) -> SubscriptionData:
-        kind, text = SQL92 if filter_type == pb.FilterType.SQL else TAG, expression or ALL_TAGS
+        kind = SQL92 if filter_type == pb.FilterType.SQL else TAG
+        text = expression or ALL_TAGS
         if group != self.group:
-            self.group, self.subscriptions = group, {}
+            self.group = group
+            self.subscriptions = {}
         known = self.subscriptions.get(topic)
         if known is None or (known.expression_type, known.sub_string) != (kind, text):
             check_count(len(text), "characters in its filter", most=FILTER_CHARS_MAX)
-            check_count(len(self.subscriptions) + (known is None), "subscriptions, with the client's earlier ones")
-            tags, version = list(split_tags(text) or ()) if kind == TAG else [], self.shared.instance.host.wall_ms()
-            known = self.subscriptions[topic] = SubscriptionData(topic, text, tags, list(map(tags_code, tags)), version, kind)
+            count = len(self.subscriptions)
+            if known is None:
+                count += 1
+            check_count(count, "subscriptions, with the client's earlier ones")
+            tags = list(split_tags(text) or ()) if kind == TAG else []
+            version = self.shared.instance.host.wall_ms()
+            known = self.subscriptions[topic] = SubscriptionData(
+                topic, sub_string=text, tags_set=tags, code_set=list(map(tags_code, tags)), sub_version=version, expression_type=kind
+            )
             self._chores.note_change()
         return known
 
@@ -234,7 +248,8 @@ class Session:
         if (known := self.shared.groups.get((broker, group))) is None or fresh or trio.current_time() >= known.fresh_until:
             fields = GetSubscriptionGroupConfig(group)
             answer = yield from self.links.request_with_retry(caller, topic, broker, RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, fields)
-            config, fresh_until = decode_body(answer.body, SubscriptionGroupConfig), trio.current_time() + GROUP_FRESH_S
+            config = decode_body(answer.body, SubscriptionGroupConfig)
+            fresh_until = trio.current_time() + GROUP_FRESH_S
             known = self.shared.groups[broker, group] = KnownGroup(config, LIMITS_ATTEMPTS in answer.ext, fresh_until)
         self.limits_attempts[broker] = known.limits_attempts
         return known.config
@@ -269,7 +284,8 @@ class Session:
             now = trio.current_time()
             if not self._follows_on(now):
                 return
-            is_probe, has_news = self._chores.must_probe, self._chores.has_news
+            is_probe = self._chores.must_probe
+            has_news = self._chores.has_news
             self._chores.must_probe = self._chores.has_news = False
             if is_probe or has_news:
                 await self._heartbeat(is_probe=is_probe)
@@ -296,12 +312,14 @@ class Session:
         self.unanswered.expire(now)
         self.plans.clear()
         self.keeper.tick(is_idle=is_idle)
-        self._receives_peak_before, self._receives_peak = self._receives_peak, len(self.receiving)
+        self._receives_peak_before = self._receives_peak
+        self._receives_peak = len(self.receiving)
         if not all(call.open for call in self.receiving):  # its pop would pass messages that only the client's next filter accepts
             self.keeper.end_held_pops()
         interval_s = min(IDLE_PROBE_S, self.shared.config.channel_expired_timeout / 4000) if is_idle else 0
         if due >= self._probed_at + interval_s:
-            self._probed_at, self._chores.must_probe = due, True
+            self._probed_at = due
+            self._chores.must_probe = True
         if self._chores.must_probe or self.leases.tracked:
             self._chores.due.set()
 

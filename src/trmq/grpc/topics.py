@@ -34,7 +34,8 @@ from .flow import Flow, Tasks
 from .schema import Code, MessageType
 from .status import Refused, code_of
 
-FRESH_S, STALE_S = 1.0, 40.0
+FRESH_S = 1.0
+STALE_S = 40.0
 QUEUES_MAX = 1 << 16
 """Of one broker group. Any peer of a name server can write a number into the roster."""
 ANY_TYPE = tuple(kind for kind in MessageType if kind is not MessageType.LITE)
@@ -101,7 +102,9 @@ class Topics:
 
     def __init__(self, instance: Instance, tasks: Tasks, *, create: bool) -> None:
         self.known: dict[str, Topic] = {}
-        self._instance, self._tasks, self._create = instance, tasks, create
+        self._instance = instance
+        self._tasks = tasks
+        self._create = create
 
     def get(self, name: str, *, fresh: bool = False, may_create: bool = True) -> Flow[Topic]:
         """Clients ask for a `fresh` route every 30 s, which keeps a topic up to date."""
@@ -119,7 +122,8 @@ class Topics:
         return self.get(name, fresh=is_stale, may_create=False)
 
     async def _fetch(self, name: str, *, create: bool) -> Topic:
-        instance, topic = self._instance, self.known.get(name) or Topic(name)
+        instance = self._instance
+        topic = self.known.get(name) or Topic(name)
         try:
             with trio.move_on_after(2 * SOON if topic.brokers else float("inf")):
                 route = await self._route(name, create=create)
@@ -137,7 +141,8 @@ class Topics:
         except TrmqError:
             if name not in self.known:
                 raise
-        topic.fetched, self.known[name] = trio.current_time(), topic
+        topic.fetched = trio.current_time()
+        self.known[name] = topic
         return topic
 
     async def _route(self, name: str, *, create: bool) -> TopicRoute:
@@ -175,7 +180,17 @@ class Topics:
         if topic.name not in self._instance.table.borrowed:
             raise RouteNotFound(topic.name)
         for name, count in Counter(queue.broker_name for queue in route.publish).items():
-            fields = fields_of(CreateTopic(topic.name, AUTO_CREATE_TOPIC, count, count, READ | WRITE, "SINGLE_TAG", False))
+            fields = fields_of(
+                CreateTopic(
+                    topic=topic.name,
+                    default_topic=AUTO_CREATE_TOPIC,
+                    read_queue_nums=count,
+                    write_queue_nums=count,
+                    perm=READ | WRITE,
+                    topic_filter_type="SINGLE_TAG",
+                    order=False,
+                )
+            )
             await self._instance.ask_group(topic.name, name, RequestCode.UPDATE_AND_CREATE_TOPIC, fields | {IF_ABSENT: "true"})
 
     def _forget(self, name: str) -> None:
@@ -201,7 +216,8 @@ class Topics:
         """`queue_for` for each key of a topic with a writable queue."""
         if len(topic.brokers) > 1 or any(keys):
             return [self.queue_for(topic, key) for key in keys]
-        queues, first = topic.writable, topic.turn + 1
+        queues = topic.writable
+        first = topic.turn + 1
         topic.turn += len(keys)
         return [queues[turn % len(queues)] for turn in range(first, topic.turn + 1)]
 

@@ -36,7 +36,8 @@ class Batch:
         self, config: StoreConfig, topic: str, queue_id: int, sys_flag: int, born_ms: int, born_host: bytes, reconsume_times: int
     ) -> None:
         assert topic not in TIMED_TOPICS
-        self.topic, self.queue_id = topic, queue_id
+        self.topic = topic
+        self.queue_id = queue_id
         self.queued = sys_flag & TRANSACTION_MASK not in UNQUEUED
         self.offsets: list[int] = []
         """After `place`: where each record begins in the log."""
@@ -61,9 +62,12 @@ class Batch:
 
     def add(self, parts: Iterable[BatchPart]) -> Batch:
         """Add messages; returns the batch. Raises `MessageIllegal`."""
-        fixed, topic_field, body_max = self._fixed, self._topic_field, self._config.max_message_size
+        fixed = self._fixed
+        topic_field = self._topic_field
+        body_max = self._config.max_message_size
         for flag, body, properties, tags_code, keys in parts:
-            body_size, properties_size = len(body), len(properties)
+            body_size = len(body)
+            properties_size = len(properties)
             if body_size > body_max or properties_size > SHORT_BYTES:
                 check_message(body_size, body_max, properties)
             self._sizes.append(fixed + body_size + properties_size)
@@ -83,7 +87,8 @@ class Batch:
 
     def place(self, log: CommitLog, queue_offset: int, store_ms: int) -> tuple[bytes, list[Indexed]]:
         """Gather the records in one segment of `log`. Returns their queue units and keys. Raises the errors of `Store.append`."""
-        sizes, total = self._sizes, sum(self._sizes)
+        sizes = self._sizes
+        total = sum(self._sizes)
         if total > self._config.batch_bytes_max:
             raise MessageIllegal(f"a batch of {total} bytes is more than maxMessageSize {self._config.max_message_size}; send it in parts")
         offsets = self.offsets = list(accumulate(sizes, initial=log.place(total)))
@@ -103,7 +108,9 @@ class Batch:
             )
         )
         pieces = self._bodies * 3
-        pieces[0::3], pieces[1::3], pieces[2::3] = heads, self._bodies, self._tails
+        pieces[0::3] = heads
+        pieces[1::3] = self._bodies
+        pieces[2::3] = self._tails
         log.parts += pieces
         log.checks += map(crc32, self._tails, map(crc32, heads))
         log.next_phy = offsets.pop()

@@ -33,7 +33,8 @@ async def finish_drop(disk: Disk, log_folder: str) -> None:
     if not disk.exists(PATH):
         return
     await sync_name(disk, PATH)
-    tops, queues = [QUEUE_FOLDER, BATCH_FOLDER], list(_queue_folders(disk))
+    tops = [QUEUE_FOLDER, BATCH_FOLDER]
+    queues = list(_queue_folders(disk))
     folders = [log_folder, CHECKSUM_FOLDER, INDEX_FOLDER, *queues]
     for folder in folders:
         for name in disk.names(folder):

@@ -70,7 +70,9 @@ def take_ready(waiting: deque[DispatchEntry], offset: int, weight_max: int) -> t
 def _split(run: DispatchEntry, count: int) -> tuple[DispatchEntry, DispatchEntry]:
     """The first `count` sends of a run, and the others. A slave may have reported only some."""
     start, end, all_units, packed, ends = run
-    border, early, late = ends[count - 1], list[QueueUnits](), list[QueueUnits]()
+    border = ends[count - 1]
+    early = list[QueueUnits]()
+    late = list[QueueUnits]()
     for queue, first, phy, last_end, units in all_units:
         places = [(at, size) for at, size, _ in UNIT.iter_unpack(units)]
         if cut := bisect_left(places, (border,)):

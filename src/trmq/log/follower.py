@@ -59,7 +59,8 @@ class Follower:
 
     def release(self) -> None:
         """Give the store back. The next `drain` or `truncate` of its service finishes this follower's dispatch and detaches it."""
-        self.released, self.committed = True, None
+        self.released = True
+        self.committed = None
 
     def needs_segment(self, records: memoryview) -> bool:
         """Whether `append` must create a segment for these records."""
@@ -104,7 +105,9 @@ class Follower:
         Raises `CorruptRecord` if the network or the disk damaged a record, `CorruptIndex` if a queue contradicts the log, `DiskFull` if a
         queue cannot be opened now, or `WouldBlock` while checksums, a queue or the log wait for the disk. `confirm` stays then.
         """
-        store, log, limit = self.store, self.store.log, self._limit
+        store = self.store
+        log = self.store.log
+        limit = self._limit
         if store.index is not None and store.index.waiting and store.index.put_more():
             return True
         at = store.confirm

@@ -70,7 +70,9 @@ async def recover(recovery: Recovery, scheduling: Scheduling) -> Recovered:
 
 async def begin_use(recovered: Recovered, process_id: int, scheduling: Scheduling) -> Durability:
     """Make the changes of recovery durable, save the marks, and only then write the abort marker."""
-    store, checkpoints, marks = recovered.store, recovered.checkpoints, recovered.checkpoints.marks
+    store = recovered.store
+    checkpoints = recovered.checkpoints
+    marks = recovered.checkpoints.marks
     await store.disk.sync_all(recovered.files, recovered.folders)
     if recovered.void is not None:  # a crash half way must not leave queues that look whole
         await checkpoints.save(recovered.void, checkpoints.apache)

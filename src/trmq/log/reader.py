@@ -38,8 +38,11 @@ from trmq.log.index.key_index import QUERY_MAX, KeyIndex
 from trmq.message import KEY_SEPARATOR, KEYS, TAGS, UNIQ_KEY
 
 FILTER_SCAN_BYTES_MAX = 16_000
-PART_KIB, PART_UNITS = 256, 128
-"""A filter gets at most about this much of records at once."""
+
+# A filter gets at most about this much of records at once.
+PART_KIB = 256
+PART_UNITS = 128
+
 SPACINGS_MAX = 128
 CANDIDATES_MAX = 64
 """Records that a query reads in one step."""
@@ -71,7 +74,8 @@ def _candidates(units: bytes, min_phy: int, tags: frozenset[int] | None) -> tupl
     or of those before a lost one."""
     end = len(units) // UNIT_SIZE
     places = _offsets_and_sizes(end).unpack(units)
-    starts, sizes = places[::2], places[1::2]
+    starts = places[::2]
+    sizes = places[1::2]
     if tags is None and min(starts) >= min_phy and all(sizes):
         return range(end), starts, sizes, end
     end = end if all(sizes) else sizes.index(0)
@@ -89,10 +93,13 @@ def _part(log: CommitLog, units: bytes, kib_max: int, room: Room, wanted: Filter
         return [], 0, 0, None, passed, 0
     spent = list(accumulate([1 + (size >> 10) for size in sizes]))
     if (most := bisect_left(spent, kib_max) + 1) < len(numbers):
-        passed, starts, sizes = numbers[most - 1] + 1, starts[:most], sizes[:most]
+        passed = numbers[most - 1] + 1
+        starts = starts[:most]
+        sizes = sizes[:most]
     records = log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False)
     found: list[memoryview] = []
-    total, full_at = 0, None
+    total = 0
+    full_at = None
     for at in compress(range(len(records)), wanted.accepts(records)):
         if total + sizes[at] > bytes_max and (found or not is_empty):
             full_at = numbers[at]
@@ -153,7 +160,8 @@ class StoreReader:
         if queue is None:
             return Pull(PullStatus.NO_MATCHED_LOGIC_QUEUE, 0, 0, 0, [], 0, 0, -1)
         index = queue.index
-        low, high = index.min_offset, index.max_offset
+        low = index.min_offset
+        high = index.max_offset
         if high == 0:
             return Pull(PullStatus.NO_MESSAGE_IN_QUEUE, 0, low, high, [], 0, 0, -1)
         if offset < low:
@@ -197,14 +205,17 @@ class StoreReader:
 
     def _gather(self, index: QueueIndex, units: bytes, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None) -> Pull:
         """Collect the records of `units` (which start at queue offset `offset`) by the rules of `pull`."""
-        count, low, high = len(units) // UNIT_SIZE, index.min_offset, index.max_offset
+        count = len(units) // UNIT_SIZE
+        low = index.min_offset
+        high = index.max_offset
         if wanted is None and count <= ALL_AT_ONCE:
             places = _offsets_and_sizes(count).unpack(units)
             total = sum(lengths := places[1::2])
             if places[0] >= self.log.min_phy and total <= max_bytes and count <= max_messages and all(lengths):
                 slices = self.log.blocks.records(places[::2], lengths, total, self.log.max_phy)
                 return Pull(PullStatus.FOUND, offset + count, low, high, slices, total, count, places[-2])
-        min_phy, tags = self.log.min_phy, None if wanted is None else wanted.codes
+        min_phy = self.log.min_phy
+        tags = None if wanted is None else wanted.codes
         starts: list[int] = []
         sizes: list[int] = []
         total = 0
@@ -236,7 +247,11 @@ class StoreReader:
 
         A part costs as much as 15 of its records. So its size follows from the share that the filter has selected before."""
         found: list[memoryview] = []
-        taken, total, cost, done, count = 0, 0, 0, 0, len(units) // UNIT_SIZE
+        taken = 0
+        total = 0
+        cost = 0
+        done = 0
+        count = len(units) // UNIT_SIZE
         spacing = self.spacings.get(wanted.accepts, 1.0)
         while done < count and cost < FILTER_COST_MAX:
             end = done + min(ceil(max(max_messages - taken, 1) * spacing), PART_UNITS)
@@ -256,7 +271,9 @@ class StoreReader:
                 spacing = 1
                 continue
             found += slices
-            taken, total, cost = taken + selected, total + size, cost + wanted.cost * kib
+            taken = taken + selected
+            total = total + size
+            cost = cost + wanted.cost * kib
             if full_at is None:
                 done += passed
             else:
@@ -295,7 +312,8 @@ class StoreReader:
 
     def is_damaged(self, phy: int) -> bool:
         """Whether a record begins at this log offset, and contradicts its own lengths or its checksums."""
-        view, segment = self.stored(phy), self.log.segment_at(phy)
+        view = self.stored(phy)
+        segment = self.log.segment_at(phy)
         if view is None or segment is None:
             return False
         try:

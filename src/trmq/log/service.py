@@ -48,7 +48,8 @@ class StoreService:
         self.written = Watermark(self.store.max_phy)
         self.clock_file = ClockFile(host, self.store)
         self.clock = self.clock_file.clock
-        self.store.corrected, self.store.ages_from = self.clock.corrected, self.clock.ages_from
+        self.store.corrected = self.clock.corrected
+        self.store.ages_from = self.clock.ages_from
         self.cleaner = Cleaner(host, durability, self.clock_file)
         self._flush_now = Signal()
         self._backlog = Signal()

@@ -292,7 +292,8 @@ class Store(StoreReader):
         queue = self._queues.get((batch.topic, batch.queue_id)) or self._open_for_append(batch.topic, batch.queue_id)
         queue_offset = queue.next_offset if batch.queued else 0
         units, indexed = batch.place(self.log, queue_offset, self.group_ms())
-        start, end = batch.offsets[0], self.log.next_phy
+        start = batch.offsets[0]
+        end = self.log.next_phy
         queue_units = queue, queue_offset, start, end, units
         self._group.append((start, end, (queue_units,) if batch.queued else (), indexed, ()))
         if batch.queued:
@@ -309,7 +310,8 @@ class Store(StoreReader):
 
         The kernel has used `log.next_phy`, `log.room`, `group_ms` and the next offsets of open queues. No append may come in between.
         """
-        log, touched = self.log, self._touched
+        log = self.log
+        touched = self._touched
         self._group.append((log.next_phy, ends[-1], units, (keys,) if keys else (), ends))
         log.parts.append(records)
         log.checks += checks

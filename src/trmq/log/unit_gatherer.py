@@ -46,7 +46,8 @@ class UnitGatherer:
     def take_runs(self) -> list[UnitRun]:
         """The runs gathered since the last call. The runs of one queue are in log order."""
         runs = [*self._done, *self._runs.values()]
-        self._done, self._runs = [], {}
+        self._done = []
+        self._runs = {}
         return runs
 
     def walk(
@@ -55,7 +56,9 @@ class UnitGatherer:
         """Gather the records of `view` up to `stop`, and return the next log offset. `view` starts at `base` and lies in one segment.
         Unless it is `whole`, its last record may be incomplete and is left for the next call."""
         data = bytes(view) if kernel.compiled else b""
-        phy, end, room = base, base + len(view), segment.end - BLANK_SIZE_MIN
+        phy = base
+        end = base + len(view)
+        room = segment.end - BLANK_SIZE_MIN
         while phy < stop and phy < end:
             if data and (found := walker().gather(data, base, room, self.checked_from, phy, stop, len(data))) is not None:
                 phy, self.store.last_store_ms, more_checks, all_units, keys = found
@@ -83,7 +86,8 @@ class UnitGatherer:
         if run is None or first != run.next:
             run = self._begin_run(topic, queue_id, first, phy)
         run.units.append(units)
-        run.next, run.end = first + len(units) // UNIT_SIZE, end
+        run.next = first + len(units) // UNIT_SIZE
+        run.end = end
 
     def _begin_run(self, topic: bytes, queue_id: int, queue_offset: int, phy: int) -> UnitRun:
         name = topic.decode()

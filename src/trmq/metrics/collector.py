@@ -49,7 +49,9 @@ class Collector:
         certificate_ends: Callable[[], Mapping[str, datetime]] = dict,
         reachable_until: Callable[[], datetime | None] = lambda: None,
     ) -> None:
-        self.sources, self._certificate_ends, self._reachable_until = sources, certificate_ends, reachable_until
+        self.sources = sources
+        self._certificate_ends = certificate_ends
+        self._reachable_until = reachable_until
         self.started = False
         self._usage_log = UsageLog(logger)
         self._series_max = max(1, config.metrics_otel_cardinality_limit)
@@ -77,7 +79,8 @@ class Collector:
         """`writer_for` gets the labels of a source, and returns the function for its points."""
         pace = Pace()
         for source in self.sources:
-            write, series = writer_for(self._labels | dict(source.labels)), Counter[Family]()
+            write = writer_for(self._labels | dict(source.labels))
+            series = Counter[Family]()
             for item in self._points(source):
                 if isinstance(item, tuple):
                     series[item[0]] = count = series[item[0]] + 1

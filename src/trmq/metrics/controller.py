@@ -29,7 +29,8 @@ class ControllerSource:
 
     @property
     def labels(self) -> dict[str, str]:
-        group, me = self._controller.group, self._controller.group.me
+        group = self._controller.group
+        me = self._controller.group.me
         return {"node_type": "controller", "node_id": me, "address": group.address_text(me), "group": group.name, "peer_id": me}
 
     def problem(self) -> str:
@@ -39,7 +40,8 @@ class ControllerSource:
         return "the new leader has not applied its log yet" if raft.leading and not raft.settled else ""
 
     def points(self) -> Points:
-        controller, raft = self._controller, self._controller.node.raft
+        controller = self._controller
+        raft = self._controller.node.raft
         yield ROLE, (), 3 if raft.leading else 1 if raft.election.leader is None else 2
         yield ELECTIONS, ("new_master_elected",), controller.elections[True]
         yield ELECTIONS, ("no_master_elected",), controller.elections[False]
@@ -47,7 +49,8 @@ class ControllerSource:
             yield ACTIVE, (group.cluster, group.name), controller.alive(group)
             yield EPOCH, (group.cluster, group.name), group.master_epoch
             yield IN_SYNC, (group.cluster, group.name), len(group.in_sync)
-        counts, latencies = Counter[tuple[str, str]](), dict[str, Histogram]()
+        counts = Counter[tuple[str, str]]()
+        latencies = dict[str, Histogram]()
         for (request, response), times in self._meter.items():
             name = REQUEST_NAMES.get(request, "unknown")
             counts[name, "failed" if response > 0 else "success"] += sum(times.counts)

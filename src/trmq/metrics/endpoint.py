@@ -27,7 +27,8 @@ ANSWER_S = 30.0
 
 class Endpoint:
     def __init__(self, host: Host, collector: Collector) -> None:
-        self._host, self._collector = host, collector
+        self._host = host
+        self._collector = collector
         self._probes: dict[bytes, Callable[[], str]] = {
             b"/healthz": lambda: "",
             b"/readyz": collector.problem,
@@ -74,7 +75,9 @@ class Endpoint:
 
 class _Exchange:
     def __init__(self, stream: trio.abc.Stream) -> None:
-        self._stream, self._http, self._with_body = stream, h11.Connection(h11.SERVER), True
+        self._stream = stream
+        self._http = h11.Connection(h11.SERVER)
+        self._with_body = True
 
     async def read(self) -> h11.Request | None:
         with suppress(h11.RemoteProtocolError):

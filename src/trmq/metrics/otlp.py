@@ -35,7 +35,9 @@ async def export(host: Host, config: MetricsConfig, collector: Collector, instan
     step_clock.set(host.step_clock)
     scheme, _, target = config.metrics_grpc_exporter_target.rstrip("/").rpartition("://")
     headers = pairs("metricsGrpcExporterHeader", config.metrics_grpc_exporter_header, "[a-zA-Z0-9_.-]+")
-    metadata, began_ms, failing = [(name.lower(), value) for name, value in headers.items()], host.wall_ms(), False
+    metadata = [(name.lower(), value) for name, value in headers.items()]
+    began_ms = host.wall_ms()
+    failing = False
     with grpc.insecure_channel(target) if scheme == "http" else grpc.secure_channel(target, grpc.ssl_channel_credentials()) as channel:
         send = partial(channel.unary_unary(METHOD), metadata=metadata, timeout=config.metric_grpc_exporter_time_out_in_mills / 1000)
         while True:

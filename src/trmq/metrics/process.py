@@ -29,8 +29,10 @@ SERVED_BOUNDS_S = ROUND_BOUNDS_S[10:23]
 def process_points() -> Points:
     """The library's `ProcessCollector` is not used, because it lists all connections in one step."""
     yield BUILD, (VERSION, WORD[bool(kernel.compiled)]), 1
-    delay, rounds = loop_delay(), Histogram(ROUND_BOUNDS_S)
-    rounds.counts, rounds.sum = delay.counts, delay.total_s
+    delay = loop_delay()
+    rounds = Histogram(ROUND_BOUNDS_S)
+    rounds.counts = delay.counts
+    rounds.sum = delay.total_s
     yield LOOP_DELAY, (), Histogram(SERVED_BOUNDS_S).absorb(rounds)
     cpu_s, resident = process_usage()
     yield CPU, (), cpu_s

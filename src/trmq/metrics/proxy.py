@@ -25,7 +25,9 @@ class ProxySource:
         unreached: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         self.labels = {"cluster": cluster, "node_type": "proxy", "node_id": host_name}
-        self._problem, self._requests, self._refusals = problem, requests, refusals
+        self._problem = problem
+        self._requests = requests
+        self._refusals = refusals
         self._unreached = unreached
 
     def problem(self) -> str:

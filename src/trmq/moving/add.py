@@ -41,11 +41,13 @@ async def add_group(session: Session, name: str, *, like: str | None = None, ord
     Raises `ConfigError` before any change. After another error, repeat the call."""
     await session.check_names([name, *filter(None, [like])])
     groups = await session.patiently(session.groups)
-    names, models = list(groups), [model.name for model in _models(groups, name, like)]
+    names = list(groups)
+    models = [model.name for model in _models(groups, name, like)]
     made_meanwhile: set[str] = set()
 
     async def plan(groups: Groups) -> RouteChange:
-        new, wanted = groups[name], _topics_of([groups[model] for model in models])
+        new = groups[name]
+        wanted = _topics_of([groups[model] for model in models])
         writable = [topic for topic, config in wanted.items() if config.perm & WRITE]
         homes = {topic for topic in writable if topic not in new.topics} | _made_meanwhile(new, groups)
         homes |= await new.prepared({*writable, *made_meanwhile})
@@ -59,7 +61,8 @@ async def add_group(session: Session, name: str, *, like: str | None = None, ord
     async def prepare() -> bool:
         """Returns whether a consumer of the changing topics runs."""
         groups = await session.groups(names)
-        new, others = groups[name], [groups[model] for model in models]
+        new = groups[name]
+        others = [groups[model] for model in models]
         changing = (await plan(groups)).topics(groups)
         made_meanwhile.update(hidden := _made_meanwhile(new, groups))
         await ask_together([new.closed(new.topics[topic], PREPARED) for topic in sorted(hidden)], new.write_topic)

@@ -28,7 +28,8 @@ from trmq.wire.command import Command
 from trmq.wire.names import is_system_group
 from trmq.wire.signature import AWAITS_USERS
 
-PERMISSION, ANNOUNCE = "brokerPermission", "announceWritable"
+PERMISSION = "brokerPermission"
+ANNOUNCE = "announceWritable"
 PAGE = 32
 WITHDRAWN = 1 << 20
 """A bit of topicSysFlag, which Apache's broker stores and does not use: a drain has taken the topic out of the routes."""
@@ -55,7 +56,8 @@ class BrokerGroup:
 
     @classmethod
     async def read(cls, admin: Admin, name: str, members: GroupAddresses) -> BrokerGroup:
-        config, tables = await admin.broker_config(members[MASTER]), BrokerTables(admin._instance, members[MASTER])
+        config = await admin.broker_config(members[MASTER])
+        tables = BrokerTables(admin._instance, members[MASTER])
         if config.get("brokerRole") == "SLAVE" or config.get("brokerName", name) != name:  # the name servers are a moment behind
             raise ConnectionLost(f"the broker at {members[MASTER]} is not the master of {name} any more", definite=True)
         table = await tables.topics()
@@ -255,7 +257,8 @@ class BrokerGroup:
     async def _records_by_units(self, topic: str, queue_id: int, offset: int, count: int) -> tuple[list[StoredMessage], int]:
         """Before 5.3.1, Apache's table of topics lacks the timers' topic, so it serves no pull of it."""
         fields = {"topic": topic, "queueId": str(queue_id), "index": str(offset), "count": str(count)}
-        body, found = (await self.ask(RequestCode.QUERY_CONSUME_QUEUE, fields)).body, list[StoredMessage]()
+        body = (await self.ask(RequestCode.QUERY_CONSUME_QUEUE, fields)).body
+        found = list[StoredMessage]()
         if not (units := fastjson.loads(body).get("queueData") if body else None):
             if (first := (await self.span(topic, queue_id)).start) <= offset:
                 raise RemoteRefused(ResponseCode.PULL_NOT_FOUND, f"{self.name} has no offset {offset} in {topic}")
@@ -285,7 +288,8 @@ class BrokerGroup:
 
     async def selects_any(self, subscription: Mapping[str, Any], queue_id: int, offsets: range) -> bool:
         """False if a subscription, as clients report it, surely rejects all these messages of its topic."""
-        expression, offset = subscription.get("subString") or ALL_TAGS, offsets.start
+        expression = subscription.get("subString") or ALL_TAGS
+        offset = offsets.start
         while expression != ALL_TAGS and offset < offsets.stop:
             fields = plain_pull(MessageQueue(subscription["topic"], self.name, queue_id), offset, 1)
             fields |= {"subscription": expression, "expressionType": subscription.get("expressionType") or TAG}
@@ -315,7 +319,8 @@ def _withdrawn(config: TopicConfig) -> TopicConfig:
 def _restored(config: TopicConfig) -> TopicConfig:
     if not config.topic_sys_flag & WITHDRAWN:
         return config
-    flags, queues = config.topic_sys_flag & ~WITHDRAWN, config.write_queue_nums or config.read_queue_nums
+    flags = config.topic_sys_flag & ~WITHDRAWN
+    queues = config.write_queue_nums or config.read_queue_nums
     return msgspec.structs.replace(config, topic_sys_flag=flags, perm=config.perm | WRITE, write_queue_nums=queues)
 
 

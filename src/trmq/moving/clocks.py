@@ -17,7 +17,8 @@ LEAD_MAX_MS = 2000
 
 async def leads_ms(source: BrokerGroup, targets: Iterable[BrokerGroup]) -> dict[str, int]:
     """By name: how far a target's clock is surely ahead of the source's. Negative if it is surely behind."""
-    (own_low, own_high), found = await _bounds_ms(source), {}
+    own_low, own_high = await _bounds_ms(source)
+    found = {}
     for target in targets:
         low, high = await _bounds_ms(target)
         found[target.name] = round(max(0, low - own_high) + min(0, high - own_low))
@@ -30,7 +31,9 @@ async def _bounds_ms(broker: BrokerGroup) -> tuple[float, float]:
     table = await broker.runtime_info({CLOCK_FIELD: "true"})
     if CLOCK_FIELD in table:
         reading = msgspec.json.decode(table[CLOCK_FIELD])
-        told_ms, precision_ms = reading["group_ms"] or reading["wall_ms"], 1
+        told_ms = reading["group_ms"] or reading["wall_ms"]
+        precision_ms = 1
     else:
-        told_ms, precision_ms = wall_ms_of(table), 1000
+        told_ms = wall_ms_of(table)
+        precision_ms = 1000
     return told_ms - trio.current_time() * 1000, told_ms + precision_ms - asked_at * 1000

@@ -36,8 +36,10 @@ NOT_COPIED = (CONTROL | names.TIMER_PROPERTIES | {FIRST_OFFSET, ASKED_DELAY}) - 
 }
 """These describe the way through the old broker. They would delay the copy, or make it a half message."""
 BODY_FLAGS = names.COMPRESSED | names.COMPRESSION_MASK | names.MULTI_TAGS
-CATCH_UP_S, CATCH_UP_STEP_S = 15.0, 0.1
-"""How long to wait until a broker shows a record that it has acknowledged."""
+
+# How long to wait until a broker shows a record that it has acknowledged.
+CATCH_UP_S = 15.0
+CATCH_UP_STEP_S = 0.1
 
 
 class Move(NamedTuple):
@@ -114,7 +116,8 @@ async def _settle(target: BrokerGroup) -> None:
     """Returns when all that the master has stored is as safe as an acknowledged message, and in its key index. A later record shows it."""
     if not target.is_writable:  # it has been drained since it got its last copy
         return
-    key, until = target.admin._instance.new_key(), trio.current_time() + CATCH_UP_S
+    key = target.admin._instance.new_key()
+    until = trio.current_time() + CATCH_UP_S
     await send(target, MessageQueue(names.BENCHMARK_TOPIC, target.name, 0), b"0", {names.UNIQ_KEY: key}, {})
     while target.has_key_index and not await target.has_record(names.BENCHMARK_TOPIC, key, lambda record: True):
         if trio.current_time() > until:

@@ -34,8 +34,10 @@ from .session import LOOK_S, Groups, Session, listed
 from .settings import check_access
 from .timers import PendingTimers
 
-MOVE_AFTER_S, MOVE_AFTER_MIN_S = 60.0, 10.0
-"""A recall must arrive before its timer is due, so near timers stay."""
+# A recall must arrive before its timer is due, so near timers stay.
+MOVE_AFTER_S = 60.0
+MOVE_AFTER_MIN_S = 10.0
+
 WRITTEN_S = 5.0
 """The status names the topics that grew within this time."""
 
@@ -122,7 +124,8 @@ def _peers(groups: Groups, source: BrokerGroup) -> list[BrokerGroup]:
 
 async def _plan(drained: Collection[str], groups: Groups) -> RouteChange:
     """Each topic that takes sends must keep a queue for them. `add --ordered later` may have prepared one."""
-    change, new_homes = RouteChange(closed=drained), dict[str, set[str]]()
+    change = RouteChange(closed=drained)
+    new_homes = dict[str, set[str]]()
     for name in drained:
         homeless = {topic for topic in groups[name].users_topics if groups[name].takes(topic) and not change.takers(groups, topic)}
         homeless -= groups[name].static_topics
@@ -214,7 +217,9 @@ class Drain:
     """Looks at the groups again and again, and moves what would not leave by itself."""
 
     def __init__(self, session: Session, names: Sequence[str], options: DrainOptions) -> None:
-        self._session, self._names, self._options = session, names, options
+        self._session = session
+        self._names = names
+        self._options = options
         self._watches: dict[str, Watch] = {}
         self._moved = Counter[str]()
         self._broadcasters = {name: Broadcasters() for name in names}
@@ -226,7 +231,8 @@ class Drain:
         session = self._session
         while True:
             began_at = trio.current_time()
-            was_closing, self._is_closing = self._is_closing, await session.patiently(self._look)
+            was_closing = self._is_closing
+            self._is_closing = await session.patiently(self._look)
             if was_closing and not self._is_closing:
                 continue  # a late message has come, and Apache's broker must take it back if it fails
             # A send may arrive just before the group refuses them, so one more look follows.
@@ -237,10 +243,12 @@ class Drain:
 
     async def _look(self) -> bool:
         """Returns whether all groups are drained."""
-        groups, remains = await self._session.groups(self._names), Remains()
+        groups = await self._session.groups(self._names)
+        remains = Remains()
         for name in self._names:
             remains += await self._look_at(groups[name], groups)
-        now, total = trio.current_time(), remains.counts.total()
+        now = trio.current_time()
+        total = remains.counts.total()
         quiet_left_s = max(watch.quiet_since for watch in self._watches.values()) + self._session.routes_s - now
         written = {topic for watch in self._watches.values() for topic, at in watch.grew_at.items() if now - at < WRITTEN_S}
         parts = [str(remains)] if total else []
@@ -257,7 +265,8 @@ class Drain:
         return not total and quiet_left_s <= 0
 
     async def _look_at(self, source: BrokerGroup, groups: Groups) -> Remains:
-        session, others = self._session, _others(groups, self._names)
+        session = self._session
+        others = _others(groups, self._names)
         master = source.tables.address, (await source.runtime_info()).get("bootTimestamp", "")
         watch = self._watches.get(source.name)
         if await _keep_out_of_routes(source, others) or watch is None or watch.master != master:
@@ -285,7 +294,8 @@ class Drain:
     async def _move_timers(self, move: Move, timers: PendingTimers, others: Sequence[BrokerGroup]) -> None:
         homes = {topic: [one for one in others if one.takes(topic)] for topic in move.source.users_topics}
         far_ms = partial(self._far_ms, timers)
-        far, on_moved = timers.far(homes, far_ms()), partial(self._count_moved, TIMERS)
+        far = timers.far(homes, far_ms())
+        on_moved = partial(self._count_moved, TIMERS)
         leads = await leads_ms(move.source, others) if far else {}
         if skewed := [name for name, ms in leads.items() if abs(ms) > LEAD_MAX_MS]:
             homes = {topic: [one for one in takers if one.name not in skewed] for topic, takers in homes.items()}
@@ -311,7 +321,8 @@ class Drain:
         return any([await groups[name].refuse_sends() for name in self._names])
 
     async def _conclude(self) -> None:
-        groups, lines = await self._session.groups(self._names), []
+        groups = await self._session.groups(self._names)
+        lines = []
         for name in self._names:
             lines += await _left_behind(groups[name], self._watches[name].spans or {}, self._broadcasters[name])
             await set_mark(self._session.instance, name)
@@ -325,7 +336,9 @@ class Drain:
 
 async def _left_behind(broker: BrokerGroup, spans: Spans, broadcasters: Broadcasters) -> list[str]:
     """Sentences about messages that the drain has not waited for."""
-    found, own, readers = [], broker.users_topics, await readers_of([broker])
+    found = []
+    own = broker.users_topics
+    readers = await readers_of([broker])
     if unread := {topic for (topic, _), span in spans.items() if span and topic in own and topic not in readers}:
         found.append(f"warning: no consumer group has an offset in {listed(unread)}; their messages stay in {broker.name}")
     skipped = Counter[str]()

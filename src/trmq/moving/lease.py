@@ -20,7 +20,8 @@ from trmq.wire.names import SYSTEM_GROUP_PREFIX
 from .broker_group import BrokerGroup
 
 DRAIN_GROUP = SYSTEM_GROUP_PREFIX + "TRMQ_DRAIN"
-RENEW_S, RELEASE_S = 1.0, 1.0
+RENEW_S = 1.0
+RELEASE_S = 1.0
 SAFE_S = 45.0
 """After so long without a renewal, another command may have had the lock meanwhile."""
 
@@ -29,7 +30,8 @@ class Lease:
     """It is taken only by `hold`, and released by `aclose`."""
 
     def __init__(self, source: BrokerGroup, holder: str) -> None:
-        self._source, self._renewed_at = source, -inf
+        self._source = source
+        self._renewed_at = -inf
         self._body = encode_body(LockBatchRequestBody(DRAIN_GROUP, holder, [WireQueue(source.name, 0, BENCHMARK_TOPIC)]))
 
     async def hold(self) -> None:

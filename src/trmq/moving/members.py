@@ -24,7 +24,8 @@ EMPTY_REPORTS_S = 12.0
 
 async def running_info(broker: BrokerGroup, group: str, client_id: str) -> dict[str, Any]:
     """Empty if the member does not report its state. Not every client does."""
-    fields, until = {"consumerGroup": group, "clientId": client_id, "jstackEnable": "false"}, trio.current_time() + EMPTY_REPORTS_S
+    fields = {"consumerGroup": group, "clientId": client_id, "jstackEnable": "false"}
+    until = trio.current_time() + EMPTY_REPORTS_S
     with suppress(RemoteRefused, RequestTimeout, RemoteProtocolError):
         while not (body := (await broker.ask(RequestCode.GET_CONSUMER_RUNNING_INFO, fields)).body):
             if trio.current_time() >= until:

@@ -91,11 +91,14 @@ async def check_send_backs(broker: BrokerGroup) -> None:
     """Raises `ConfigError` if a pause at Apache's broker could lose messages.
 
     It pauses only by becoming read-only, and then refuses the messages that consumers fail. Go's client drops such a message."""
-    consumers, readers = await broker.consumers(), set[str]().union(*(await readers_of([broker])).values())
+    consumers = await broker.consumers()
+    readers = set[str]().union(*(await readers_of([broker])).values())
     if of_go := _go_groups(consumers):
-        cause, remedy = f"the Go consumers of {listed(of_go)} would drop them", "give --ordered ignore"
+        cause = f"the Go consumers of {listed(of_go)} would drop them"
+        remedy = "give --ordered ignore"
     elif stopped := [group for group, online in consumers.items() if group in readers and not online.client_ids]:
-        cause, remedy = f"the stopped groups {listed(stopped)} may have Go consumers, which would drop them", "start or delete them first"
+        cause = f"the stopped groups {listed(stopped)} may have Go consumers, which would drop them"
+        remedy = "start or delete them first"
     else:
         return
     raise ConfigError(f"nothing was changed: during a pause, Apache's {broker.name} refuses failed messages, and {cause}; {remedy}")
@@ -111,7 +114,8 @@ class GoWatch:
     The groups that take the sends afterwards stay paused until the older messages are finished, or new ones would overtake these."""
 
     def __init__(self, session: Session, names: Collection[str]) -> None:
-        self._session, self._names = session, names
+        self._session = session
+        self._names = names
         self.seen: set[str] = set()
 
     async def look(self) -> None:

@@ -57,7 +57,8 @@ async def give_offsets(broker: BrokerGroup, topics: Collection[str], readers: Ma
 
     Without an offset, a consumer begins at the end that it finds when it first sees the queue. It would skip what was sent until then.
     In a queue with messages, only the broker can tell which of them are newer than the consumer group."""
-    known, existing = await broker.tables.offsets(), (await broker.tables.groups()).subscription_group_table
+    known = await broker.tables.offsets()
+    existing = (await broker.tables.groups()).subscription_group_table
     # A static topic gets no new queue, and a commit would take the number of a physical queue for that of a logical one.
     topics = [topic for topic in topics if topic not in broker.static_topics]
     missing = [
@@ -91,7 +92,8 @@ async def lags_of(broker: BrokerGroup, spans: Spans) -> list[Lag]:
     ]
     # A broker lists only the groups that exist. And one broadcasting member hides the offsets of a group whose other members are down.
     shown = {(topic.topic, state.group) for state in states for topic in state.topics}
-    unlisted, broadcasting = _kept_for(broker) - shown, {state.group for state in states if state.broadcasts}
+    unlisted = _kept_for(broker) - shown
+    broadcasting = {state.group for state in states if state.broadcasts}
     if unlisted or broadcasting:
         offsets = await broker.tables.offsets()
         for topic, group in sorted(unlisted | {key for key in offsets.keys() - shown if key[1] in broadcasting}):
@@ -120,7 +122,9 @@ def _behind_offsets(broker: BrokerGroup, group: str, topic: str, offsets: Offset
 
 
 async def _lags_by_offsets(broker: BrokerGroup, topics: Collection[str], spans: Spans) -> list[Lag]:
-    offsets, committed, found = await broker.tables.offsets(), dict[str, set[str]](), list[Lag]()
+    offsets = await broker.tables.offsets()
+    committed = dict[str, set[str]]()
+    found = list[Lag]()
     for topic, group in offsets:
         committed.setdefault(group, set()).add(topic)
     for group, online in (await broker.consumers()).items():

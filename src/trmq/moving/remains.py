@@ -18,8 +18,13 @@ from trmq.wire.waiting import WAITING_TOPICS, WaitingCounts
 from .broker_group import BrokerGroup, Spans
 from .readers import lags_of
 
-LAG, RETRIES, DELAYS, TIMERS = "lag", "retries", "delays", "timers"
-TRANSACTIONS, POPPED, DEAD_LETTERS = "transactions", "popped", "dead letters"
+LAG = "lag"
+RETRIES = "retries"
+DELAYS = "delays"
+TIMERS = "timers"
+TRANSACTIONS = "transactions"
+POPPED = "popped"
+DEAD_LETTERS = "dead letters"
 BROADCASTS = "broadcasts"
 KINDS = LAG, BROADCASTS, RETRIES, DELAYS, TIMERS, TRANSACTIONS, POPPED, DEAD_LETTERS
 POP_RECORD = "ck"
@@ -78,7 +83,8 @@ async def remains_of(broker: BrokerGroup, spans: Spans, timers: Mapping[str, int
         unseen = sum(waiting.timers.values()) + waiting.uncounted - sum(timers.values()) - found.counts[DELAYS]
         found.counts[TIMERS] += max(0, unseen)
     else:
-        offsets, revive_topic = await broker.tables.offsets(), REVIVE_TOPIC_PREFIX + broker.cluster
+        offsets = await broker.tables.offsets()
+        revive_topic = REVIVE_TOPIC_PREFIX + broker.cluster
         found.counts[TRANSACTIONS] = _behind(spans, HALF_TOPIC, offsets.get((HALF_TOPIC, TRANSACTION_GROUP), {}))
         found.counts[POPPED] += await _unrevived(broker, spans, offsets.get((revive_topic, REVIVE_GROUP), {}))
     return found
@@ -92,7 +98,8 @@ async def _unrevived(broker: BrokerGroup, spans: Spans, handled: Mapping[int, in
     """Apache's records from the first pop on that it has not matched with acks yet.
 
     `handled` has the offset of the last pop that it has matched. It never passes the acks behind that, so these do not count."""
-    count, topic = 0, REVIVE_TOPIC_PREFIX + broker.cluster
+    count = 0
+    topic = REVIVE_TOPIC_PREFIX + broker.cluster
     for queue_id, span in ((place[1], span) for place, span in spans.items() if place[0] == topic):
         offset = max(span.start, handled.get(queue_id, -1) + 1)
         while offset < span.stop:

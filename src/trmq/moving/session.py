@@ -44,7 +44,10 @@ class Session:
     """`routes_s` is how long clients may keep an old route."""
 
     def __init__(self, mq: Client, report: Reporter, routes_s: float = ROUTES_S) -> None:
-        self.admin, self.instance, self.report, self.routes_s = mq.admin, mq.admin._instance, report, routes_s
+        self.instance = mq.admin._instance
+        self.admin = mq.admin
+        self.report = report
+        self.routes_s = routes_s
         self.name = self.instance.new_key()
         """Tells this command from all others."""
         self._give_up_at = inf

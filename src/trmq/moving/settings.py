@@ -22,7 +22,8 @@ SEEN_BY_CLIENTS = (
 """With another value of these keys, applications see the new group behave differently."""
 COPIED = GROUP_KEYS - {PERMISSION, ANNOUNCE, "initApplicationGroups"}
 """The others say whether one group is in use, or has been set up."""
-AUTHENTICATION, AUTHORIZATION = "authenticationEnabled", "authorizationEnabled"
+AUTHENTICATION = "authenticationEnabled"
+AUTHORIZATION = "authorizationEnabled"
 TAKES_SEALED_USERS = "awaitUsersOf"
 """A key of the releases that know TRMQ_COPY_USER."""
 

@@ -79,7 +79,9 @@ class PendingTimers:
         delivered_before_ms = int.from_bytes(checkpoint.body[:8], signed=True)
         self._clock_ms = delivered_before_ms - trio.current_time() * 1000
         if (steps := msgspec.json.decode(checkpoint.ext.get(CLOCK_STEPS, "[]"), type=list[tuple[int, int]])) != self._clock_steps:
-            self._clock_steps, self._is_alone, self._scanned = steps, CLOCK_ALONE in checkpoint.ext, 0
+            self._clock_steps = steps
+            self._is_alone = CLOCK_ALONE in checkpoint.ext
+            self._scanned = 0
         self._scanned = max(self._scanned, queue.start)
         while self._scanned < queue.stop:
             on_read(queue.stop - self._scanned)
@@ -104,7 +106,8 @@ class PendingTimers:
 
     def _take(self, record: StoredMessage, out_ms: int, *, recalls_reach_forward: bool) -> None:
         """In Apache's broker, a recall also cancels the timers that are stored after it."""
-        topic, first = record.properties.get(names.REAL_TOPIC, ""), first_offset(record)
+        topic = record.properties.get(names.REAL_TOPIC, "")
+        first = first_offset(record)
         if (recalled := record.properties.get(names.TIMER_DEL_UNIQKEY)) is not None:
             slot = Slot(recalled.removeprefix(f"{topic}+"), out_ms)
             below = inf if recalls_reach_forward or first is None else first
@@ -143,7 +146,8 @@ class PendingTimers:
                 warn(f"warning: {source.name} now has {RECALLS}=false, because no recall reaches a moved timer; --undo leaves it so")
         # The queue may not show an accepted recall yet. It does when it shows this later one, which cancels nothing.
         last_ms, topic = max((max(own), topic) for topic, own in times_ms.items())
-        barrier, until = Slot(source.admin._instance.new_key(), last_ms), trio.current_time() + CATCH_UP_S
+        barrier = Slot(source.admin._instance.new_key(), last_ms)
+        until = trio.current_time() + CATCH_UP_S
         await _recall(source, topic, barrier)
         while barrier not in self._recalled_below:
             if trio.current_time() > until:
@@ -180,7 +184,8 @@ class PendingTimers:
 
     async def finish_moves(self, move: Move, far: Collection[Slot], on_moved: Callable[[int], None]) -> None:
         """Recall the timers that an interrupted drain has copied, except the `far` ones, which `move` handles."""
-        source, own = move.source, move.source.users_topics
+        source = move.source
+        own = move.source.users_topics
 
         async def finish(slot: Slot) -> None:
             if slot.out_ms <= self.now_ms() + RECALL_MS:
@@ -225,7 +230,8 @@ async def _copy(move: Move, timer: Timer, slot: Slot, homes: Sequence[BrokerGrou
     if not target.separates_routes:
         due_ms += SLOT_MS  # a timer that returns to Apache's broker would meet the recall of its own move in the old slot
     queue_id = int(record.properties.get(names.REAL_QID, 0)) % target.topics[timer.topic].write_queue_nums
-    queue, origin = MessageQueue(timer.topic, target.name, queue_id), _origin(move.source, record, slot)
+    queue = MessageQueue(timer.topic, target.name, queue_id)
+    origin = _origin(move.source, record, slot)
     with target.naming(f"a timer of {timer.topic}"):
         await copy_once(move, target, queue, record, origin, {names.TIMER_DELIVER_MS: str(due_ms)})
 

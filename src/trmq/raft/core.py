@@ -47,9 +47,11 @@ class Ready(NamedTuple):
 
 def merged(changes: Iterable[Change]) -> Change | None:
     """The whole state after these changes."""
-    log, vote = Entries(), None
+    log = Entries()
+    vote = None
     for change in changes:
-        log, vote = log if change.snapshot is None else Entries(change.snapshot), change.vote
+        log = log if change.snapshot is None else Entries(change.snapshot)
+        vote = change.vote
         log.replace(change.after, change.entries)
     return None if vote is None else Change(vote, log.snapshot.index, log.between(log.snapshot.index, log.last), log.snapshot)
 
@@ -148,7 +150,8 @@ class Raft:
         A member is its id, or `id-address`. Start a new member with the list of the old members, or with the list of this change. To
         remove the leader, transfer the leadership first.
         """
-        listed, election = tuple(sorted(set(members))), self.election
+        listed = tuple(sorted(set(members)))
+        election = self.election
         new = ids_of(listed)
         if not self.leading or election.transferring is not None or election.me not in new or len(set(new) ^ set(election.members)) != 1:
             return None
@@ -171,22 +174,27 @@ class Raft:
                     self._send(member, progress)
         vote, messages = self.election.ready()
         if vote is not None:
-            before, self._vote = self._vote, vote
+            before = self._vote
+            self._vote = vote
             if before is None or before.floor != vote.floor:
                 self.election.set_members(self._members(), self._now)
-        log, change = self.log, None
+        log = self.log
+        change = None
         if vote is not None or self._new_snapshot or self._taken < log.last:
             assert self._vote is not None
             after = log.snapshot.index if self._new_snapshot else self._taken
             change = Change(self._vote, after, log.between(after, log.last), log.snapshot if self._new_snapshot else None)
-        messages, self._outbox = [*messages, *self._outbox], []
-        self._taken, self._new_snapshot = log.last, False
+        messages = [*messages, *self._outbox]
+        self._outbox = []
+        self._taken = log.last
+        self._new_snapshot = False
         restore = log.snapshot if self.applied < log.snapshot.index else None
         return Ready(change, messages, restore, log.between(max(self.applied, log.snapshot.index), self.commit), self.commit)
 
     def advance(self, ready: Ready) -> None:
         """The work of `ready` is done. There may be new work now, if the leader's own disk has completed a majority."""
-        self.applied, self._durable = ready.applied, self._taken
+        self.applied = ready.applied
+        self._durable = self._taken
         if self.leading:
             self._raise_commit()
 
@@ -199,7 +207,8 @@ class Raft:
     # --- following
 
     def _on_append(self, message: Append) -> tuple[bool, int]:
-        after, entries = message.after.end, message.entries
+        after = message.after.end
+        entries = message.entries
         if after < self.commit:
             return True, self.commit
         if self.log.term_at(after) != message.after.last_term:
@@ -215,11 +224,13 @@ class Raft:
         if snapshot.index > self.commit:
             self.log.install(snapshot)
             self._changed_after(self.commit)
-            self.commit, self._new_snapshot = snapshot.index, True
+            self.commit = snapshot.index
+            self._new_snapshot = True
         return True, self.commit
 
     def _changed_after(self, index: int) -> None:
-        self._taken, self._durable = min(self._taken, index), min(self._durable, index)
+        self._taken = min(self._taken, index)
+        self._durable = min(self._durable, index)
         self.election.set_members(self._members(), self._now)
 
     # --- leading
@@ -227,7 +238,8 @@ class Raft:
     def _begin_term(self) -> None:
         """A new leader appends an empty entry, because only an entry of its own term can commit the earlier ones."""
         if self.leading and self._led != self.election.term:
-            self._led, self._progress = self.election.term, {}
+            self._led = self.election.term
+            self._progress = {}
             self._append(Entry(self._led))
 
     def _append(self, entry: Entry) -> int:
@@ -240,8 +252,10 @@ class Raft:
         return after + 1
 
     def _send(self, member: str, progress: _Progress) -> None:
-        term, timeouts = self.log.term_at(progress.after), self.election.timeouts
-        progress.waiting, progress.commit = True, self.commit
+        term = self.log.term_at(progress.after)
+        timeouts = self.election.timeouts
+        progress.waiting = True
+        progress.commit = self.commit
         if term is None:
             progress.again = self._now + timeouts.election
             self._outbox.append(Install(*self._to(member), self.log.snapshot))
@@ -253,10 +267,13 @@ class Raft:
     def _on_answer(self, answer: AppendAnswer, progress: _Progress) -> None:
         if not answer.accepted:
             if answer.index < progress.after:  # `match` falls if the follower has lost its disk
-                progress.after, progress.match, progress.waiting = answer.index, min(progress.match, answer.index), False
+                progress.after = answer.index
+                progress.match = min(progress.match, answer.index)
+                progress.waiting = False
         elif progress.after <= answer.index <= self.log.last:
             progress.after = progress.match = answer.index
-            progress.waiting, progress.again = False, self._now + self.election.timeouts.election
+            progress.waiting = False
+            progress.again = self._now + self.election.timeouts.election
             self._raise_commit()
 
     def _raise_commit(self) -> None:

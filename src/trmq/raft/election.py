@@ -63,8 +63,11 @@ TRANSFER_BEATS = 10
 PREFERRED_PAUSE = 5
 """After a failed transfer, the leader waits this many election timeouts before it begins another one by itself. A member that steps
 back for others, or objects to a candidate, does so for the same time: it is enough for several campaigns."""
-VOTE_WAIT_MIN, VOTE_WAIT_MAX = 0.25, 16
-"""The wait for the result of a real vote, in election timeouts."""
+
+# The wait for the result of a real vote, in election timeouts.
+VOTE_WAIT_MIN = 0.25
+VOTE_WAIT_MAX = 16
+
 COMPARE_S = 30.0
 """An election that depends on a rebooted member waits this long for all members. Then it goes on, because the missing one may be gone."""
 
@@ -232,11 +235,14 @@ class Election:
     def ready(self) -> Ready:
         """Take the work that the calls so far have caused."""
         if self._floor is not None and self.position >= self._floor:
-            self._floor, self._emptied, self.empty_majority = None, False, ()
+            self._floor = None
+            self._emptied = False
+            self.empty_majority = ()
         vote = None if self.blank else Vote(self.term, self._voted_for, self._floor, self._emptied)
         changed = vote != self._saved
         self._saved = vote
-        messages, self._outbox = self._outbox, []
+        messages = self._outbox
+        self._outbox = []
         return Ready(vote if changed else None, messages)
 
     def take_heartbeats(self) -> list[Message]:
@@ -261,7 +267,8 @@ class Election:
             if self.leader is not None:
                 # The first pre-vote may be lost, or reach a member that has heard the leader a moment later. It changes no state, so it is
                 # repeated soon. The real vote keeps a whole timeout: a slow disk may be what has silenced the leader.
-                self._election_wait, self._vote_wait = self.timeouts.heartbeat, 1.0
+                self._election_wait = self.timeouts.heartbeat
+                self._vote_wait = 1.0
             self._follow(None)
             self._election_wait = min(2 * self._election_wait, self.timeouts.election)
             self._schedule_campaign(now)
@@ -374,7 +381,8 @@ class Election:
         lowers that to the best log among them."""
         self.see_term(term, now)
         self.lost(Position(term, 0), now)
-        self._emptied, self.empty_majority = False, ()
+        self._emptied = False
+        self.empty_majority = ()
         self._election_wait = self.timeouts.hurry
         self.deadline = now
 
@@ -391,7 +399,8 @@ class Election:
 
     def set_members(self, members: Iterable[str], now: float) -> None:
         """Change the voters. This is safe only for one member at a time, and after the previous change is committed."""
-        before, self.members = self.members, tuple(sorted(members))
+        before = self.members
+        self.members = tuple(sorted(members))
         self._followers.keep(self._others, [member for member in self._others if member not in before], now)
         if self.role is not Role.FOLLOWER and self.me not in self.members:
             self._step_down(now)
@@ -534,7 +543,8 @@ class Election:
         self._schedule_campaign(now)
 
     def _campaign(self, now: float, role: Role, *, transfer: bool = False) -> None:
-        position, fitness = self.position, self.fitness
+        position = self.position
+        fitness = self.fitness
         pre = role is Role.PRE_CANDIDATE
         # The log may have been written while an outside controller chose the masters, with terms that this election never had. New
         # records need a higher one.

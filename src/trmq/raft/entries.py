@@ -88,4 +88,5 @@ class Entries:
     def install(self, snapshot: Snapshot) -> None:
         """Begin the log with `snapshot`. Later entries stay if they continue it."""
         kept = self.between(snapshot.index, self.last) if self.term_at(snapshot.index) == snapshot.term else ()
-        self.snapshot, self._entries = snapshot, list(kept)
+        self.snapshot = snapshot
+        self._entries = list(kept)

@@ -26,7 +26,9 @@ class Followers:
 
     def answered(self, answer: HeartbeatAnswer) -> None:
         if answer.beat > self._beats.get(answer.sender, 0):
-            self.answers[answer.sender], self._beats[answer.sender], self._heard[answer.sender] = answer, answer.beat, answer.sent
+            self.answers[answer.sender] = answer
+            self._beats[answer.sender] = answer.beat
+            self._heard[answer.sender] = answer.sent
 
     def keep(self, members: list[str], new: list[str], now: float) -> None:
         """Forget all but `members`. The `new` ones get a full timeout for their first answer."""

@@ -114,7 +114,8 @@ def _record_at(data: bytes, at: int) -> bytes | None:
 
 def _records(data: bytes) -> list[bytes]:
     """The whole records. Raises `ValueError` if a bad record is the first one, or has a good one behind it."""
-    records, end = [], 0
+    records = []
+    end = 0
     while (record := _record_at(data, end)) is not None:
         records.append(record)
         end += _HEAD.size + len(record)

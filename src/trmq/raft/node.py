@@ -31,8 +31,11 @@ COMPACT_AFTER = 1000
 """Applied entries that are kept before a snapshot replaces them."""
 JOIN_TIMEOUTS = 2
 """A change of the members waits this many election timeouts until all can vote."""
-RECENT_WRITES, RECENT_S = 8, 120.0
-"""The disk is *slow* if one of this many last writes, within this time, took longer than the time between two heartbeats."""
+
+# The disk is *slow* if one of this many last writes, within this time, took longer than the time between two heartbeats.
+RECENT_WRITES = 8
+RECENT_S = 120.0
+
 SLOW_WRITE_TIMEOUTS_MAX = 5
 """A longer write counts as this many election timeouts."""
 HANG_FACTOR = 3
@@ -104,7 +107,9 @@ class Node:
     ) -> Node:
         """Read the journal at `path`. Raises `StoreMismatch`."""
         journal = Journal(host.disk, path, group)
-        raft = Raft(group.me, group.addresses, await journal.load(), host.random, trio.current_time(), timeouts)
+        raft = Raft(
+            group.me, members=group.addresses, saved=await journal.load(), dice=host.random, now=trio.current_time(), timeouts=timeouts
+        )
         return cls(host, nursery, group, raft, journal, machine, credentials)
 
     async def run(self, on_change: Callable[[], None]) -> None:
@@ -198,7 +203,8 @@ class Node:
 
     async def _all_can_vote(self) -> None:
         """Until a new or wiped member has the log, it votes only for a log that has reached its floor."""
-        election, since = self.raft.election, trio.current_time()
+        election = self.raft.election
+        since = trio.current_time()
 
         def missing() -> list[str]:
             return [one for one in election.members if one != election.me and self._eligible_at.get(one, NEVER) < since]
@@ -237,7 +243,8 @@ class Node:
     @property
     def _slow_write_s(self) -> float:
         """The time of the slowest recent write. 0 unless the disk is slow."""
-        since, timeouts = trio.current_time() - RECENT_S, self.raft.election.timeouts
+        since = trio.current_time() - RECENT_S
+        timeouts = self.raft.election.timeouts
         slowest = max((ended - began for began, ended in self._writes if ended > since), default=0.0)
         return min(slowest, SLOW_WRITE_TIMEOUTS_MAX * timeouts.election) if slowest > timeouts.heartbeat else 0.0
 

@@ -87,7 +87,8 @@ class Peers(Service):
 
     def use(self, group: Group, *, changed: bool) -> None:
         """Use the list of `group`. With `changed`, it comes from the log, not from the configuration."""
-        self.group, self._header = group, RaftMessage(group.name, group.peers, group.me, changed or None)
+        self._header = RaftMessage(group.name, group.peers, group.me, changed or None)
+        self.group = group
         self._members = {address: member for member, address in group.addresses.items()}
 
     async def probe(self, wanted: Group, member: str) -> str | None:
@@ -200,7 +201,8 @@ class Peers(Service):
 
     def _mismatch(self, header: RaftMessage, message: Message) -> str | None:
         """Why the message is ignored, or None. An empty reason is not logged."""
-        group, keys = self.group, self.group.keys
+        group = self.group
+        keys = self.group.keys
         if header.group != group.name:
             return f"it has {keys}Group={header.group[:100]}, not {group.name}: give all members the same name"
         if header.peers != self._header.peers and header.sender != group.me:
@@ -216,7 +218,8 @@ class Peers(Service):
 
         A new node makes its survey before it is added. Otherwise it would raise the majority while it cannot vote.
         """
-        group, sender = self.group, header.sender
+        group = self.group
+        sender = header.sender
         if isinstance(message, SurveyAnswer) and self._differs_only_in(header, group.me):
             return True
         if sender in group.addresses:

@@ -49,13 +49,17 @@ class Reconfiguration:
     """`wall_ms` numbers the life of a new store. `declared` are the brokers of both sites, if the settings have a standby site."""
 
     def __init__(self, election: Election, view: View, wall_ms: Callable[[], int], declared: Iterable[str] = ()) -> None:
-        self._election, self._wall_ms = election, wall_ms
-        self.roster, self._seats, self._founded = view.roster, dict(view.seats), view.founded
+        self._election = election
+        self._wall_ms = wall_ms
+        self.roster = view.roster
+        self._seats = dict(view.seats)
+        self._founded = view.founded
         self.displaced_by: Seat | None = None
         """Another store has this voter's id at another address. This one must stop."""
         self._saved_by: dict[str, tuple[int, int]] = {}  # follower -> the stamp of its roster
         self._called: dict[str, float] = {}
-        self._listed, self._edited = view.listed, view.edited
+        self._listed = view.listed
+        self._edited = view.edited
         self._views: dict[str, View] = {}
         self._next_call = self._next_call_of_silent = -math.inf
         self._declared = frozenset(declared)
@@ -76,7 +80,8 @@ class Reconfiguration:
     # --- the others' views
 
     def hear(self, message: Message, theirs: View, now: float) -> Verdict:
-        election, sender = self._election, message.sender
+        election = self._election
+        sender = message.sender
         founded = self._founded or not election.blank
         if founded == theirs.founded and (theirs.roster.founders != self.roster.founders or (founded and self._has_other_stores(theirs))):
             return Verdict.FOREIGN
@@ -92,7 +97,8 @@ class Reconfiguration:
         if self.displaced_by or (isinstance(message, VoteRequest) and theirs.roster.stamp < self.roster.stamp):
             return Verdict.OUTDATED
         if sender in self._seats:
-            self._called[sender], self._views[sender] = now, theirs
+            self._called[sender] = now
+            self._views[sender] = theirs
             if sender in self.standbys or isinstance(message, Heartbeat):
                 self._asks_standbys_until = None
             if isinstance(message, HeartbeatAnswer) and message.term == election.term:
@@ -117,7 +123,8 @@ class Reconfiguration:
 
     def _check_own(self, told: Seat, now: float) -> None:
         """If another store has had this id since, this one knows neither its votes nor its records. It is as good as wiped."""
-        election, own = self._election, self._seats[self._election.me]
+        election = self._election
+        own = self._seats[self._election.me]
         if told.stamp > own.stamp and not election.blank:
             if told.address != own.address:
                 self.displaced_by = told
@@ -127,7 +134,8 @@ class Reconfiguration:
             self._seats[election.me] = Seat(max(told.life + 1, self._wall_ms()), 0, own.address)
 
     def _use(self, roster: Roster, now: float) -> None:
-        election, generation = self._election, generation_of(roster.term)
+        election = self._election
+        generation = generation_of(roster.term)
         is_forced = generation > generation_of(self.roster.term) and election.role is not Role.LEADER
         self.roster = roster
         self._edited = self._edited and roster.members != self._listed and not roster.goal and not is_forced
@@ -139,7 +147,8 @@ class Reconfiguration:
             election.begin_generation(first_term(generation), now)
 
     def _tell_election(self) -> None:
-        election, goal = self._election, self.roster.goal
+        election = self._election
+        goal = self.roster.goal
         election.witnesses = tuple(sorted(self.standbys - {election.me}))
         # A preferred voter that a switch is about to remove would take the role back.
         election.preferred = None if goal and self._preferred not in goal else self._preferred
@@ -148,7 +157,8 @@ class Reconfiguration:
 
     def force(self, members: tuple[str, ...], known_generation: int, now: float) -> None:
         """Make these the voters without the present ones. `known_generation` is the highest that others know. Raises `ConfigError`."""
-        election, me = self._election, self._election.me
+        election = self._election
+        me = self._election.me
         self.check_known(members)
         if me not in members or election.blank:
             raise ConfigError(f"{me} cannot begin this switch: ask a broker of the new list that has been in the group")
@@ -226,7 +236,8 @@ class Reconfiguration:
 
     def asked_for(self, now: float) -> tuple[str, ...] | None:
         """The next roster on the way to an edited list, if all its voters run with it. Removals come first: those voters are stopped."""
-        members, listed = set(self.roster.members), set(self._listed)
+        members = set(self.roster.members)
+        listed = set(self._listed)
         # After a switch, dLegerPeers lists the standby site. An edit there asks nothing of the voters.
         if self.roster.goal or self._election.me not in listed:
             return None
@@ -243,7 +254,8 @@ class Reconfiguration:
         `holds_committed`: this leader has committed a record of its term, and a majority of the present roster has all committed ones.
         `goal` replaces that of the roster.
         """
-        election, roster = self._election, self.roster
+        election = self._election
+        roster = self.roster
         goal = roster.goal if goal is None else goal
         assert election.role is Role.LEADER
         assert len(set(members) ^ set(roster.members)) <= 1

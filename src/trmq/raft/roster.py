@@ -81,10 +81,12 @@ class View(msgspec.Struct, frozen=True):
         """
         listed = sorted(group.addresses)
         edited = self.edited if listed == sorted(before.addresses) else listed not in (*passed, list(self.roster.members))
-        seats, own = dict(self.seats), self.seats[group.me]
+        seats = dict(self.seats)
+        own = self.seats[group.me]
         for member, address in group.with_standbys.items():
             if address != before.with_standbys.get(member):
                 seats[member] = seats.get(member, Seat(0, 0, address))._replace(address=address)
         address = group.with_standbys[group.me]
-        seats[group.me] = Seat(own.life, own.moves + (address != own.address), address)
+        moves = own.moves if address == own.address else own.moves + 1
+        seats[group.me] = Seat(own.life, moves, address)
         return View(self.roster, seats, True, tuple(listed), edited)

@@ -23,8 +23,10 @@ class Step(NamedTuple):
 
 def next_step(roster: Roster, leader: str, running: Set[str], caught_up: Set[str]) -> Step:
     """`running` are the members and guests that the leader hears, and `caught_up` those with nearly all its log. Both include itself."""
-    members, goal = set(roster.members), set(roster.goal)
-    joining, leaving = goal - members, members - goal - {leader}
+    members = set(roster.members)
+    goal = set(roster.goal)
+    joining = goal - members
+    leaving = members - goal - {leader}
     # Once the new voters have the role, the loss of one of them is no reason to stay between two sites.
     if joining or leader not in goal:
         if silent := goal - running:

@@ -51,7 +51,8 @@ class VoteFile:
         self._check_members(found)
         before = attrs.evolve(self._group, addresses=found.configured, standbys=found.configured_standbys)
         self.view = (found.view or self.view).at_start(self._group, before, found.passed)
-        self._passed, me = found.passed, self._group.me
+        self._passed = found.passed
+        me = self._group.me
         self.moved = found.view is not None and found.view.seats[me] != self.view.seats[me]
         self.saved_view = found.view if (before.addresses, before.standbys) == (self._group.addresses, self._group.standbys) else None
         self._has_floor = found.vote.floor is not None
@@ -59,7 +60,8 @@ class VoteFile:
 
     def _check_members(self, found: _Content) -> None:
         """The settings may be behind the saved voters, or a little ahead. A new list that is far from them means another group."""
-        listed, saved = set(self._group.addresses), set(found.members or self._group.addresses)
+        listed = set(self._group.addresses)
+        saved = set(found.members or self._group.addresses)
         near = found.view is not None and 2 * len(saved & listed) > max(len(saved), len(listed))
         if not near and listed not in (saved, set(found.configured)):
             raise StoreMismatch(
@@ -79,9 +81,20 @@ class VoteFile:
 
     async def save(self, vote: Vote, view: View | None = None) -> None:
         """Raises `DiskFull` or `DiskFailed`. The member must then send nothing more."""
-        group, members = self._group, list((view or self.view).roster.members)
+        group = self._group
+        members = list((view or self.view).roster.members)
         earlier = [ids for ids in self._passed if ids != members]
         self._passed = [] if members == sorted(group.addresses) else [*earlier, members][-PASSED_MAX:]
-        content = _Content(group.name, group.me, vote, members, view, group.addresses, self._passed, group.standbys)
+        content = _Content(
+            group=group.name,
+            member=group.me,
+            vote=vote,
+            members=members,
+            view=view,
+            configured=group.addresses,
+            passed=self._passed,
+            configured_standbys=group.standbys,
+        )
         await replace_file(self._disk, self._path, msgspec.json.encode(content))
-        self._has_floor, self.saved_view = vote.floor is not None, view
+        self._has_floor = vote.floor is not None
+        self.saved_view = view

@@ -37,7 +37,8 @@ class VoterPeers(Peers):
 
     def _mismatch(self, header: RaftMessage, message: Message) -> str | None:
         """None accepts the message. A text drops it, and is logged as the reason. An empty text drops it without a log line."""
-        group, roster = self.group, self.voters.roster
+        group = self.group
+        roster = self.voters.roster
         if header.view is None and roster.version:
             return "its version of trmq cannot follow a change of the voters: upgrade it"
         if header.view is None or header.group != group.name or header.sender == group.me:

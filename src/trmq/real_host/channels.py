@@ -20,10 +20,13 @@ from trmq.host import Receiver
 from .epoll import ENDED, IN, OUT, new_epoll
 
 EVENTS_MAX = 64
-STEP_S, LONG_STEP_S = 0.001, 0.01
-"""While sockets are ready, other tasks get a turn after this time.
 
-The second applies if the copier has priority, and no task is waiting for its turn."""
+# While sockets are ready, other tasks get a turn after this time.
+#
+# The second applies if the copier has priority, and no task is waiting for its turn.
+STEP_S = 0.001
+LONG_STEP_S = 0.01
+
 NEXT_BYTES_S = 0.003
 _current: trio.lowlevel.RunVar[Copier] = trio.lowlevel.RunVar("trmq.copier")
 
@@ -34,7 +37,9 @@ class SocketChannel:
     def __init__(self, sock: trio.socket.SocketType) -> None:
         self.unsent = 0
         self.is_paused = False
-        self._socket, self._fd, self._copier = sock, sock.fileno(), current_copier()
+        self._socket = sock
+        self._fd = sock.fileno()
+        self._copier = current_copier()
         self._pieces: deque[memoryview] = deque()
         self._receiver: Receiver | None = None
         self._has_ended = self._cannot_write = False
@@ -46,7 +51,8 @@ class SocketChannel:
             with suppress(OSError):  # for example, the system cannot watch more sockets
                 self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # else a link stays if both peers lose power
                 self._copier.epoll.register(self._fd, self._events())
-                self._copier.channels[self._fd], self._receiver = self, receiver
+                self._copier.channels[self._fd] = self
+                self._receiver = receiver
                 await self._done.wait()
         finally:
             self._stop()

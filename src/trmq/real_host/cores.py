@@ -14,7 +14,8 @@ from pathlib import Path
 
 import trio
 
-SAMPLE_S, SAMPLES = 1.0, 5
+SAMPLE_S = 1.0
+SAMPLES = 5
 BUSY_SAMPLES = 3
 """A start, an election or one large request is over sooner."""
 BUSY_SHARE = 0.1
@@ -36,9 +37,11 @@ async def use_batch_scheduling() -> None:
     """
     if sys.platform == "linux":
         with suppress(OSError):  # a sandbox may forbid it, and musl lacks it
-            policy, shares = os.SCHED_OTHER, deque[float](maxlen=SAMPLES)
+            policy = os.SCHED_OTHER
+            shares = deque[float](maxlen=SAMPLES)
             while os.sched_getscheduler(0) == policy:
-                began, used = trio.current_time(), time.process_time()
+                began = trio.current_time()
+                used = time.process_time()
                 await trio.sleep(SAMPLE_S)
                 shares.append((time.process_time() - used) / (trio.current_time() - began))
                 wanted = os.SCHED_BATCH if is_busy(shares, was_busy=policy == os.SCHED_BATCH) else os.SCHED_OTHER

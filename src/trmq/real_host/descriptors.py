@@ -10,8 +10,10 @@ from math import inf
 from .file import OPEN_FLAGS
 from .limits import open_files_max
 
-RESERVE_MAX, RESERVE_SHARE = 32, 32
-"""Under a low limit, the reserve is this fraction of it."""
+# Under a low limit, the reserve is this fraction of it.
+RESERVE_MAX = 32
+RESERVE_SHARE = 32
+
 REFUSING_S = 1.0
 """A failed accept counts for this long. While its client waits, it is repeated ten times a second."""
 

@@ -229,7 +229,8 @@ class RealDisk:
         syncfs = _syncfs()
         if syncfs is None or self._locks.root_fd < 0:
             return False
-        new, done = set(self._folders.unsynced), []
+        new = set(self._folders.unsynced)
+        done = []
 
         def sync() -> None:  # the thread also checks the devices, which is slow for thousands of files
             with suppress(OSError):  # a topic was deleted meanwhile

@@ -7,12 +7,14 @@ import os
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError
 
-ACCESS_KEY, SECRET_KEY = "TRMQ_ACCESS_KEY", "TRMQ_SECRET_KEY"
+ACCESS_KEY = "TRMQ_ACCESS_KEY"
+SECRET_KEY = "TRMQ_SECRET_KEY"
 
 
 def environment_credentials() -> Credentials | None:
     """Raises `ConfigError` if only one of the two variables is set."""
-    name, secret = os.environ.get(ACCESS_KEY, ""), os.environ.get(SECRET_KEY, "")
+    name = os.environ.get(ACCESS_KEY, "")
+    secret = os.environ.get(SECRET_KEY, "")
     if bool(name) != bool(secret):
         raise ConfigError(f"only one of {ACCESS_KEY} and {SECRET_KEY} is set: set both, or none")
     return Credentials(name, secret) if name else None

@@ -33,14 +33,16 @@ class PageCache:
         """Whether a read of these bytes would not wait. True if the system does not tell."""
         if sys.platform == "win32":
             return True
-        first, end = offset - offset % mmap.PAGESIZE, offset + size
+        first = offset - offset % mmap.PAGESIZE
+        end = offset + size
         if end > self._mapped:
             self.close()
             length = max(end, os.fstat(self._fd).st_size)
             address = _libc.mmap(None, length, PROT_NONE, mmap.MAP_SHARED, self._fd, 0)
             if address == FAILED:
                 return True
-            self._address, self._mapped = address, length
+            self._address = address
+            self._mapped = length
         count = -((first - end) // mmap.PAGESIZE)
         pages = self._few if count <= FEW_PAGES else ctypes.create_string_buffer(count)
         return _libc.mincore(self._address + first, end - first, pages) != 0 or b"\0" not in pages.raw[:count]

@@ -37,7 +37,8 @@ class FairPoller:
         """The descriptors that wait in Trio directly, each with its start time. The oldest is first."""
         self._evicted: set[int] = set()
         self._sending: set[int] = set()
-        self._others, self._resting = Waiters(0.0), Waiters(REST_S)
+        self._others = Waiters(0.0)
+        self._resting = Waiters(REST_S)
         self.allows_priority = False
 
     @property

@@ -13,13 +13,16 @@ from .file import OPEN_FLAGS, full_sync
 from .positional import calls
 
 PAGE_BYTES = 4096
-FIRST_NAME, SECOND_NAME = "probe.new", "probed.new"
-"""A kill may leave one of them. The next probe replaces it, and a backup leaves it out."""
+
+# A kill may leave one of them. The next probe replaces it, and a backup leaves it out.
+FIRST_NAME = "probe.new"
+SECOND_NAME = "probed.new"
 
 
 def probe(meter: DiskMeter, root: str, log_folder: str) -> bool:
     """Runs in a thread. Returns whether all calls succeeded."""
-    page, tables = os.urandom(PAGE_BYTES), os.path.join(root, TABLES)
+    page = os.urandom(PAGE_BYTES)
+    tables = os.path.join(root, TABLES)
     try:
         _probe_log(meter, _unnamed_file(root, log_folder), page)
         _probe_tables(meter, tables if os.path.isdir(tables) else root, page)
@@ -53,7 +56,8 @@ def _probe_log(meter: DiskMeter, fd: int, page: bytes) -> None:
 
 
 def _probe_tables(meter: DiskMeter, folder: str, page: bytes) -> None:
-    first, second = os.path.join(folder, FIRST_NAME), os.path.join(folder, SECOND_NAME)
+    first = os.path.join(folder, FIRST_NAME)
+    second = os.path.join(folder, SECOND_NAME)
     with meter.timing(Work.SAVE):
         fd = os.open(first, os.O_CREAT | os.O_RDWR | OPEN_FLAGS, 0o600)
         try:

@@ -46,7 +46,8 @@ class SharedPorts:
     """Each of the `worker_count` workers must inherit `descriptor`."""
 
     def __init__(self, host: RealHost, worker_count: int) -> None:
-        self._host, self._worker_count = host, worker_count
+        self._host = host
+        self._worker_count = worker_count
         self._requests, self._workers_end = socket.socketpair(type=socket.SOCK_DGRAM)
         self.descriptor = self._workers_end.fileno()
         self._has_warned = False
@@ -118,7 +119,9 @@ class _Port:
     connection for each broker group. Without rounds, two groups and two workers could give all of the busier group to one worker."""
 
     def __init__(self, address: Address, sockets: list[socket.socket], worker_count: int, turns: _Turns) -> None:
-        self.address, self.sockets, self.worker_count = address, sockets, worker_count
+        self.address = address
+        self.sockets = sockets
+        self.worker_count = worker_count
         self.is_closed = False
         self._turns = turns
         self._channels: dict[socket.socket, int] = {}
@@ -167,7 +170,8 @@ class _Port:
 
     def _hand_over(self, connection: socket.socket) -> bool:
         """Whether a worker has got it. One that stops, or whose channel is full, is passed over."""
-        served, workers = self._served_in_round, self._channels
+        served = self._served_in_round
+        workers = self._channels
         if served.issuperset(workers):
             served.clear()
         for channel in sorted(workers, key=lambda one: (one in served, self._turns.last[workers[one]])):

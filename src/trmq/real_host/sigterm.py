@@ -50,7 +50,9 @@ class Sigterm:
                 self._tell = partial(trio.lowlevel.current_trio_token().run_sync_soon, client.stop, idempotent=True)
                 yield client
         finally:
-            self._tell, self._ended, earlier = None, True, self._earlier
+            self._tell = None
+            self._ended = True
+            earlier = self._earlier
             if signal.getsignal(signal.SIGTERM) is self and earlier is not None:
                 with suppress(ValueError):  # another thread
                     signal.signal(signal.SIGTERM, earlier)
@@ -62,7 +64,8 @@ class Sigterm:
 
     def _pass_on(self, number: int, frame: FrameType | None) -> bool:
         """Returns whether anybody has taken the signal."""
-        tell, earlier = self._tell if os.getpid() == self._pid else None, self._earlier
+        tell = self._tell if os.getpid() == self._pid else None
+        earlier = self._earlier
         if tell is not None:
             with suppress(trio.RunFinishedError):
                 tell()

@@ -19,9 +19,11 @@ from trmq.host import Buffer
 from .channels import LONG_STEP_S, NEXT_BYTES_S, SocketChannel
 from .poller import BUSY_S, current_poller
 
-READ_SIZE_MIN, READ_SIZE_MAX = 16 * 1024, 256 * 1024
-"""Limits of a stream's read size. It grows after a full read and shrinks after a small one. The C library maps and unmaps a large buffer
-each time, which costs as much as the read."""
+# Limits of a stream's read size. It grows after a full read and shrinks after a small one. The C library maps and unmaps a large buffer
+# each time, which costs as much as the read.
+READ_SIZE_MIN = 16 * 1024
+READ_SIZE_MAX = 256 * 1024
+
 AT_REST_BYTES_MAX = 4 * 1024
 """After a larger read, the next one does not rest. Else each part of a large input, such as a client's stack dump, would be late."""
 

@@ -60,7 +60,8 @@ class DiskThreads:
         finally:
             now = time.perf_counter()
             self._syncs_are_rare = now - began < (now - self._last_ended) * RARE
-            self._last_ended, self.in_rare_sync = now, False
+            self._last_ended = now
+            self.in_rare_sync = False
 
     async def _run(self, work: Callable[[], None]) -> None:
         thread = self._dedicated
@@ -115,7 +116,8 @@ class DedicatedThread:
             with trio.CancelScope(shield=True):
                 await trio.lowlevel.wait_readable(self._done)
         os.read(self._done, 8)
-        error, self._error = self._error, None
+        error = self._error
+        self._error = None
         self.busy = False
         if error is not None:
             raise error
@@ -123,7 +125,8 @@ class DedicatedThread:
     def _loop(self) -> None:
         while True:
             os.read(self._asked, 8)
-            work, self._work = self._work, None
+            work = self._work
+            self._work = None
             if work is None:
                 break
             try:

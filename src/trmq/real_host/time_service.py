@@ -7,8 +7,10 @@ import sys
 from contextlib import suppress
 from functools import cache
 
-TIME_ERROR, TIMEX_BYTES = 5, 512
-"""What `ntp_adjtime` returns for a clock that is not synchronised, and room for the `struct timex` of any system."""
+# What `ntp_adjtime` returns for a clock that is not synchronised, and room for the `struct timex` of any system.
+TIME_ERROR = 5
+TIMEX_BYTES = 512
+
 TRIAL = f"import ctypes; ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer({TIMEX_BYTES}))"
 TRIAL_S = 5
 

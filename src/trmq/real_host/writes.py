@@ -26,10 +26,15 @@ from .file import OPEN_FLAGS, RealFile
 from .positional import calls
 from .threads import SYNCS_MAX, THREAD_WAIT_S, DiskThreads, unless_no_thread
 
-PAUSE_S, STREAM_MIN = 0.01, 32
-"""A stream of writes: at least `STREAM_MIN` writes, each within `PAUSE_S` of the last one."""
-GATHER_S_PER_BYTE, GATHER_S_MAX = 2e-7, 0.04
-"""The time allowed to receive and prepare a large write. It does not count as a pause."""
+# A stream of writes: at least `STREAM_MIN` writes, each within `PAUSE_S` of the last one.
+PAUSE_S = 0.01
+STREAM_MIN = 32
+
+
+# The time allowed to receive and prepare a large write. It does not count as a pause.
+GATHER_S_PER_BYTE = 2e-7
+GATHER_S_MAX = 0.04
+
 LOOP_WAIT_S = 0.001
 """How long the event loop waits for the write thread before it continues."""
 SLOW_S = 0.02
@@ -189,13 +194,15 @@ class ProcessorWaits:
         self._fd = -1
         with suppress(OSError):
             self._fd = os.open("/proc/thread-self/schedstat", os.O_RDONLY | OPEN_FLAGS)
-        self._seen, self.sample_at = self._so_far(), 0.0
+        self._seen = self._so_far()
+        self.sample_at = 0.0
 
     def _so_far(self) -> float:
         return int(calls.pread(self._fd, 64, 0).split()[1]) / 1e9 if self._fd >= 0 else 0.0
 
     def since_last(self) -> float:
-        before, self._seen = self._seen, self._so_far()
+        before = self._seen
+        self._seen = self._so_far()
         return self._seen - before
 
     def close(self) -> None:

@@ -37,7 +37,10 @@ class BrokerPorts:
     """`base` is the address of the proxy's name server port. The listeners and their connections run in `nursery`."""
 
     def __init__(self, host: Host, base: Address, serve: Serve, nursery: trio.Nursery) -> None:
-        self._host, self._base, self._serve, self._nursery = host, base, serve, nursery
+        self._host = host
+        self._base = base
+        self._serve = serve
+        self._nursery = nursery
         self._ports: dict[int, _Port] = {}
         self._steps: dict[str, dict[int, int]] = {}
         self._failed: set[int] = set()
@@ -90,7 +93,8 @@ class BrokerPorts:
                     await self._follow_group(directory, name, number)
 
     async def _follow_group(self, directory: Directory, name: str, number: int) -> None:
-        group, now = directory.groups[name], trio.current_time()
+        group = directory.groups[name]
+        now = trio.current_time()
         ports = {step: self._ports[step] for step in (port_step(number, id) for id in range(len(MEMBER_STEPS))) if step in self._ports}
         of_master = ports.get(port_step(number, MASTER_ID))
         if group.is_gone(now) and (name in self._down or (of_master is not None and of_master.destination.is_unreachable)):
@@ -103,7 +107,8 @@ class BrokerPorts:
             if step not in steps.values() and (port := self._ports.get(step) or await self._open(name, broker_id, step)):
                 port.destination.lead_to("" if directory.is_of_another_group(name, address) else address, group.patience(broker_id, now))
                 port.destination.set_stand_in(broker_id == MASTER_ID and bool(group.stand_in(now)))
-                steps[broker_id], ports[step] = step, port
+                steps[broker_id] = step
+                ports[step] = port
         self._steps[name] = steps
         at_master_port = group.addresses(now)[MASTER_ID]
         for destination in (port.destination for port in ports.values()):  # also the port that a promoted slave had
@@ -122,7 +127,8 @@ class BrokerPorts:
 
     async def _open(self, name: str, broker_id: int, step: int) -> _Port | None:
         """None if a port is busy. No route may name it then: it belongs to another program."""
-        ip, main = self._base[0], self._base[1] + step
+        ip = self._base[0]
+        main = self._base[1] + step
         listeners: dict[int, list[trio.abc.Listener[trio.abc.Stream]]] = {}
         try:
             async with AsyncExitStack() as opened:  # also a cancellation must not leave the first port open

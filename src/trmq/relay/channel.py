@@ -10,7 +10,8 @@ import trio
 from trmq.host import Channel, Host, Receiver
 from trmq.runtime.signals import Signal
 
-FIRST_READ_BYTES, WRITE_BYTES = 4 * 1024, 64 * 1024
+FIRST_READ_BYTES = 4 * 1024
+WRITE_BYTES = 64 * 1024
 
 
 def channel_of(host: Host, stream: trio.abc.Stream) -> Channel:
@@ -28,9 +29,11 @@ class StreamChannel:
     def __init__(self, host: Host, stream: trio.abc.Stream) -> None:
         self.unsent = 0
         self.is_paused = False
-        self._host, self._stream = host, stream
+        self._host = host
+        self._stream = stream
         self._pieces: deque[memoryview] = deque()
-        self._resumed, self._written = Signal(), Signal()
+        self._resumed = Signal()
+        self._written = Signal()
 
     async def run(self, receiver: Receiver) -> None:
         async with trio.open_nursery() as nursery:

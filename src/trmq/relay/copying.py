@@ -14,7 +14,9 @@ SMALL_READ_BYTES = 4 * 1024
 
 class _Direction:
     def __init__(self, source: Channel, sink: Channel, room: Room) -> None:
-        self._source, self._sink, self._room = source, sink, room
+        self._source = source
+        self._sink = sink
+        self._room = room
         self._counted = 0
         self.ended = trio.Event()
 
@@ -45,8 +47,10 @@ async def copy_both_ways(host: Host, client: trio.abc.Stream, broker: trio.abc.S
     """Returns when the broker has ended, or when a connection breaks; True if that was the broker's doing. The client's end is passed on
     to the broker, after its last requests. A side that does not read stops the reading from the other."""
     assert isinstance(broker, trio.abc.HalfCloseableStream)
-    to_client, to_broker = channel_of(host, client), channel_of(host, broker)
-    requests, answers = _Direction(to_client, to_broker, room), _Direction(to_broker, to_client, room)
+    to_client = channel_of(host, client)
+    to_broker = channel_of(host, broker)
+    requests = _Direction(to_client, to_broker, room)
+    answers = _Direction(to_broker, to_client, room)
 
     async def hear_client() -> None:
         await run_to_end(to_client, Receiver(requests.wanted, requests.received, answers.sent), nursery.cancel_scope)

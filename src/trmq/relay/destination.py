@@ -60,9 +60,11 @@ class Destination:
         if (address, patience) == (self.address, self.patience):
             return
         moved = address != self.address
-        self.address, self.patience = address, patience
+        self.address = address
+        self.patience = patience
         self.expects_master = patience is not Patience.NONE
-        self.doubted_until, self.was_lost = -math.inf, False
+        self.doubted_until = -math.inf
+        self.was_lost = False
         for scope in self._dialling:
             scope.cancel()
         if moved:
@@ -127,7 +129,9 @@ class Dialler:
     A master that cannot be reached is dialled again for `election_s`."""
 
     def __init__(self, host: Host, failed: Callable[[str, str], None], hurry: Callable[[float], None], election_s: float) -> None:
-        self._host, self._failed, self._hurry = host, failed, hurry
+        self._host = host
+        self._failed = failed
+        self._hurry = hurry
         self._election_s = election_s
 
     async def reach(self, destination: Destination, connect: Connect) -> trio.abc.Stream | None:
@@ -162,7 +166,8 @@ class Dialler:
                 self._host.reset(stream)
 
     def _doubt(self, destination: Destination) -> None:
-        destination.doubted_until, destination.was_lost = trio.current_time() + DOUBT_S, False
+        destination.doubted_until = trio.current_time() + DOUBT_S
+        destination.was_lost = False
         self._hurry(DOUBT_S)
 
 

@@ -95,7 +95,8 @@ class Directory:
         return self._reports.keys()
 
     def report(self, server: Address, report: Report, now: float) -> None:
-        before, self._reports[server] = self._reports.get(server), report
+        before = self._reports.get(server)
+        self._reports[server] = report
         self._groups_at = {}
         for name, addresses in (entry for one in self._reports.values() for entry in one.items()):
             for address in addresses.values():
@@ -122,7 +123,8 @@ class Directory:
         elif not group.takes_sends(now):  # no successor has come, so a name server that lists another master may be right after all
             group.replaced.clear()
         if masters := self._candidates(name):
-            group.master, group.lost_at = arrived or (group.master if group.master in masters else masters[0]), None
+            group.master = arrived or (group.master if group.master in masters else masters[0])
+            group.lost_at = None
         elif removed and group.lost_at is None:
             group.lost_at = now
         if listed or group.unlisted_at is None:

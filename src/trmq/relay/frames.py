@@ -62,19 +62,22 @@ def _odd_frame(data: bytes) -> Frame:
 
 class FrameCutter(FrameBuffer[Frame]):
     def _cut(self, data: bytes, frames: list[Frame]) -> int:
-        at, size = 0, len(data)
+        at = 0
+        size = len(data)
         if kernel.compiled:
             at = kernel.native.cut_frames(data, (self.frame_bytes_max, self.header_bytes_max), Frame, frames)
         while size - at >= 8:
             length, mark = _start(data, at)
-            kind, header_size = mark >> 24, mark & 0xFFFFFF
+            kind = mark >> 24
+            header_size = mark & 0xFFFFFF
             if length > self.frame_bytes_max or header_size > length - 4 or header_size > self.header_bytes_max or kind > ROCKETMQ:
                 raise self._refusal(data[at : at + 8])
             end = at + 4 + length
             if end > size:
                 self.size = 4 + length
                 return at
-            whole, at = data[at:end], end
+            whole = data[at:end]
+            at = end
             if kind == JSON:
                 try:
                     head = _json_head(whole[8 : 8 + header_size])

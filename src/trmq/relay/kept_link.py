@@ -39,10 +39,13 @@ NUDGE = encode_command(Command(code=ResponseCode.SUCCESS, opaque=-1, flag=FLAG_R
 """An answer to no request. It needs no signature, and a broker drops it."""
 SILENT_S = 25.0
 """A live consumer is never silent for so long. A frozen one that its broker has expelled must not be announced again."""
-LULL_S, LAST_WORDS_S, BROKER_CLOSES_S = 0.5, 0.5, 30.0
+LULL_S = 0.5
+LAST_WORDS_S = 0.5
+BROKER_CLOSES_S = 30.0
 READ_S = 0.01
 """The client's time for its last answers. The reset may discard them."""
-STOPPING, UNREACHABLE = "the proxy is stopping", "the proxy cannot reach a broker of this group: see `trmq ha status`"
+STOPPING = "the proxy is stopping"
+UNREACHABLE = "the proxy cannot reach a broker of this group: see `trmq ha status`"
 
 
 class KeptLink:
@@ -61,8 +64,13 @@ class KeptLink:
         is_off_route: Callable[[], bool],
     ) -> None:
         self._is_off_route = is_off_route
-        self._refused, self._broker_address = refused, ""
-        self._host, self._config, self._rooms, self._destination, self._reach = host, config, rooms, destination, reach
+        self._refused = refused
+        self._broker_address = ""
+        self._host = host
+        self._config = config
+        self._rooms = rooms
+        self._destination = destination
+        self._reach = reach
         self._session = Session(lambda: destination.expects_master, config.client_send_timeout_s)
         self._peer = peer
         self._client = channel_of(host, client)
@@ -70,8 +78,12 @@ class KeptLink:
         self._broker_stream: trio.abc.Stream | None = None
         self._requests = Intake(rooms.requests, FrameCutter(config.frame_bytes_max, HEADER_BYTES_MAX), self._resume_client)
         self._answers = Intake(rooms.answers, FrameCutter(ANSWER_BYTES_MAX), self._resume_broker)
-        self._following, self._connected, self._trusted = trio.CancelScope(), trio.CancelScope(), trio.CancelScope()
-        self._has_work, self._changed, self._is_over = Signal(), Broadcast(), trio.Event()
+        self._following = trio.CancelScope()
+        self._connected = trio.CancelScope()
+        self._trusted = trio.CancelScope()
+        self._has_work = Signal()
+        self._changed = Broadcast()
+        self._is_over = trio.Event()
         self._now = trio.lowlevel.current_clock().current_time
         self._heard_at = self._wrote_at = self._now()
         self._heartbeat_bytes = self._unheard_brokers = self._moved_bytes = self._waiters = 0
@@ -107,7 +119,8 @@ class KeptLink:
         """Call this every few seconds. It ends a link whose client is gone, or holds memory that others wait for."""
         self._session.forget_unanswered(now)
         self._flush()
-        moved, before = self._moved_bytes - self._client.unsent, self._moved_at_last_look
+        moved = self._moved_bytes - self._client.unsent
+        before = self._moved_at_last_look
         waits_for_client = self._client.unsent or (self._requests.cutter.pending and not self._client.is_paused)
         self._moved_at_last_look = moved if waits_for_client else None
         is_stalled = waits_for_client and before is not None and moved - before < READ_BYTES
@@ -123,7 +136,8 @@ class KeptLink:
 
     def nudge(self, now: float) -> None:
         """Call this every `NUDGE_S`. A machine that has rebooted resets the connection only when something is written to it."""
-        session, broker = self._session, self._broker
+        session = self._session
+        broker = self._broker
         if broker is None or broker.unsent or session.client_has_left:
             return
         if NUDGE_S / 2 < now - session.last_open_came_at < self._config.client_send_timeout_s:
@@ -176,7 +190,8 @@ class KeptLink:
         if not data:
             self._connected.cancel()
             return
-        cutter, session = self._answers.cutter, self._session
+        cutter = self._answers.cutter
+        session = self._session
         try:
             session.from_broker(cutter, data, expects_master=self._destination.expects_master)
         except RemoteProtocolError as error:
@@ -193,7 +208,9 @@ class KeptLink:
 
     def _flush(self) -> None:
         """Send what the session has written, count the memory, and wake whoever can go on."""
-        session, client, broker = self._session, self._client, self._broker
+        session = self._session
+        client = self._client
+        broker = self._broker
         if session.to_client:
             client.write(data := b"".join(session.to_client))
             session.to_client.clear()
@@ -219,7 +236,8 @@ class KeptLink:
             self._changed.notify_all()
 
     def _count_heartbeats(self) -> None:
-        room, memberships = self._rooms.heartbeats, self._session.memberships
+        room = self._rooms.heartbeats
+        memberships = self._session.memberships
         room.used -= self._heartbeat_bytes
         if room.used + memberships.size > room.size:
             memberships.give_up()
@@ -253,10 +271,13 @@ class KeptLink:
 
     async def _follow(self) -> str:
         """Returns why no further broker comes."""
-        session, destination = self._session, self._destination
+        session = self._session
+        destination = self._destination
         while self._unheard_brokers < UNHEARD_BROKERS_MAX and (stream := await self._reach()) is not None:
-            address, began = destination.address, self._now()
-            has_returned, self._broker_address = address == self._broker_address, address
+            address = destination.address
+            began = self._now()
+            has_returned = address == self._broker_address
+            self._broker_address = address
             self._unheard_brokers += 1
             try:
                 await self._use(stream, has_returned=has_returned)
@@ -281,7 +302,8 @@ class KeptLink:
     async def _use(self, stream: trio.abc.Stream, *, has_returned: bool) -> None:
         session = self._session
         async with trio.open_nursery() as nursery:
-            self._broker, self._broker_stream = channel_of(self._host, stream), stream
+            self._broker = channel_of(self._host, stream)
+            self._broker_stream = stream
             self._connected = nursery.cancel_scope
             nursery.start_soon(run_to_end, self._broker, Receiver(self._wanted_of_broker, self._from_broker, self._flush), self._connected)
             with self._destination.until_moved() as self._trusted:

@@ -77,15 +77,22 @@ class Links:
         stand_ins: StandIns,
         is_off_route: Callable[[Address, Destination], bool],
     ) -> None:
-        self._refused, self._stand_ins, self._is_off_route = refused, stand_ins, is_off_route
-        self._layered, self._config, self._budget, self._dialler = host, config, budget, dialler
+        self._refused = refused
+        self._stand_ins = stand_ins
+        self._is_off_route = is_off_route
+        self._layered = host
+        self._config = config
+        self._budget = budget
+        self._dialler = dialler
         self._tls = host if config.remoting_tls_ends_at_proxy and isinstance(host, TlsHost) else None
         # Elsewhere, a client without TLS gets none to the broker either. Else it would pass a broker that enforces TLS.
         self._lent_tls = host if config.proxy_beside_application and isinstance(host, TlsHost) else None
         self.dialled_ips = Counter[str]()
         """The open links, by the proxy's address that their clients have dialled."""
         self._host = host = without_tls(host)
-        self._clients, self._to_brokers = Admission(host, budget, port), Admission(host, budget, port)  # each logs a full budget once
+        # each logs a full budget once
+        self._clients = Admission(host, budget, port)
+        self._to_brokers = Admission(host, budget, port)
         self._has_space = Signal()
         self.rooms = Rooms(config.buffer_bytes_max, self._has_space.set)
         self._kept: dict[KeptLink, None] = {}
@@ -170,7 +177,8 @@ class Links:
             if (broker := await reach()) is not None:
                 await self._pass_through(destination, link, broker, first)
             return
-        client, is_off_route = secured or link.stream, partial(self._is_off_route, link.local, destination)
+        client = secured or link.stream
+        is_off_route = partial(self._is_off_route, link.local, destination)
         kept = KeptLink(self._layered, self._config, self.rooms, destination, client, link.peer, reach, self._refused, is_off_route)
         self._kept[kept] = None
         if self._is_draining:

@@ -22,7 +22,8 @@ from .frames import Frame
 CODES = frozenset({int(RequestCode.HEART_BEAT), int(RequestCode.UNREGISTER_CLIENT)})
 EXPIRES_S = client_times.MEMBER_EXPIRY_S
 """A broker forgets a member after this time without a heartbeat."""
-GROUPS_MAX, BYTES_MAX = 2000, 1 << 20
+GROUPS_MAX = 2000
+BYTES_MAX = 1 << 20
 UNCHECKED_BYTES_MAX = 16 << 10
 GROUP_BYTES = 400
 """The memory for one group, beside its heartbeat."""
@@ -81,7 +82,9 @@ class Memberships:
             self.give_up()
 
     def give_up(self) -> None:
-        self.size, self.are_known, self._members = 0, False, {}
+        self.size = 0
+        self.are_known = False
+        self._members = {}
 
     def requests(self, now: float) -> list[Frame]:
         """What the next broker must get, in this order."""

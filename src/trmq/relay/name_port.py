@@ -84,11 +84,16 @@ class NamePort(Service):
         signed: SignedRequests,
     ) -> None:
         self._signed = signed
-        self.notices, self._is_spread = MasterNotices({}), is_spread
+        self.notices = MasterNotices({})
+        self._is_spread = is_spread
         self._connections: dict[Connection, None] = {}
-        self._stand_ins, self._passes_tls = stand_ins, not config.remoting_tls_ends_at_proxy
-        self._remoting, self._names, self._served = remoting, names, served
-        self._body_bytes_max, self._jobs_max = config.request_body_bytes_max, config.requests_in_flight_max
+        self._stand_ins = stand_ins
+        self._passes_tls = not config.remoting_tls_ends_at_proxy
+        self._remoting = remoting
+        self._names = names
+        self._served = served
+        self._body_bytes_max = config.request_body_bytes_max
+        self._jobs_max = config.requests_in_flight_max
         self._handlers: dict[int, Handler] = {
             **dict.fromkeys(READS, self._ask_one),
             RequestCode.GET_ROUTEINFO_BY_TOPIC: self._route,
@@ -147,7 +152,9 @@ class NamePort(Service):
 
     async def _silent_name_servers(self) -> dict[str, str]:
         async def ask(server: Address) -> Command:
-            return await call(self._remoting, server, RequestCode.GET_BROKER_CLUSTER_INFO, None, b"", SILENT_S)
+            return await call(
+                self._remoting, address=server, code=RequestCode.GET_BROKER_CLUSTER_INFO, fields=None, body=b"", timeout=SILENT_S
+            )
 
         _, failures = await ask_each(await self._names.present(), ask)
         return {address_text(*server): str(error) for server, error in failures.items()}
@@ -171,14 +178,21 @@ class NamePort(Service):
 
     async def _ask_for_configuration(self, pool: RemotingClient, command: Command) -> bytes:
         async def ask(server: Address) -> Command:
-            return await call(pool, server, command.code, command.ext, command.body, API_TIMEOUT)
+            return await call(remoting=pool, address=server, code=command.code, fields=command.ext, body=command.body, timeout=API_TIMEOUT)
 
         _, answer = await ask_first(await self._names.present(), ask, head_start=HEAD_START)
         return _passed_on(command, answer)
 
     async def _ask_all(self, pool: RemotingClient, command: Command) -> bytes:
         async def ask(server: Address) -> Command:
-            return await call(pool, server, command.code, {**command.ext, VIA_PROXY: ""}, command.body, API_TIMEOUT)
+            return await call(
+                remoting=pool,
+                address=server,
+                code=command.code,
+                fields={**command.ext, VIA_PROXY: ""},
+                body=command.body,
+                timeout=API_TIMEOUT,
+            )
 
         answers, failures = await ask_each(await self._names.present(), ask)
         for error in failures.values():

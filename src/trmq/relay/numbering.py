@@ -49,7 +49,10 @@ class Numbering:
 
     def __init__(self, remoting: RemotingClient, names: NameServers, directory: Directory, apply: Callable[[], Awaitable[None]]) -> None:
         self.numbers: dict[str, int] = {}
-        self._remoting, self._names, self._directory, self._apply = remoting, names, directory, apply
+        self._remoting = remoting
+        self._names = names
+        self._directory = directory
+        self._apply = apply
         self._due = Signal()
         self._servers: set[Address] = set()
         self._refusing: set[Address] = set()
@@ -142,7 +145,14 @@ class Numbering:
 
     async def _read(self, server: Address) -> Mapping[str, str]:
         try:
-            answer = await call(self._remoting, server, RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": PROXY_GROUPS}, b"", API_TIMEOUT)
+            answer = await call(
+                self._remoting,
+                address=server,
+                code=RequestCode.GET_KVLIST_BY_NAMESPACE,
+                fields={"namespace": PROXY_GROUPS},
+                body=b"",
+                timeout=API_TIMEOUT,
+            )
         except RemoteRefused as error:
             if error.code != ResponseCode.QUERY_NOT_FOUND:
                 raise
@@ -153,7 +163,7 @@ class Numbering:
         for name, number in wanted.items():
             if records[server].get(name) != str(number):
                 fields = {"namespace": PROXY_GROUPS, "key": name, "value": str(number)}
-                await call(self._remoting, server, RequestCode.PUT_KV_CONFIG, fields, b"", API_TIMEOUT)
+                await call(self._remoting, address=server, code=RequestCode.PUT_KV_CONFIG, fields=fields, body=b"", timeout=API_TIMEOUT)
 
 
 def _is_forbidden(error: TrmqError) -> bool:

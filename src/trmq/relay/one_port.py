@@ -50,7 +50,8 @@ class _Shared(Advertised):
 
 class OnePortRelay(Relay):
     async def _serve_name_port(self, *, task_status: trio.TaskStatus[Address]) -> None:
-        config, host = self._config, without_tls(self.host)
+        config = self._config
+        host = without_tls(self.host)
         self._advertised = _Shared(*self._advertised)
         listeners = list(await host.listen((config.bind_address, config.remoting_listen_port), key="remotingListenPort"))
         bound = self._dialled = host.bound(listeners[0])
@@ -97,7 +98,10 @@ class _Fork:
     """One client and its two servers. It holds no whole frame, and ends with either server. These have the limits."""
 
     def __init__(self, client: trio.abc.Stream, dial: Callable[[bool], Awaitable[trio.abc.Stream]], room: Room, idle_s: float) -> None:
-        self._client, self._dial, self._room, self._idle_s = client, dial, room, idle_s
+        self._client = client
+        self._dial = dial
+        self._room = room
+        self._idle_s = idle_s
         self._servers: dict[bool, trio.abc.Stream] = {}
         self._answering = trio.Lock()
 
@@ -153,7 +157,8 @@ class _Fork:
                 await sink.send_all(start + await _exactly(source, piece))
             finally:
                 self._room.used -= piece
-            start, size = b"", size - piece
+            start = b""
+            size = size - piece
 
 
 async def _exactly(stream: trio.abc.Stream, size: int) -> bytes:

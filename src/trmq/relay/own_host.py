@@ -14,14 +14,17 @@ from trmq.host import Host
 from trmq.remoting import Connection
 from trmq.remoting.lookup import LOOK_AGAIN_S, fixed_ip, ips_of
 
-EVERYWHERE, ON_EVERY_MACHINE = ("0.0.0.0", "::"), frozenset({"127.0.0.1", "::1"})
+EVERYWHERE = ("0.0.0.0", "::")
+ON_EVERY_MACHINE = frozenset({"127.0.0.1", "::1"})
 
 
 class OwnHost:
     def __init__(self, host: Host, config: BrokerConfig) -> None:
         config = config.resolved(host.name, host.local_ip())
-        self._host, self._is_on_machine = host, config.proxy_on_each_machine
-        self._bound, self._announced = config.bind_address, config.broker_ip1.strip("[]")
+        self._host = host
+        self._is_on_machine = config.proxy_on_each_machine
+        self._bound = config.bind_address
+        self._announced = config.broker_ip1.strip("[]")
         self.name = self._announced
         self._of_name: frozenset[str] = frozenset()
         self._in_cluster: set[str] = set()
@@ -42,15 +45,18 @@ class OwnHost:
 
     async def look_up(self) -> None:
         """A failed lookup changes nothing."""
-        name, ips = self._announced, frozenset(await ips_of(self._host, self._announced))
+        name = self._announced
+        ips = frozenset(await ips_of(self._host, self._announced))
         if self._bound not in EVERYWHERE:
             bound = frozenset(await ips_of(self._host, self._bound))
             if ips and ips.isdisjoint(bound):  # brokerIP1 comes from the file of a broker on another machine
-                name, ips = self._bound, bound
+                name = self._bound
+                ips = bound
         elif ips and self._is_on_machine and not is_loopback(local_ip := self._host.local_ip()):
             ips |= {local_ip}  # the name may lead to an outer address of NAT, or here to Debian's 127.0.1.1
         if ips:
-            self.name, self._of_name = name, ips
+            self.name = name
+            self._of_name = ips
 
     async def keep_looking_up(self) -> None:
         """The name of a replaced machine may still have led to the former one."""

@@ -18,7 +18,9 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 from itertools import count
 
-FIRST_MASTER, GROUP_PORTS, VIP_STEP = 10, 20, 2
+FIRST_MASTER = 10
+GROUP_PORTS = 20
+VIP_STEP = 2
 MEMBER_STEPS = (0, 1, 4, 5, 8, 9, 12, 13, 16, 17)
 _NUMBERED_NAME = re.compile(r"(?:.*[-_])?(?:(?P<letter>[a-z])|(?P<digits>[0-9]{1,2}))")
 
@@ -68,7 +70,8 @@ def recorded_numbers(records: Iterable[Mapping[str, str]]) -> dict[str, int]:
 
 def assign(names: Collection[str], recorded: Mapping[str, int], in_use: Mapping[str, int]) -> dict[str, int]:
     """A number for each name. `in_use` are those that this proxy serves: they outlast a name server's loss of its records."""
-    numbers, taken = dict(recorded), set(recorded.values())
+    numbers = dict(recorded)
+    taken = set(recorded.values())
     lowest = count()
 
     def give(name: str, number: int | None) -> None:

@@ -52,7 +52,8 @@ class Rooms:
     """The parts of bufferBytesMax."""
 
     def __init__(self, size: int, on_space: Callable[[], None]) -> None:
-        self.requests, self.answers = Room(size // 2, on_space), Room(size // 4, on_space)
+        self.requests = Room(size // 2, on_space)
+        self.answers = Room(size // 4, on_space)
         self.heartbeats = Room(size // 8)
 
 
@@ -60,7 +61,9 @@ class Intake:
     """One direction of a link in its room. `resume` makes its reader ask `wanted` again."""
 
     def __init__(self, room: Room, cutter: FrameCutter, resume: Callable[[], None]) -> None:
-        self.cutter, self.resume, self._room = cutter, resume, room
+        self.cutter = cutter
+        self.resume = resume
+        self._room = room
         self.is_reserved = False
         """The whole of the begun frame is counted."""
         self.counted = self._kept = 0
@@ -68,7 +71,8 @@ class Intake:
 
     def wanted(self) -> int:
         """How many bytes may be read now."""
-        room, cutter = self._room, self.cutter
+        room = self._room
+        cutter = self.cutter
         if room.used * 2 < room.size and not self.is_reserved:
             return READ_BYTES
         missing = cutter.size - cutter.pending if cutter.pending else 0
@@ -84,13 +88,15 @@ class Intake:
 
     def count(self, kept: int) -> None:
         """Call this after each change of the cutter. `kept` are the bytes of complete frames."""
-        room, begun = self._room, self.cutter.pending
+        room = self._room
+        begun = self.cutter.pending
         if self.is_reserved:
             self.is_reserved = begun > 0
             begun = begun and self.cutter.size
         change = kept + begun - self.counted
         room.used += change
-        self.counted, self._kept = kept + begun, kept
+        self.counted = kept + begun
+        self._kept = kept
         if change < 0 and (room.within_frames or room.between_frames):
             room.on_space()
 

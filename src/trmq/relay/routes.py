@@ -51,7 +51,8 @@ def members_for_client(name: str, members: Mapping[int, str], served: Mapping[st
     """A master appears only when the routes have its queues too. Else its group would seem to be read-only on purpose."""
     if name not in served:
         return {}
-    addresses, takes_sends = served[name].addresses, served[name].takes_sends
+    addresses = served[name].addresses
+    takes_sends = served[name].takes_sends
     return {id: address for id, address in addresses.items() if id in members and (takes_sends or id != MASTER_ID)}
 
 

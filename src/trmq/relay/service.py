@@ -57,7 +57,8 @@ class Relay:
         check_tls(config)
         self._config = config
         self._budget: Budget[Any] = budget or server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
-        self._own, self._peers = OwnHost(host, config), Peers()
+        self._own = OwnHost(host, config)
+        self._peers = Peers()
         self._told_masters: dict[str, str] = {}
         self._advertised = Advertised.parse(config.remoting_access_addr)
         self._directory = Directory(client_times.master_wait_s(config.client_send_timeout_s))
@@ -66,7 +67,9 @@ class Relay:
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. Raises `ConfigError` for a busy port."""
-        config, host, plain_host = self._config, self.host, without_tls(self.host)
+        config = self._config
+        host = self.host
+        plain_host = without_tls(self.host)
         step_clock.set(host.step_clock)
         budget = self._budget
         await self._own.look_up()
@@ -100,7 +103,8 @@ class Relay:
         return own, RemotingClient(self.host, nursery, on_request=self._notified, on_closed=lambda at: self._names.disconnected(at))
 
     async def _serve_name_port(self, *, task_status: trio.TaskStatus[Address]) -> None:
-        address, limits = (self._config.bind_address, self._config.remoting_listen_port), Limits.of(self._config)
+        address = (self._config.bind_address, self._config.remoting_listen_port)
+        limits = Limits.of(self._config)
         await serve_remoting(self.host, self._name_port, address, limits, self._budget, key="remotingListenPort", task_status=task_status)
 
     def problem(self) -> str:
@@ -121,7 +125,8 @@ class Relay:
             return
         if not self._config.proxy_on_each_machine:  # only a client knows which other proxies it can reach
             self._name_port.disconnect_all()
-        limit_s, used_at = self._config.hand_over_drain_ms / 1000, trio.current_time()
+        limit_s = self._config.hand_over_drain_ms / 1000
+        used_at = trio.current_time()
         log.info("clients may have routes that name this proxy, so it serves them for up to %.0f s (handOverDrainMs)", limit_s)
         with trio.move_on_after(limit_s):
             while self._peers.others() and not is_urgent() and trio.current_time() < used_at + UNUSED_S:
@@ -192,7 +197,8 @@ class Relay:
     def _tell_moved_masters(self) -> None:
         """trmq's client would get this notice from a name server. Without it, it would wait at a silent machine."""
         served = self._served_at((self._own.name, self._address[1]), self._directory.groups, self._peers.candidates())
-        before, self._told_masters = self._told_masters, {name: group.addresses[MASTER_ID] for name, group in served.items()}
+        before = self._told_masters
+        self._told_masters = {name: group.addresses[MASTER_ID] for name, group in served.items()}
         for name, address in self._told_masters.items():
             if address != before.get(name):
                 self._name_port.notices.tell(name, address)
@@ -208,7 +214,9 @@ class Relay:
         return self._served_at((self._own.name, dialled[1]), names, self._peers.candidates(), asked=self._own.name)
 
     def _served_at(self, own: Address, names: Collection[str], proxies: list[ProxyEntry], asked: str = "") -> dict[str, Served]:
-        now, groups, served = trio.current_time(), self._directory.groups, {}
+        now = trio.current_time()
+        groups = self._directory.groups
+        served = {}
         for name in names:
             if MASTER_ID in (steps := self._ports.steps(name)) and name in groups:
                 addresses = {id: self._advertised.address(own, step) for id, step in steps.items()}

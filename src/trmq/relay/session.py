@@ -65,7 +65,8 @@ FORGOTTEN_S = 120.0
 """A broker leaves some requests unanswered on purpose (`wire.misread`)."""
 REQUEST_BYTES = 300
 """The memory for a request, beside its frame."""
-STEP_REQUESTS, STEP_BYTES = 64, 64 << 10
+STEP_REQUESTS = 64
+STEP_BYTES = 64 << 10
 QUESTIONS_MAX = 4096
 NO_BROKER = "the proxy has found no broker of this group within {:g} s: see `trmq ha status`"
 NO_LOCK = f"no broker has answered the proxy within {LOCK_GIVEN_UP_S:g} s"
@@ -153,7 +154,8 @@ class Session:
         """`is_shadow`: another port leads to the same broker. Apache's would count the client twice, so it gets no heartbeats here.
 
         `has_returned`: the last connection led to the same broker."""
-        self._is_shadow, self._has_returned = is_shadow, has_returned
+        self._is_shadow = is_shadow
+        self._has_returned = has_returned
         self._origin = origin
         self._greeting = deque(() if is_shadow or self.client_has_left else self.memberships.requests(now))
         self._greet()
@@ -186,7 +188,9 @@ class Session:
         self._refused.clear()
         self.line.extendleft(reversed(self._polls.values()))
         self.line.extendleft(reversed(self._open.values()))
-        self._open, self._polls, self._questions = {}, {}, {}
+        self._open = {}
+        self._polls = {}
+        self._questions = {}
         self._probes.clear()
         self.to_broker.clear()
         self.was_refused = self._broker_is_trmq = False
@@ -195,15 +199,18 @@ class Session:
         """No further broker will come. The next steps refuse all requests."""
         self.disconnected()
         self._line_up_patient()
-        self._ending, self._last_before_ending = cause, self._count
+        self._ending = cause
+        self._last_before_ending = self._count
 
     # --- requests
 
     def from_client(self, cutter: FrameCutter, data: bytes, now: float) -> None:
         """Take one read. The caller must then look at `cutter.failed`."""
-        passes, is_first = self._is_ready and not self.line, not self._count
+        passes = self._is_ready and not self.line
+        is_first = not self._count
         if kernel.compiled and passes and not (is_first or self._is_shadow or cutter.pending or cutter.failed):
-            limits, tables = (cutter.frame_bytes_max, cutter.header_bytes_max), (self._open, self._polls)
+            limits = (cutter.frame_bytes_max, cutter.header_bytes_max)
+            tables = (self._open, self._polls)
             usual = USUAL if self._broker_is_trmq or self._leads_to_master() else USUAL_WITHOUT_POPS
             end, count = kernel.native.open_requests(data, limits, (usual, POLLS), tables, Frame, self._count, now)
             if end:
@@ -323,7 +330,8 @@ class Session:
             self._repeat_or_fail(request, is_given_up=is_given_up)
 
     def _repeat_or_fail(self, request: Frame, *, is_given_up: bool) -> None:
-        treatment, command = treatment_of(request.code), request.command()
+        treatment = treatment_of(request.code)
+        command = request.command()
         is_abandoned = self.client_has_left and not may_be_one_way(command)
         # A master that hands over may refuse one send, and pass the next one on to its successor. The first then fails, to keep the
         # order. But nobody would hear that of a one-way send, so it is stored late.
@@ -374,7 +382,8 @@ class Session:
     def from_broker(self, cutter: FrameCutter, data: bytes, *, expects_master: bool) -> None:
         """Take one read. The caller must then look at `cutter.failed`."""
         if kernel.compiled and not (self._probes or cutter.pending or cutter.failed):
-            limits, tables = (cutter.frame_bytes_max, cutter.header_bytes_max), (self._open, self._polls)
+            limits = (cutter.frame_bytes_max, cutter.header_bytes_max)
+            tables = (self._open, self._polls)
             end, freed_bytes, stored = kernel.native.close_requests(data, limits, (USUAL, PLAIN_SENDS), tables, REQUEST_BYTES)
             if end:
                 self.to_client.append(data[:end])

@@ -31,7 +31,8 @@ from .peers import Peers
 
 log = logging.getLogger("trmq.relay")
 
-POLL_S, QUICK_POLL_S = 0.5, 0.02
+POLL_S = 0.5
+QUICK_POLL_S = 0.02
 QUICK_FOR_S = client_times.SEND_TIMEOUT_MAX_S
 """How long after the loss of a master the polls are quick. No send waits longer."""
 LIST_AGAIN_S = 5.0
@@ -54,7 +55,10 @@ class Watch:
         self, remoting: RemotingClient, names: NameServers, directory: Directory, peers: Peers, apply: Callable[[], Awaitable[None]]
     ) -> None:
         self._peers = peers
-        self._remoting, self._names, self._directory, self._apply = remoting, names, directory, apply
+        self._remoting = remoting
+        self._names = names
+        self._directory = directory
+        self._apply = apply
         self._polls: dict[Address, tuple[Signal, trio.CancelScope]] = {}
         self._failures: dict[Address, str] = {}
         self._serving_anyone: set[Address] = set()
@@ -153,14 +157,21 @@ class Watch:
         if self._peers.own is not None and not notices.refuses_entry:
             body = encode_body(ProxyPoll(self._peers.announced))
             try:
-                return await call(self._remoting, server, code, {WITH_DOWN: "true", WITH_PROXIES: "true"}, body, API_TIMEOUT)
+                return await call(
+                    self._remoting,
+                    address=server,
+                    code=code,
+                    fields={WITH_DOWN: "true", WITH_PROXIES: "true"},
+                    body=body,
+                    timeout=API_TIMEOUT,
+                )
             except RemoteRefused as error:
                 if error.code != ResponseCode.NO_PERMISSION:
                     raise
                 # The proxy's file has missed a change of the brokers' secret. Its own clients can still be served.
                 notices.refuses_entry = True
                 log.warning("name server %s:%d does not tell other proxies of this one: %s", *server, error)
-        return await call(self._remoting, server, code, {WITH_DOWN: "true"}, b"", API_TIMEOUT)
+        return await call(self._remoting, address=server, code=code, fields={WITH_DOWN: "true"}, body=b"", timeout=API_TIMEOUT)
 
     def _failed(self, server: Address, error: TrmqError) -> None:
         self.server_lost(server)

@@ -41,7 +41,8 @@ class Change(NamedTuple):
     details: Mapping[str, str]
 
     def ended(self, result: str) -> None:
-        request, user = RequestCode(self.command.code).name, "-" if self.user is None else _quoted(self.user)
+        request = RequestCode(self.command.code).name
+        user = "-" if self.user is None else _quoted(self.user)
         details = "".join(f" {name}={_quoted(value)}" for name, value in self.details.items())
         log.info("request=%s user=%s address=%s result=%s%s", request, user, address_text(*self.conn.peer), result, details)
 

@@ -85,7 +85,8 @@ class Budget(Generic[C]):
             self._tell()
 
     def _tell(self) -> None:
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for tell in waiting:
             tell()
 

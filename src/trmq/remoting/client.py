@@ -300,5 +300,7 @@ class RemotingClient:
         self._scope.cancel()
         for peer in peers:
             await peer.ended.wait()
-        self._service, self._on_closed = _Requests(None, lambda conn: None), None  # a server's collector does not free old cycles
+        # a server's collector does not free old cycles
+        self._service = _Requests(None, lambda conn: None)
+        self._on_closed = None
         await trio.lowlevel.checkpoint()

@@ -207,7 +207,8 @@ class Connection:
             self._line.unpark()
 
     def _take(self) -> list[Buffer]:
-        frames, self._outbox = self._outbox, []
+        frames = self._outbox
+        self._outbox = []
         self._outbox_bytes = 0
         self._taken = self._posted
         if self._line:
@@ -281,7 +282,8 @@ class Connection:
         opaque = self._opaque()
         signed = fields if self.signer is None else self.signer.sign(code, fields_of(fields), body)
         frame = encode_request(code, opaque, signed, body, mark=mark)
-        deadline, has_room = trio.current_time() + timeout, not self._line and self._outbox_bytes <= self._limits.outbox_bytes_high
+        deadline = trio.current_time() + timeout
+        has_room = not self._line and self._outbox_bytes <= self._limits.outbox_bytes_high
         if not has_room:
             with trio.move_on_at(deadline):
                 await self._room()
@@ -318,7 +320,8 @@ class Connection:
         if self.closed:
             then(self._lost(self._posted + 1))
             return
-        opaque, signed = self._opaque(), fields if self.signer is None else self.signer.sign(code, fields_of(fields), body)
+        opaque = self._opaque()
+        signed = fields if self.signer is None else self.signer.sign(code, fields_of(fields), body)
         self.post(encode_request(code, opaque, signed, body, language=language, mark=mark))
         self._callbacks[opaque] = then, self._posted
 
@@ -341,9 +344,11 @@ class Connection:
         """`request_then` for `count` sends on an open connection. `encode` numbers their frames from an opaque, which is returned.
         Call `flush_sends` next."""
         first = 1 if self._next_opaque + count > OPAQUE_MAX else self._next_opaque + 1
-        frames, self._next_opaque = encode(first), first + count - 1
+        frames = encode(first)
+        self._next_opaque = first + count - 1
         if self.signer is not None:
-            sign, commands = self.signer.sign, FrameDecoder().feed(frames)
+            sign = self.signer.sign
+            commands = FrameDecoder().feed(frames)
             frames = b"".join([encode_request(one.code, one.opaque, sign(one.code, one.ext, one.body), one.body) for one in commands])
         self.post(frames, soon=False)
         self._callbacks.update(dict.fromkeys(range(first, first + count), (then, self._posted)))
@@ -360,7 +365,8 @@ class Connection:
 
     def claim(self, opaques: Sequence[int], kind: type[T]) -> tuple[T | None, int]:
         """The `then` of the first request, if it is of this kind, and how many of the first requests have it. The caller answers those."""
-        callbacks, count = self._callbacks, 0
+        callbacks = self._callbacks
+        count = 0
         if (first := callbacks.get(opaques[0])) is None or not isinstance(then := first[0], kind):
             return None, 0
         for opaque in opaques:
@@ -445,7 +451,8 @@ class Connection:
             self._drained.notify_all()
         if self._line is not None:
             self._line.unpark_all()
-        callbacks, self._callbacks = self._callbacks, {}
+        callbacks = self._callbacks
+        self._callbacks = {}
         for then, number in callbacks.values():
             then(self._lost(number))
 
@@ -468,7 +475,8 @@ def joined(frames: list[Buffer]) -> list[Buffer]:
     for frame in frames:
         if gathered and size + len(frame) > CHUNK_BYTES:
             chunks.append(gathered[0] if len(gathered) == 1 else b"".join(gathered))
-            gathered, size = [], 0
+            gathered = []
+            size = 0
         gathered.append(frame)
         size += len(frame)
     if gathered:

@@ -13,10 +13,16 @@ from __future__ import annotations
 import trio
 
 BUCKETS = 40
-SHORT, SHORT_S = 10, 1024e-6
-"""The bucket for all rounds below `SHORT_S`. Most rounds are that short, so they have a fast path."""
-TICK_S, FROZEN_S = 0.4, 0.05
-"""The interval of that timer, and the delay from which it counts as a freeze."""
+
+# The bucket for all rounds below `SHORT_S`. Most rounds are that short, so they have a fast path.
+SHORT = 10
+SHORT_S = 1024e-6
+
+
+# The interval of that timer, and the delay from which it counts as a freeze.
+TICK_S = 0.4
+FROZEN_S = 0.05
+
 _here: trio.lowlevel.RunVar[LoopDelay] = trio.lowlevel.RunVar("trmq.loop_delay")
 
 

@@ -34,7 +34,11 @@ class DirectReader:
         failed: Callable[[Command, Exception], bytes | None],
         start_job: Callable[[Job, Command], None],
     ) -> None:
-        self._hub, self.conn, self._service, self._failed, self._start_job = hub, conn, service, failed, start_job
+        self._hub = hub
+        self.conn = conn
+        self._service = service
+        self._failed = failed
+        self._start_job = start_job
         self._decoder = FrameDecoder()
         self.answers: list[Command] = []
         """At the server: the answers of `LocalCommand.succeed`. They leave with the connection's next write."""
@@ -76,7 +80,8 @@ class DirectReader:
 
     def take_sends(self, data: bytes, leave: Callable[[bytes], None]) -> None:
         """Store the first frames, as far as the kernel takes them. `leave` gets the others, before any is answered."""
-        conn, cut_run = self.conn, self.conn.decoder.cut_run
+        conn = self.conn
+        cut_run = self.conn.decoder.cut_run
         if cut_run is None or conn.take_run is None or (frames := cut_run(data, 0)) is None:
             leave(data)
             return
@@ -127,7 +132,8 @@ class DirectReader:
         return True
 
     def take_answers(self, commands: list[Command]) -> None:
-        conn, take_run = self.conn, self.conn.take_run
+        conn = self.conn
+        take_run = self.conn.take_run
         conn.used = True
         conn.heard += 1
         for command in commands if take_run is None else in_turn(commands):

@@ -29,8 +29,11 @@ BEGUN_MAX = 8
 """Requests of one code that may be past their first step. Each may hold megabytes of its answer while it waits for the disk."""
 ROUND_S = 0.01
 """After a round of the event loop has lasted this long, the rest of a large batch of requests waits for the next round."""
-CHECK_EVERY, CHECK_BYTES = 16, 64 * 1024
-"""The reader checks the round's duration after this many requests, or bytes of answers. One read may bring thousands of requests."""
+
+# The reader checks the round's duration after this many requests, or bytes of answers. One read may bring thousands of requests.
+CHECK_EVERY = 16
+CHECK_BYTES = 64 * 1024
+
 DECODED_AT_ONCE = 500
 """Requests that are decoded together. As objects they take ten times the memory."""
 SMALL_READ_BYTES = 16 * 1024
@@ -193,7 +196,8 @@ class Hub:
     async def _empty(self) -> None:
         while True:
             await self._any_marked.wait()
-            marked, self._marked = self._marked, []
+            marked = self._marked
+            self._marked = []
             for number, conn in enumerate(marked, 1):
                 conn.flush_now()
                 if not number % FLUSHES_AT_ONCE:

@@ -25,8 +25,10 @@ class Pipe(trio.abc.Stream):
     is_in_process = True
 
     def __init__(self, local: Address, peer: Address, *, is_server: bool) -> None:
-        self.ends, self._is_server = (local, peer), is_server
-        self._unread, self._closed = bytearray(), False
+        self.ends = (local, peer)
+        self._is_server = is_server
+        self._unread = bytearray()
+        self._closed = False
         self._drained = Broadcast()
         self._waiting = trio.lowlevel.ParkingLot()
         """The reader, while it waits for bytes. Trio takes it out at the moment of a cancellation, as when a role closes its ports."""
@@ -101,8 +103,10 @@ class LocalPort(trio.abc.Listener[trio.abc.Stream]):
     """It stands in for the server's `address`. It can be closed and opened again, like the server's other ports."""
 
     def __init__(self, address: Callable[[], str]) -> None:
-        self.address, self.listens = address, False
-        self._backlog, self._arrived = deque[Pipe](), Broadcast()
+        self.address = address
+        self.listens = False
+        self._backlog = deque[Pipe]()
+        self._arrived = Broadcast()
 
     def host(self, below: Host, client: Address = ("127.0.0.1", 0)) -> Host:
         """A host that listens here, and connects here. The server sees `client` as the peer."""
@@ -112,8 +116,10 @@ class LocalPort(trio.abc.Listener[trio.abc.Stream]):
         if not self.listens:
             raise ConnectionRefusedError("the broker of this process does not serve now")
         server = parse_address(self.address())
-        near, far = Pipe(client, server, is_server=False), Pipe(server, client, is_server=True)
-        near.other, far.other = far, near
+        near = Pipe(client, server, is_server=False)
+        far = Pipe(server, client, is_server=True)
+        near.other = far
+        far.other = near
         self._backlog.append(far)
         self._arrived.notify_all()
         return near
@@ -133,7 +139,9 @@ class LocalPort(trio.abc.Listener[trio.abc.Stream]):
 
 class _LocalHost:
     def __init__(self, below: Host, port: LocalPort, client: Address) -> None:
-        self._below, self._port, self._client = below, port, client
+        self._below = below
+        self._port = port
+        self._client = client
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._below, name)

@@ -31,7 +31,9 @@ class Histogram:
     __slots__ = ("bounds", "counts", "sum")
 
     def __init__(self, bounds: Sequence[float]) -> None:
-        self.bounds, self.counts, self.sum = bounds, [0] * (len(bounds) + 1), 0.0
+        self.bounds = bounds
+        self.counts = [0] * (len(bounds) + 1)
+        self.sum = 0.0
 
     def add(self, value: float, count: int = 1) -> None:
         self.counts[bisect_left(self.bounds, value)] += count
@@ -56,7 +58,8 @@ class RequestMeter(dict[tuple[int, int], Histogram]):
         """Those with response code 0, by request code. Requests that are answered at once add to them directly."""
 
     def __missing__(self, codes: tuple[int, int]) -> Histogram:
-        request, response = codes[0] if codes[0] in _KNOWN else NO_CODE, codes[1]
+        request = codes[0] if codes[0] in _KNOWN else NO_CODE
+        response = codes[1]
         times = self.setdefault((request, response), Histogram(BOUNDS_MS))
         if not response:
             self.successes[request] = times
@@ -70,8 +73,13 @@ def metered(service: Service, meter: RequestMeter | None) -> Service:
 
 class _Metered:
     def __init__(self, service: Service, meter: RequestMeter) -> None:
-        self._handle, self._meter, self._now = service.handle, meter, meter.now
-        self.finish, self.disk_failed, self.opened, self.closed = service.finish, service.disk_failed, service.opened, service.closed
+        self._handle = service.handle
+        self._meter = meter
+        self._now = meter.now
+        self.finish = service.finish
+        self.disk_failed = service.disk_failed
+        self.opened = service.opened
+        self.closed = service.closed
 
     def handle(self, conn: Connection, command: Command) -> Answer:
         began = self._now()
@@ -85,7 +93,8 @@ class _Metered:
         if (
             type(answer) is bytes and (answer[8:18] == b'{"code":0,' or answer[8:10] == b"\0\0") and not command.flag
         ):  # in either header form
-            ms, times = (self._now() - began) * 1000, self._meter.successes.get(command.code)
+            ms = (self._now() - began) * 1000
+            times = self._meter.successes.get(command.code)
             if times is not None and ms <= QUICK_MS:
                 times.counts[0] += 1
                 times.sum += ms

@@ -13,8 +13,9 @@ import trio
 from trmq.runtime.signals import Signal
 from trmq.wire.command import Command
 
-LATE, CATCH_UP = 0.01, 1.0
-"""Seconds. If the event loop notices a deadline more than `LATE` after it, the request waits up to `CATCH_UP` longer."""
+# Seconds. If the event loop notices a deadline more than `LATE` after it, the request waits up to `CATCH_UP` longer.
+LATE = 0.01
+CATCH_UP = 1.0
 
 
 class Pending:
@@ -62,7 +63,8 @@ class SharedTimer:
         while True:
             with self._sleep:
                 await trio.sleep_forever()
-            self._expires_at, self._sleep = inf, trio.CancelScope()
+            self._expires_at = inf
+            self._sleep = trio.CancelScope()
             for pending in self._waiting:
                 pending.woken.set()
 

@@ -69,7 +69,10 @@ class ConnectionReader:
             self._service.closed(conn)
 
     async def _read(self) -> None:
-        conn, hub, decoder, budget = self._conn, self._hub, self._conn.decoder, self._hub.budget
+        conn = self._conn
+        hub = self._hub
+        decoder = self._conn.decoder
+        budget = self._hub.budget
         while True:
             room = min(READ_BYTES, decoder.size - decoder.pending + budget.ahead_bytes) if decoder.pending else budget.ahead_bytes
             data = b"" if decoder.more else await conn.stream.receive_some(room)
@@ -119,12 +122,16 @@ class ConnectionReader:
 
     async def _handle(self, commands: list[Command]) -> None:
         """Answer the commands of one read. This is a function of its own, so that an idle connection keeps no bodies and answers."""
-        conn, hub, handle = self._conn, self._hub, self._service.handle
+        conn = self._conn
+        hub = self._hub
+        handle = self._service.handle
         ready: list[Buffer] = []
         deferred: list[Deferred] = []
-        size, after_run = 0, False
+        size = 0
+        after_run = False
         if not self._spoke:
-            self._spoke, first = True, commands[0]
+            first = commands[0]
+            self._spoke = True
             conn.language = (first.command(0) if type(first) is FrameRun else first).language
             if not conn.needs_user:
                 conn.keep_place()
@@ -244,7 +251,8 @@ class ConnectionReader:
 
     def _start_job(self, job: Job, command: Command) -> None:
         """Run one more job, or refuse it if too many wait already."""
-        conn, jobs_max = self._conn, self._hub.limits.jobs_max
+        conn = self._conn
+        jobs_max = self._hub.limits.jobs_max
         if len(conn.jobs) < jobs_max:
             size = max(0, command.keep() - FREE_JOB_BYTES)
             self._hub.nursery.start_soon(self._run_job, job, command, conn.jobs.add(size), size)

@@ -46,7 +46,10 @@ class Admission:
     """Counts the new connections of one port in a budget."""
 
     def __init__(self, host: Host, budget: Budget[Any], port: int) -> None:
-        self._host, self._budget, self._port, self._refusing = host, budget, port, False
+        self._host = host
+        self._budget = budget
+        self._port = port
+        self._refusing = False
 
     def admit(
         self, stream: trio.abc.Stream, make: Callable[[trio.abc.Stream, Address, Address], T], proxied: Callable[[T], None] | None = None
@@ -55,7 +58,8 @@ class Admission:
 
         A header of the PROXY protocol changes the connection's ends in its first read. Then `proxied` is called.
         """
-        budget, logged = self._budget, self._refusing
+        budget = self._budget
+        logged = self._refusing
         self._refusing = budget.full
         if self._refusing:
             if not logged:
@@ -68,7 +72,8 @@ class Admission:
         conn = make(stream, local, peer)
 
         def take_ends(local: Address, peer: Address) -> None:
-            conn.local, conn.peer = local, peer
+            conn.local = local
+            conn.peer = peer
             if proxied is not None:
                 proxied(conn)
 
@@ -94,8 +99,10 @@ async def serve_remoting(
     Several ports may share a `budget`. A connection that fails ends alone; a bug in the service (an AssertionError) ends the server.
     Raises `ConfigError` if the port cannot be bound; it names `key` as the setting for this port.
     """
-    limits, budget = limits or Limits(), budget or Budget()
-    delay, service = loop_delay(), metered(service, meter)
+    limits = limits or Limits()
+    budget = budget or Budget()
+    delay = loop_delay()
+    service = metered(service, meter)
     listeners = list(await host.listen(address, key=key))
     bound = host.bound(listeners[0])
     admission = Admission(host, budget, bound[1])

@@ -54,7 +54,8 @@ class CommitRule(ABC):
 
     def _note_transfer(self) -> None:
         if (transferring := self._electing or self.draining) != self.transferring:
-            self.transferring, self.began_transfer = transferring, True
+            self.transferring = transferring
+            self.began_transfer = True
             if self.on_transfer is not None:
                 self.on_transfer(transferring)
 
@@ -101,7 +102,8 @@ class Majority(CommitRule):
 
     def set_others(self, others: frozenset[int]) -> None:
         """These voters count from now on."""
-        self._others, self._quorum = others, Quorum((1 + len(others)) // 2 + 1, others)
+        self._quorum = Quorum((1 + len(others)) // 2 + 1, others)
+        self._others = others
         if self.on_change is not None:
             self.on_change()
 

@@ -15,10 +15,16 @@ from trmq import kernel
 from trmq.message import MEMBER_TOPIC_PREFIX
 
 DEFERRED_S_MAX = 0.15
-DEFERRED_BYTES_MAX, DEFERRED_BYTES_MAX_IN_PYTHON = 384 << 10, 32 << 10
-"""A request or the next report may wait for one step of this size."""
-READS_A_SECOND, BURST_READS = 50, 50
-"""A leaky bucket: the slave is busy when its reads are `BURST_READS` ahead of this rate."""
+
+# A request or the next report may wait for one step of this size.
+DEFERRED_BYTES_MAX = 384 << 10
+DEFERRED_BYTES_MAX_IN_PYTHON = 32 << 10
+
+
+# A leaky bucket: the slave is busy when its reads are `BURST_READS` ahead of this rate.
+READS_A_SECOND = 50
+BURST_READS = 50
+
 LOAD_MAX = BURST_READS + 5
 """So a pause of about 0.1 s ends a busy time, however long that was."""
 ALONE_S = 0.25
@@ -38,7 +44,8 @@ class Deferral:
         """When somebody last needed the newest records."""
         self._size = 0
         self._size_max = DEFERRED_BYTES_MAX if kernel.compiled else DEFERRED_BYTES_MAX_IN_PYTHON
-        self._segment_size, self._has_readers = segment_size, has_readers
+        self._segment_size = segment_size
+        self._has_readers = has_readers
         self._load = self._appended_at = 0.0
         self._urgent_end = 0
         """Nothing is deferred until dispatch has reached this log offset."""
@@ -46,7 +53,8 @@ class Deferral:
     def appended(self, offset: int, records: memoryview, now: float) -> None:
         """Note the records of one read."""
         self._load = min(max(0.0, self._load - (now - self._appended_at) * READS_A_SECOND) + 1, LOAD_MAX)
-        self._appended_at, size = now, len(records)
+        self._appended_at = now
+        size = len(records)
         needs_two_steps = size > self._size_max or offset % self._segment_size + size >= self._segment_size
         # A task applies the changes of tables, so they must be dispatched before a request comes: it may be that of a deleted user.
         # A body that has the name of their topic only costs an early step.
@@ -58,7 +66,8 @@ class Deferral:
         if self._load <= self.burst_reads or size > self._size_max or dispatched < self._urgent_end or self._has_readers():
             return False
         if size:
-            self._size, self.due_at = size, min(self.due_at, self._appended_at + DEFERRED_S_MAX)
+            self._size = size
+            self.due_at = min(self.due_at, self._appended_at + DEFERRED_S_MAX)
         return True
 
     def is_left_alone(self) -> bool:
@@ -67,5 +76,7 @@ class Deferral:
 
     def take(self) -> int:
         """End the wait, and return the number of deferred bytes."""
-        size, self._size, self.due_at = self._size, 0, inf
+        size = self._size
+        self._size = 0
+        self.due_at = inf
         return size

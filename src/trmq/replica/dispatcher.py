@@ -40,7 +40,8 @@ class Dispatcher:
         """More records may be dispatched or committed now."""
         self.bytes_received = 0
         """The slave's reader task adds each read to this count."""
-        self._follower, self._deferral = follower, deferral
+        self._follower = follower
+        self._deferral = deferral
         self._idle = trio.CancelScope()
         """The task's wait for work. It ends when deferred records are due."""
         self._failure: TruncationNeeded | DiskFailed | None = None
@@ -74,7 +75,8 @@ class Dispatcher:
                 self.work.set()
 
     def _defer(self, size: int) -> bool:
-        deferral, due_at = self._deferral, self._deferral.due_at
+        deferral = self._deferral
+        due_at = self._deferral.due_at
         is_deferred = deferral.defer(self._follower.store.confirm, size)
         if deferral.due_at != due_at:
             self._idle.deadline = deferral.due_at

@@ -58,7 +58,8 @@ class Records:
         end = min(segment.end, self.log.max_phy)
         while at + FIXED_SIZE <= end and len(found) < count:
             head = await self._bytes(at, 8)
-            size, magic = int.from_bytes(head[:4], "big"), int.from_bytes(head[4:8], "big")
+            size = int.from_bytes(head[:4], "big")
+            magic = int.from_bytes(head[4:8], "big")
             if magic not in (MAGIC_V1, MAGIC_V2) or size < FIXED_SIZE:
                 break
             found.append(at)
@@ -112,7 +113,8 @@ class Records:
 
     async def _last_same(self, same: Same, starts: list[int]) -> int:
         """The last of these records that both logs have. They must both have the first one."""
-        known, other = 0, len(starts)
+        known = 0
+        other = len(starts)
         while other - known > 1:
             middle = (known + other) // 2
             if await same(starts[middle], await self.read(starts[middle])):

@@ -61,7 +61,8 @@ class EpochSession(SlaveSession):
         return self.report(flushed, marked)
 
     def receive(self, data: Buffer) -> tuple[int, memoryview] | None:
-        found, ends = super().receive(data), self._ends
+        found = super().receive(data)
+        ends = self._ends
         if found is not None:
             ends.append(found[0] + len(found[1]))
         while ends and ends[0] <= self._end.confirm:

@@ -18,8 +18,9 @@ from .slave_session import CannotFollow, MasterAddress, SlaveSession
 from .standing.assignment import Failover
 from .transfer import Handshake
 
-PROMOTION_S, PROMOTION_PAUSE_S = 0.5, 0.02
-"""A new master needs a moment to open its ports, and its sends wait for this slave. So the pauses are short for a while."""
+# A new master needs a moment to open its ports, and its sends wait for this slave. So the pauses are short for a while.
+PROMOTION_S = 0.5
+PROMOTION_PAUSE_S = 0.02
 
 
 @attrs.define(slots=False, eq=False)
@@ -45,10 +46,13 @@ class EpochSlave(Slave):
 
     def _set_problem(self, problem: str) -> None:
         if self._clock() < self._elected_at + PROMOTION_S:
-            self.problem, self._unlogged = problem, True  # it is usual, so it is logged only if it lasts
+            # it is usual, so it is logged only if it lasts
+            self.problem = problem
+            self._unlogged = True
             return
         if self._unlogged:
-            self.problem, self._unlogged = "", False
+            self.problem = ""
+            self._unlogged = False
         super()._set_problem(problem)
 
     async def finish(self) -> None:
@@ -65,7 +69,8 @@ class EpochSlave(Slave):
         return stream
 
     async def _shake_hands(self, stream: trio.abc.Stream, master: MasterAddress) -> tuple[EpochList, int]:
-        config, received = self._config, b""
+        config = self._config
+        received = b""
         with trio.move_on_after(CONNECT_S) as self._link:
             await stream.send_all(encode_hello(Handshake(config.broker_id, config.async_learner, config.sync_from_last_file), master.token))
             while data := await stream.receive_some(READ_BYTES):
@@ -77,7 +82,8 @@ class EpochSlave(Slave):
     def _new_session(self, master: MasterAddress) -> SlaveSession:
         if not self._failover.is_current(master.epoch):
             raise CannotFollow(f"the master at {master.name} was replaced")
-        log, end = self._service.store.log, self._follower.end
+        log = self._service.store.log
+        end = self._follower.end
         return EpochSession(self._config, log, master, end, self._clock, partial(self._failover.is_current, master.epoch))
 
     def _dispatch(self, session: SlaveSession, read_size: int) -> None:

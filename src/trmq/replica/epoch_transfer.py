@@ -21,7 +21,8 @@ from trmq.host import Buffer
 from .epochs import EPOCHS_MAX, Epoch, EpochList
 from .transfer import REPORT, Handshake, MasterEnd, PeerRefused, SlaveEnd
 
-HANDSHAKE, TRANSFER = 1, 2
+HANDSHAKE = 1
+TRANSFER = 2
 HELLO = struct.Struct(">ihhq")
 WELCOME = struct.Struct(">iiqi")
 ENTRY = struct.Struct(">iq")
@@ -62,7 +63,8 @@ class EpochMasterEnd(MasterEnd):
 
     def __init__(self, epochs: EpochList, committed: Callable[[], int], batch_bytes: int) -> None:
         super().__init__(batch_bytes)
-        self._epochs, self._committed = epochs, committed
+        self._epochs = epochs
+        self._committed = committed
 
     def receive(self, data: Buffer, max_phy: int) -> bool:
         if len(data) == EPOCH_REPORT.size and not self._rest and self.handshake is not None:
@@ -70,7 +72,8 @@ class EpochMasterEnd(MasterEnd):
             if state == TRANSFER:  # the usual case: one whole report
                 self._report(offset, max_phy)
                 return True
-        data, at = self._rest + bytes(data), 0
+        data = self._rest + bytes(data)
+        at = 0
         while size := self._take(data, at, max_phy):
             at += size
         self._rest = data[at:]
@@ -119,7 +122,8 @@ class EpochSlaveEnd(SlaveEnd):
         self.epoch = epoch
         self.confirm = 0
         """The highest confirm offset that the master has sent."""
-        self._header_size, self._decode_header = FRAME.size, self._decode_frame
+        self._header_size = FRAME.size
+        self._decode_header = self._decode_frame
 
     def _decode_frame(self, data: Buffer, at: int = 0) -> tuple[int, int]:
         state, size, offset, epoch, _, confirm = FRAME.unpack_from(data, at)

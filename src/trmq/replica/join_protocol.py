@@ -38,7 +38,8 @@ EXPIRED = ResponseCode.PULL_OFFSET_MOVED
 
 def tail_digest(log: CommitLog, end: int, size: int) -> str:
     """SHA-256 of the `size` log bytes before `end`."""
-    digest, at = hashlib.sha256(), end - size
+    digest = hashlib.sha256()
+    at = end - size
     while at < end:
         segment = log.segment_at(at)
         assert segment is not None
@@ -127,7 +128,8 @@ class SlaveJoin:
 
         `is_younger`: the master has a record that is older than all records here. Any slave gives up a tail of records that are all
         `is_expendable`."""
-        common, end = await self.records.consistent_point(same, low), self._store.max_phy
+        common = await self.records.consistent_point(same, low)
+        end = self._store.max_phy
         if common is None and self.was_master and is_younger and end <= high:  # it came back with an empty store, and took messages
             reason = f"this former master's log has no record in common with the longer one of its master at {master}"
             return self.with_room(NewCopyNeeded(self._store.min_phy, reason))
@@ -147,7 +149,8 @@ class SlaveJoin:
 
     def with_room(self, truncation: TruncationNeeded) -> TruncationNeeded:
         """Return the truncation. Raises `CannotFollow` if the disk has no room for the tail."""
-        needed, (_, free) = self._store.max_phy - truncation.at, self._store.disk.space("")
+        needed = self._store.max_phy - truncation.at
+        _, free = self._store.disk.space("")
         if needed > free:
             raise CannotFollow(
                 f"{truncation}, and the disk has no room to save the {needed} bytes of the diverged tail: {free} are free, make room on it"
@@ -166,7 +169,8 @@ def answer_join(
     sessions: MasterSessions, join: Join, ip: str, refused: Callable[[str, str], None], log_id: str = "", lacks_from: int | None = None
 ) -> JoinResponse:
     """The master's answer. `refused` gets the slave's name and the reason. Raises `RemoteProtocolError` if the slave does not fit."""
-    log, name = sessions.log, f"{join.broker_addr} (id {join.broker_id})"
+    log = sessions.log
+    name = f"{join.broker_addr} (id {join.broker_id})"
     if complaint := sessions.dismissed or _wrong_settings(sessions, join) or _wrong_offsets(join):
         refused(name, complaint)
         raise RemoteProtocolError(complaint, ResponseCode.NO_PERMISSION)
@@ -201,7 +205,8 @@ def _may_copy(sessions: MasterSessions, join: Join) -> bool:
 
 def may_follow(log: CommitLog, join: Join) -> Verdict:
     """Compare the slave's tail with the master's log. After "shorter tail" the slave asks again with the bytes from `log.min_phy` on."""
-    end, size = join.max_offset, join.tail_size
+    end = join.max_offset
+    size = join.tail_size
     if end > log.max_phy:
         return "longer"
     if end <= log.min_phy or not size:

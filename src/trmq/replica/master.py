@@ -92,7 +92,8 @@ class _SlaveConnection:
 
     def _on_read(self, data: bytes | bytearray) -> Callable[[], Awaitable[None]] | None:
         """Take reports. At the start of a connection, it returns work that must end before the next read."""
-        session, deadline = self.session, self.session.deadline
+        session = self.session
+        deadline = self.session.deadline
         begins = self._sessions.receive(session, data)
         if deadline != session.deadline:
             self._silence.deadline = session.deadline
@@ -102,7 +103,8 @@ class _SlaveConnection:
         """Answer the handshake. The frames begin after the first report."""
         session = self.session
         if session.end.reply:
-            reply, session.end.reply = session.end.reply, b""
+            reply = session.end.reply
+            session.end.reply = b""
             await self._stream.send_all(reply)
         if begins:
             logger.info("slave %s follows from offset %d of %d", session.name, session.end.next_offset, self._sessions.log.max_phy)
@@ -170,8 +172,10 @@ class _SlaveConnection:
         self._gathering.cancel()
 
     def statistics(self) -> SlaveStatistics:
-        session, (ip, port) = self.session, self.session.peer
-        sent, rate = max(0, session.end.next_offset), self._rate.sample(trio.current_time(), session.bytes_sent)
+        session = self.session
+        ip, port = self.session.peer
+        sent = max(0, session.end.next_offset)
+        rate = self._rate.sample(trio.current_time(), session.bytes_sent)
         return SlaveStatistics(f"{ip}:{port}", session.broker_id, session.end.acked, sent, session.bytes_sent, rate)
 
 
@@ -192,14 +196,20 @@ class Master:
         answered: Callable[[int], Awaitable[None]],
         new_end: Callable[[int], MasterEnd],
     ) -> None:
-        self._on_ack, self._acked = on_ack, Broadcast()
-        log, clock, bits = service.store.log, trio.lowlevel.current_clock().current_time, host.secret_bits
+        self._on_ack = on_ack
+        self._acked = Broadcast()
+        log = service.store.log
+        clock = trio.lowlevel.current_clock().current_time
+        bits = host.secret_bits
         self.sessions = MasterSessions(
             config, log, replicas, clock, bits, self._disconnect, self._ack, on_lag, on_members, on_begin, new_end=new_end
         )
-        self.refused, self.last_refusal = 0, ""
+        self.refused = 0
+        self.last_refusal = ""
         self._last_refused = ""
-        self._host, self._service, self._answered = host, service, answered
+        self._host = host
+        self._service = service
+        self._answered = answered
         self._repeats = RepeatFilter()
         self._connections: dict[MasterSession, _SlaveConnection] = {}
 
@@ -279,7 +289,8 @@ class Master:
         if rest is not None:
             raise rest.split(DiskFailed)[0] or rest
         assert of_peer is not None
-        error, identity = first_cause(of_peer), session.identity
+        error = first_cause(of_peer)
+        identity = session.identity
         if isinstance(error, PeerRefused):
             self.refuse(session.peer[0] if identity is None else f"{identity.address} (id {identity.broker_id})", str(error))
         return str(error)

@@ -56,7 +56,9 @@ class MasterSession:
     def __init__(
         self, config: BrokerConfig, log: CommitLog, end: MasterEnd, peer: Address, number: int, now: float, *, needs_token: bool
     ) -> None:
-        self.peer, self.number, self.needs_token = peer, number, needs_token
+        self.peer = peer
+        self.number = number
+        self.needs_token = needs_token
         self.end = end
         self.identity: SlaveIdentity | None = None
         self.broker_id: int | None = None
@@ -70,7 +72,9 @@ class MasterSession:
         """The start offset of an empty slave. It gets no frame while an earlier record waits: its reports would acknowledge that record."""
         self.retained_from = -1
         """`end.next_offset` when retention last asked."""
-        self._config, self._log, self._progress_at = config, log, now
+        self._config = config
+        self._log = log
+        self._progress_at = now
 
     @property
     def name(self) -> str:
@@ -167,7 +171,8 @@ class MasterSessions:
         """Begin the session of a new connection. Raises `PeerRefused`."""
         if self.dismissed:
             raise PeerRefused(self.dismissed)
-        now, unidentified = self.clock(), sum(session.identity is None for session in self._sessions)
+        now = self.clock()
+        unidentified = sum(session.identity is None for session in self._sessions)
         if unidentified >= UNIDENTIFIED_MAX + (LATECOMERS_MAX if self._tokens.expected(now) else 0):
             raise PeerRefused(self._why_token(peer[0]))
         self._accepted += 1
@@ -181,7 +186,8 @@ class MasterSessions:
 
     def receive(self, session: MasterSession, data: Buffer) -> bool:
         """Take bytes from a peer. True after its first report: the driver begins to send. Raises `PeerRefused`."""
-        end, before = session.end, session.end.acked
+        end = session.end
+        before = session.end.acked
         if session in self._sessions and end.receive(data, self.log.max_phy):  # a replaced connection may still deliver a report
             if session.identity is None and (end.token is not None or session.needs_token or end.handshake):
                 self._identify(session)
@@ -244,7 +250,8 @@ class MasterSessions:
         return token
 
     def _identify(self, session: MasterSession) -> None:
-        token, (ip, port) = session.end.token, session.peer
+        token = session.end.token
+        ip, port = session.peer
         identity = self._named(session) if token is None else self._tokens.take(token, self.clock())
         if identity is None:
             raise PeerRefused(f"it sent {token}, which is neither an offset nor a valid token")
@@ -253,7 +260,8 @@ class MasterSessions:
             self.close(other)
         self.replicas.leave(None, ip, session.number)
         self.replicas.report(identity.broker_id, ip, session.number, -1)
-        session.identity, session.broker_id = identity, identity.broker_id
+        session.identity = identity
+        session.broker_id = identity.broker_id
         if token is not None:
             session.end.batch_bytes = self.batch_bytes
 

@@ -111,7 +111,8 @@ class Replicas:
         """A report up to this offset changes nothing for sends and consumers. Only a commit rule that knows this raises it."""
 
     def set_standbys(self, broker_ids: frozenset[int]) -> None:
-        self.standbys, self._marks = broker_ids, None
+        self.standbys = broker_ids
+        self._marks = None
 
     def last_ack(self, standby: int, default: int) -> int:
         """A standby's last report, also after its connection has ended."""

@@ -17,5 +17,6 @@ class Rate:
         """The rate per second since an earlier sample. `count` is the total so far."""
         if now - self._since >= 1:
             self._value = int((count - self._count) / (now - self._since))
-            self._since, self._count = now, count
+            self._since = now
+            self._count = count
         return self._value

@@ -95,7 +95,9 @@ class Reporter:
             with trio.move_on_at(self._session.heartbeat_at):
                 await self._wake.wait()
             while self._unsent:
-                data, self._unsent, self._sending = self._unsent, b"", True
+                data = self._unsent
+                self._unsent = b""
+                self._sending = True
                 await self._stream.send_all(data)
             self._sending = False
             if data := self._session.heartbeat(self._service.store.flushed, self._service.durable_flushed):
@@ -149,7 +151,8 @@ class Slave:
 
     async def _follow_for_ever(self) -> None:
         while True:
-            before, since = self._follower.end, self._clock()
+            before = self._follower.end
+            since = self._clock()
             self._retry.clear()
             try:
                 await self._service.settle()
@@ -213,13 +216,16 @@ class Slave:
         except BaseExceptionGroup as group:
             raise first_cause(group.split(DiskFailed)[0] or group) from None  # a failed disk comes first
         finally:
-            was, self.master, self._reporter = self.master, None, None
+            was = self.master
+            self.master = None
+            self._reporter = None
             if was is not None:
                 self._changed()
             await trio.aclose_forcefully(stream)
 
     async def _connect(self, master: MasterAddress) -> trio.abc.Stream:
-        address, host = master.ha_address, self._host
+        address = master.ha_address
+        host = self._host
         if master.token is None and self._config.dials_tls:
             if address[0] not in self._config.ha_trusted_ips:
                 raise CannotFollow(NO_TLS.format(master.name, address[0]))
@@ -236,7 +242,9 @@ class Slave:
         session = self._session = self._new_session(master)
         reporter = self._reporter = Reporter(self._host, service, stream, session)
         reporter.send(session.hello(service.store.flushed, service.durable_flushed))
-        self.master, self.problem, self._repeats = master, "", RepeatFilter()
+        self.master = master
+        self.problem = ""
+        self._repeats = RepeatFilter()
         end = self._follower.end
         logger.info("following %s %s", master.name, "with an empty log" if end is None else f"from offset {end}")
         self._changed()
@@ -290,7 +298,8 @@ class Slave:
             self._follower.append(offset, records)
         except WouldBlock:
             return partial(self._settle_and_report, session, reporter)
-        store, marked = self._service.store, self._service.durable_flushed
+        store = self._service.store
+        marked = self._service.durable_flushed
         if marked < store.log.min_phy or session.unproven is not None:
             return partial(self._prove_and_report, session, reporter)
         if not session.sync_flush and (report := session.report(store.flushed, marked)):
@@ -345,10 +354,24 @@ class Slave:
             self._dispatcher.after_flush()
 
     def statistics(self) -> LinkStatistics:
-        master, session, now = self.master, self._session, self._clock()
+        master = self.master
+        session = self._session
+        now = self._clock()
         wrote_at = 0.0 if session is None else session.heartbeat_at - session.heartbeat_s
         read_ms, wrote_ms = (self._host.wall_ms() - int((now - at) * 1000) if at else 0 for at in (self._read_at, wrote_at))
-        name, end, waiting = "" if master is None else master.name, self._service.store.max_phy, self._follower.waiting
+        name = "" if master is None else master.name
+        end = self._service.store.max_phy
+        waiting = self._follower.waiting
         rate = self._rate.sample(now, self._dispatcher.bytes_received)
         ha_address = "" if master is None else "{}:{}".format(*master.ha_address)
-        return LinkStatistics(name, master is not None, self.problem, end, waiting, read_ms, wrote_ms, rate, ha_address)
+        return LinkStatistics(
+            master=name,
+            connected=master is not None,
+            problem=self.problem,
+            end=end,
+            waiting=waiting,
+            last_read_ms=read_ms,
+            last_write_ms=wrote_ms,
+            bytes_per_second=rate,
+            ha_address=ha_address,
+        )

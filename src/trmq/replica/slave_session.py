@@ -29,7 +29,8 @@ from trmq.log.commitlog.scan import LOST_SECTOR, look_torn
 from .quorum import EVERYTHING
 from .transfer import REPORT, SILENCE_SHARE_MIN, SlaveEnd, encode_report
 
-PAUSE_MIN_S, PAUSE_MAX_S = 0.05, 1.0
+PAUSE_MIN_S = 0.05
+PAUSE_MAX_S = 1.0
 
 
 class CannotFollow(ReplicaError):
@@ -145,7 +146,8 @@ class SlaveSession:
             end = min(end, self.unproven)
         if end <= self._reported:
             return b""
-        self._reported, self.heartbeat_at = end, self._clock() + self.heartbeat_s
+        self.heartbeat_at = self._clock() + self.heartbeat_s
+        self._reported = end
         return encode_report(end)
 
     def heartbeat(self, flushed: int, marked: int) -> bytes:

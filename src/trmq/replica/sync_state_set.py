@@ -44,7 +44,9 @@ class SyncStateSet(CommitRule):
         """The slaves whose disks would slow each send. They count as learners while enough other members keep up."""
         self.stuck = False
         """Sends wait for a lost slave that the controller may have added. Only a new election can settle that."""
-        self._config, self._clock, self._wake = config, clock, wake
+        self._config = config
+        self._clock = clock
+        self._wake = wake
         self._copies = config.holders_needed or 2
         self._lease_until = 0.0
         self._joining: set[int] = set()
@@ -73,8 +75,11 @@ class SyncStateSet(CommitRule):
         """The controller named this set in its answer to a request from the time `asked_at`."""
         self._lease_until = max(self._lease_until, asked_at + self._config.controller_heartbeat_timeout_ms / 1000)
         if epoch > self.epoch:
-            self.members, self.epoch = frozenset(members) | self._alone, epoch
-            self._unsettled, self._shrink_refused, self.stuck = frozenset(), False, False
+            self.members = frozenset(members) | self._alone
+            self.epoch = epoch
+            self._unsettled = frozenset()
+            self._shrink_refused = False
+            self.stuck = False
             self._additions_refused = 0
             self._joining -= self.members
             self._count()
@@ -87,7 +92,8 @@ class SyncStateSet(CommitRule):
         """The controller has certainly not accepted the last proposal."""
         self._unsettled = self._before_proposal
         self._shrink_refused = proposal < self.members
-        self._additions_refused += proposal > self.members
+        if proposal > self.members:
+            self._additions_refused += 1
         self._count()
 
     # --- proposals
@@ -100,7 +106,8 @@ class SyncStateSet(CommitRule):
         self._awaited |= dict.fromkeys(self._joining - ready, max(self.committed, self.start))
         proposal = self._proposal(lagging, ready)
         if proposal is not None:
-            self._before_proposal, self._unsettled = self._unsettled, self._unsettled | proposal
+            self._before_proposal = self._unsettled
+            self._unsettled = self._unsettled | proposal
         self._count()
         return proposal
 
@@ -116,9 +123,13 @@ class SyncStateSet(CommitRule):
 
     def note_progress(self) -> set[int]:
         """Give each slave that has reached its goal a new one. Returns those that lag, are disconnected, or have become learners."""
-        now, end, acks, learners = self._clock(), self._own_end(), self.replicas.identified, self.learners()
+        now = self._clock()
+        end = self._own_end()
+        acks = self.replicas.identified
+        learners = self.learners()
         self._goals = {slave: self._goals.get(slave, (end, now)) for slave in acks}
-        self._awaited, self._serves_since = {}, min(self._serves_since, now)
+        self._awaited = {}
+        self._serves_since = min(self._serves_since, now)
         learners = {*learners, *self._spared(now)}
         for slave, (goal, since) in self._goals.items():
             outside = slave not in self.members and slave not in learners

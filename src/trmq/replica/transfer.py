@@ -26,7 +26,7 @@ from trmq import kernel
 from trmq.common.record import BLANK_SIZE_MIN, FIXED_SIZE, MAGIC_BLANK, MAGIC_V1, MAGIC_V2
 from trmq.errors import RemoteProtocolError
 from trmq.host import Buffer
-from trmq.message import BORN_HOST_V6, HOSTS_V6, STORE_HOST_V6
+from trmq.message import HOSTS_V6
 
 REPORT = struct.Struct(">q")
 HEADER = struct.Struct(">qi")
@@ -198,7 +198,9 @@ class SlaveEnd:
         Raises `PeerRefused` if the bytes do not continue the log. Then the caller must append none of them.
         """
         view = memoryview(data)
-        at, size, header_size = 0, len(view), self._header_size
+        at = 0
+        size = len(view)
+        header_size = self._header_size
         if not (self._tail or self._head or self._body_left) and size > header_size:
             offset, length = self._decode_header(view)
             if header_size + length == size:  # the usual case: one whole frame
@@ -242,7 +244,8 @@ class SlaveEnd:
 
     def _take(self, run: memoryview) -> tuple[int, memoryview] | None:
         assert self.end is not None
-        start, whole = self.end, self._whole(run)
+        start = self.end
+        whole = self._whole(run)
         if whole or not self._tail:
             self._tail = bytearray(run[whole:])
         self.end += whole
@@ -268,10 +271,15 @@ class SlaveEnd:
     def _whole(self, run: memoryview) -> int:
         """The number of leading bytes of `run` that are whole records, or blanks that close a segment. `run` begins at `end`."""
         assert self.end is not None
-        at, size, data = 0, len(run), b""
-        base, segment_size = self.end, self.segment_size
+        at = 0
+        size = len(run)
+        data = b""
+        base = self.end
+        segment_size = self.segment_size
         edge = base - base % segment_size + segment_size
-        unpack, front_size, crc32 = _FRONT.unpack_from, _FRONT.size, _crc32
+        unpack = _FRONT.unpack_from
+        front_size = _FRONT.size
+        crc32 = _crc32
         while size - at >= front_size:
             length, magic, crc, own, flags, body = unpack(run, at)
             room = edge - base - at
@@ -287,13 +295,14 @@ class SlaveEnd:
                         continue
                 body_at = at + front_size
                 if flags & HOSTS_V6:
-                    body_at += 12 * (bool(flags & BORN_HOST_V6) + bool(flags & STORE_HOST_V6))
+                    body_at += 12 * (flags & HOSTS_V6).bit_count()  # each IPv6 address has 12 more bytes
                     if body_at > at + length:
                         raise PeerRefused(DAMAGED.format(base + at, "its parts do not add up to its size"))
                     (body,) = _BODY_SIZE.unpack_from(run, body_at - _BODY_SIZE.size)
                 if body and crc32(run[body_at : body_at + body]) & 0x7FFFFFFF != crc:
                     raise PeerRefused(DAMAGED.format(base + at, "its body does not match its checksum"))
-                end, wide = at + length, 1 if magic == MAGIC_V1 else 2
+                end = at + length
+                wide = 1 if magic == MAGIC_V1 else 2
                 topic_at = body_at + body + wide
                 if body < 0 or topic_at + 2 > end:
                     raise PeerRefused(DAMAGED.format(base + at, "its parts do not add up to its size"))

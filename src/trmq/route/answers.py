@@ -16,7 +16,8 @@ from trmq.wire.bodies.route import TopicRouteData
 BYTES_MAX = 128 * 1024 * 1024
 COUNT_MAX = 20_000
 """One step may have to drop all routes, at a microsecond each."""
-_encode, _encode_sorted = msgspec.json.Encoder().encode, msgspec.json.Encoder(order="sorted").encode
+_encode = msgspec.json.Encoder().encode
+_encode_sorted = msgspec.json.Encoder(order="sorted").encode
 
 
 class Answers:

@@ -97,7 +97,14 @@ class BrokerRequests:
         member = _member(header)
         while self._registry.drop_some_topics(member):
             yield
-        live = LiveBroker(member, trio.current_time(), self._timeout_s(header), version, conn, header.ha_server_addr)
+        live = LiveBroker(
+            member,
+            refreshed=trio.current_time(),
+            timeout=self._timeout_s(header),
+            version=version,
+            link=conn,
+            ha_address=header.ha_server_addr,
+        )
         done = self._registry.register_hidden(live)
         self._watch.until(live.refreshed + live.timeout)
         self._announce(member, done)
@@ -110,8 +117,11 @@ class BrokerRequests:
     def _register_part(
         self, conn: Connection, header: headers.RegisterBroker, part: TopicConfigSerializeWrapper, *, whole: bool
     ) -> Registered:
-        now, timeout = trio.current_time(), self._timeout_s(header)
-        member, ha_address, acting = _member(header), header.ha_server_addr, header.enable_acting_master
+        now = trio.current_time()
+        timeout = self._timeout_s(header)
+        member = _member(header)
+        ha_address = header.ha_server_addr
+        acting = header.enable_acting_master
         done = self._registry.register(
             member, part, now, link=conn, ha_address=ha_address, timeout=timeout, acting_master=acting, zone=header.zone_name, whole=whole
         )

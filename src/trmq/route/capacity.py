@@ -36,7 +36,8 @@ NAMES_BYTES_MAX = 256 * 1024 * 1024
 
 def usages(registry: Registry) -> list[Usage]:
     """The limits that clients can fill, by the topics that they create."""
-    table, advice = registry.queues, "brokers cannot register new topics: delete unused topics"
+    table = registry.queues
+    advice = "brokers cannot register new topics: delete unused topics"
     return [
         Usage("routes", len(table.topics), TOPICS_MAX, advice),
         Usage("route_parts", sum(map(len, table.topics_of.values())), QUEUES_MAX, advice),
@@ -50,7 +51,8 @@ def topic_refusal(registry: Registry, topic: str, brokers: Iterable[str] = ()) -
         return f"a topic's name may have {NAME_CHARS_MAX} characters, this one has {len(topic)}"
     known = registry.statistics()
     new = [name_bytes(topic, name) for name in set(brokers).difference(registry.queues.topics.get(topic, ()))]
-    if known.topics + (topic not in registry.queues.topics) > TOPICS_MAX or known.queues + len(new) > QUEUES_MAX:
+    topics = known.topics if topic in registry.queues.topics else known.topics + 1
+    if topics > TOPICS_MAX or known.queues + len(new) > QUEUES_MAX:
         return f"this name server knows {known.topics} topics and has no room for more"
     return _names_refusal(registry, sum(new))
 
@@ -70,7 +72,8 @@ def refusal(registry: Registry, member: BrokerMember, texts: Iterable[str | None
 
 
 def _size_refusal(member: BrokerMember, besides: list[str], body: TopicConfigSerializeWrapper) -> str | None:
-    topics, mappings = body.topic_config_table, body.topic_queue_mapping_info_map
+    topics = body.topic_config_table
+    mappings = body.topic_queue_mapping_info_map
     own = (member.cluster, member.broker_name, member.address, *besides)
     longest = max((*own, *topics, *mappings), key=len)
     if len(longest) > NAME_CHARS_MAX:
@@ -96,7 +99,8 @@ def _broker_refusal(registry: Registry, known: RegistryStatistics, member: Broke
 
 
 def _topics_refusal(registry: Registry, known: RegistryStatistics, member: BrokerMember, body: TopicConfigSerializeWrapper) -> str | None:
-    topics, mappings = body.topic_config_table, body.topic_queue_mapping_info_map
+    topics = body.topic_config_table
+    mappings = body.topic_queue_mapping_info_map
     new = [name_bytes(name, member.broker_name) for name in topics if member.broker_name not in registry.queues.topics.get(name, ())]
     if known.topics + sum(name not in registry.queues.topics for name in topics) > TOPICS_MAX or known.queues + len(new) > QUEUES_MAX:
         return f"this name server knows {known.topics} topics ({known.queues} counted per broker) and has no room for {len(new)} more"

@@ -124,7 +124,8 @@ class ControllerClient:
         """A list without the leader's address has other ports: those of Apache's jRaft."""
         nodes = [entry.partition(":")[2] for entry in (told.peers or "").split(";", NODES_MAX)[:NODES_MAX] if entry]
         if told.controller_leader_address in nodes and told.controller_leader_address not in self.addresses:
-            self._learned, self._group = nodes, told.group
+            self._learned = nodes
+            self._group = told.group
 
     async def tell(self, address: str, code: int, fields: Header) -> None:
         """Send a one-way request to one node, if it can be reached."""

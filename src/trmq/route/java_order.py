@@ -14,9 +14,12 @@ from functools import lru_cache
 
 from trmq.message import java_hash
 
-BUCKETS_MIN, LOAD_FACTOR = 16, 0.75
-CHAIN_MAX, BUCKETS_FOR_TREES = 8, 64
-"""A table with fewer buckets than this also doubles when a bucket has more names than `CHAIN_MAX`."""
+BUCKETS_MIN = 16
+LOAD_FACTOR = 0.75
+
+# A table with fewer buckets than this also doubles when a bucket has more names than `CHAIN_MAX`.
+CHAIN_MAX = 8
+BUCKETS_FOR_TREES = 64
 
 
 def in_java_order(names: Collection[str]) -> list[str]:

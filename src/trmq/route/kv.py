@@ -17,8 +17,11 @@ from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import ResponseCode
 
 ORDER_TOPICS = "ORDER_TOPIC_CONFIG"
-CHARS_MAX, NAMESPACES_MAX = 4 * 1024 * 1024, 1_000
-"""Limits for the keys and values in the file, and for the number of namespaces. Each change rewrites the whole file."""
+
+# Limits for the keys and values in the file, and for the number of namespaces. Each change rewrites the whole file.
+CHARS_MAX = 4 * 1024 * 1024
+NAMESPACES_MAX = 1_000
+
 NAMESPACE_CHARS_MAX = 1_000
 ENTRY_CHARS = 64
 """The overhead that is counted for each entry."""

@@ -18,12 +18,14 @@ from trmq.wire.frame import FRAME_BYTES_MAX
 
 T = TypeVar("T")
 NAMES_A_STEP = 2_000
-TOPICS_A_STEP, BROKERS_A_STEP = 10_000, 100
+TOPICS_A_STEP = 10_000
+BROKERS_A_STEP = 100
 
 
 def by_flags(topics: Mapping[str, Mapping[str, QueueData]], wanted: Callable[[list[int]], bool]) -> Steps[TopicList]:
     """The topics for which `wanted` accepts the list of flags, one from each broker."""
-    found, pace = [], Pace()
+    found = []
+    pace = Pace()
     for topic in list(topics):
         flags = [queue.topic_sys_flag for queue in topics.get(topic, {}).values()]
         if flags and wanted(flags):
@@ -47,7 +49,8 @@ def add_sorted(found: dict[str, None], topics: list[str]) -> Steps[None]:
 
 def encode_list(found: TopicList, frame_bytes_max: int = FRAME_BYTES_MAX) -> Steps[bytes]:
     """Encode a topic list in steps. Raises `RemoteProtocolError` if it exceeds both `frame_bytes_max` and the default frame limit."""
-    pieces, size = [encode_body(TopicList([], found.broker_addr)).removesuffix(b"]}")], 0
+    pieces = [encode_body(TopicList([], found.broker_addr)).removesuffix(b"]}")]
+    size = 0
     for first in range(0, len(found.topic_list), NAMES_A_STEP):
         if first:
             pieces.append(b",")
@@ -61,7 +64,8 @@ def encode_list(found: TopicList, frame_bytes_max: int = FRAME_BYTES_MAX) -> Ste
 
 def first_brokers(brokers: Iterable[T], topics: Callable[[T], int]) -> list[T]:
     """The first brokers, as many as one step can remove with their topics in a few milliseconds."""
-    found, count = [], 0
+    found = []
+    count = 0
     for broker in brokers:
         found.append(broker)
         count += topics(broker)

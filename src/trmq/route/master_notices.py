@@ -16,7 +16,8 @@ from trmq.remoting import Connection
 from trmq.runtime.signals import Signal, paced
 from trmq.wire.codes import RequestCode
 
-GROUPS_A_NOTICE, GROUPS_MAX = 100, 10_000
+GROUPS_A_NOTICE = 100
+GROUPS_MAX = 10_000
 PAUSE_S = 0.05
 """After a notice, further changes are gathered for this long. A thousand brokers may start at once."""
 

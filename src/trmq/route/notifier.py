@@ -19,7 +19,8 @@ from .values import Notice
 
 log = logging.getLogger(__name__)
 
-NOTICE_TIMEOUT_S, NOTICES_MAX = 0.3, 10_000
+NOTICE_TIMEOUT_S = 0.3
+NOTICES_MAX = 10_000
 NOTICE_LIMITS = Limits(frame_bytes_max=4096, outbox_bytes_max=64 * 1024)
 """Any peer may register an address, and no budget counts the connections to it. A real broker sends nothing on them."""
 

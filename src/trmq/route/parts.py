@@ -23,9 +23,11 @@ def read_topics(command: Command, compressed: bool) -> Steps[TopicConfigSerializ
     """The topics of a registration. Some brokers compress the body without setting the flag, so the first byte is checked too."""
     if not command.body:
         return RegisterBrokerBody().topic_config_serialize_wrapper
-    data, deflated = command.body, compressed or command.body[:1] == ZLIB_MARK
+    data = command.body
+    deflated = compressed or command.body[:1] == ZLIB_MARK
     if command.version < VERSION_REGISTER_BODY:
-        data, deflated = b'{"topicConfigSerializeWrapper":%b}' % data, False
+        data = b'{"topicConfigSerializeWrapper":%b}' % data
+        deflated = False
     body = yield from registration_in_steps(data, compressed=deflated, version=command.version)
     return body.topic_config_serialize_wrapper
 
@@ -42,7 +44,8 @@ def registration_parts(
     if len(table) <= TOPICS_A_PART or (registry.config.delete_topic_with_broker_registration and len(table) < PART):
         yield body
         return
-    known, names = registry.has_id(member) and not registry.version_changed(member, body.data_version), list(table)
+    known = registry.has_id(member) and not registry.version_changed(member, body.data_version)
+    names = list(table)
     for first in range(0, len(names), TOPICS_A_PART):
         some = {name: table[name] for name in names[first : first + TOPICS_A_PART]}
         if first + TOPICS_A_PART >= len(names):

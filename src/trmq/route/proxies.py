@@ -11,8 +11,11 @@ from trmq.wire.bodies.route import ProxyEntry, ProxyPoll
 
 SILENT_S = 4.0
 """A proxy polls twice a second. One on a dead machine closes no connection."""
-POLL_BYTES_MAX, CONNECTIONS_MAX, PROXIES_MAX = 16 << 10, 1024, 32
-"""A proxy beyond these limits is unknown to the others, and serves its own clients."""
+
+# A proxy beyond these limits is unknown to the others, and serves its own clients.
+POLL_BYTES_MAX = 16 << 10
+CONNECTIONS_MAX = 1024
+PROXIES_MAX = 32
 
 
 class ProxyTable:

@@ -41,7 +41,8 @@ class QueueTable:
         return self._set_perms(broker_name, lambda perm: READ | WRITE)
 
     def _set_perms(self, broker_name: str, change: Callable[[int], int]) -> Steps[int]:
-        topics, pace = list(self.topics_of.get(broker_name, ())), Pace()
+        topics = list(self.topics_of.get(broker_name, ()))
+        pace = Pace()
         for topic in topics:
             if queue := self.topics.get(topic, {}).get(broker_name):  # the topic may be removed between two steps
                 self.put(topic, msgspec.structs.replace(queue, perm=change(queue.perm)))

@@ -34,7 +34,9 @@ def average(queues: Sequence[Q], members: Sequence[str], me: str) -> list[Q]:
     index = members.index(me)
     share, rest = divmod(len(queues), len(members))
     start = index * share + min(index, rest)
-    return list(queues[start : start + share + (index < rest)])
+    if index < rest:
+        share += 1
+    return list(queues[start : start + share])
 
 
 def circular(queues: Sequence[Q], members: Sequence[str], me: str) -> list[Q]:

@@ -187,7 +187,8 @@ class Registry:
     def _take_topics(
         self, member: BrokerMember, body: TopicConfigSerializeWrapper, *, everything: bool, read_only: bool, whole: bool
     ) -> None:
-        name, table = member.broker_name, body.topic_config_table
+        name = member.broker_name
+        table = body.topic_config_table
         complete = whole and ALWAYS_THERE in table and len(table) < PART and not body.topic_queue_mapping_info_map
         # A slave with a new disk registers before it has copied the topics.
         if complete and member.broker_id == MASTER_ID and self.config.delete_topic_with_broker_registration:
@@ -260,7 +261,8 @@ class Registry:
 
     def drop_some_topics(self, member: BrokerMember) -> bool:
         """Drop some topics of a leaving broker, if it has too many for one step. Returns whether it dropped any."""
-        name, group = member.broker_name, self._groups.get(member.broker_name)
+        name = member.broker_name
+        group = self._groups.get(member.broker_name)
         topics = self.queues.topics_of.get(name, set())
         if len(topics) <= TOPICS_A_STEP or group is None or list(group.broker_addrs.values()) != [member.address]:
             return False
@@ -397,7 +399,8 @@ class Registry:
 
     def is_link_of_master(self, link: Hashable, broker_name: str) -> bool:
         """Whether the group's master has registered on this connection."""
-        address, keys = self.master_address(broker_name), self._links.get(link, ())
+        address = self.master_address(broker_name)
+        keys = self._links.get(link, ())
         return address is not None and any((cluster, address) in keys for cluster in self._clusters_of.get(broker_name, ()))
 
     def has_members(self, broker_name: str, count: int) -> bool:
@@ -426,7 +429,14 @@ class Registry:
 
     def statistics(self) -> RegistryStatistics:
         queues, mappings = (sum(map(len, table.values())) for table in (self.queues.topics_of, self.queues.mappings))
-        return RegistryStatistics(len(self._clusters), len(self._groups), len(self._live), len(self.queues.topics), queues, mappings)
+        return RegistryStatistics(
+            clusters=len(self._clusters),
+            broker_names=len(self._groups),
+            brokers=len(self._live),
+            topics=len(self.queues.topics),
+            queues=queues,
+            mappings=mappings,
+        )
 
     def _forget(self, key: Key) -> None:
         live = self._live.pop(key, None)

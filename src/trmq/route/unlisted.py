@@ -29,7 +29,9 @@ class UnlistedTopics:
         self._missing.difference_update(listed)
         if len(listed) >= PART or not self._missing:
             return
-        missing, self._missing, pace = self._missing, set(), Pace()
+        missing = self._missing
+        self._missing = set()
+        pace = Pace()
         for topic in sorted(topic for topic in missing if topic.startswith((RETRY_PREFIX, DLQ_PREFIX))):
             if registry.master_address(name) == member.address:
                 registry.queues.drop(topic, name)

@@ -29,8 +29,11 @@ from trmq.common.plain_text import inert
 from trmq.errors import ConfigError
 
 LINES_MAX = 1000
-LINE_CHARS_MAX, SHORT_CHARS = 32 * 1024, 1000
-"""A line above `LINE_CHARS_MAX` is shortened to `SHORT_CHARS`."""
+
+# A line above `LINE_CHARS_MAX` is shortened to `SHORT_CHARS`.
+LINE_CHARS_MAX = 32 * 1024
+SHORT_CHARS = 1000
+
 FILE_BYTES_MAX = 100 << 20
 FILES_MAX = 10
 """Log files that are kept: NAME, and NAME.1 (the newest) to NAME.9."""
@@ -70,7 +73,8 @@ class BackgroundHandler(logging.Handler):
         line = self.format(record)
         if len(line) > LINE_CHARS_MAX:  # a line may quote a peer's input, and the queue holds many lines
             record = copy(record)
-            record.msg, record.args = record.getMessage()[:SHORT_CHARS] + "...", None
+            record.msg = record.getMessage()[:SHORT_CHARS] + "..."
+            record.args = None
             record.exc_info = record.exc_text = None
             line = self.format(record)
         return line
@@ -135,7 +139,8 @@ class TextFormatter(logging.Formatter):
         super().__init__("%(asctime)s %(levelname)-7s %(name)s: %(message)s")
 
     def formatMessage(self, record: logging.LogRecord) -> str:
-        record, group = copy(record), getattr(record, "group", None)
+        group = getattr(record, "group", None)
+        record = copy(record)
         record.message = inert(f"[{group}] {record.message}" if group else record.message, 4)  # a client's text begins no line
         return super().formatMessage(record)
 
@@ -159,7 +164,9 @@ class RotatingFile:
     """A log file that is renamed to NAME.1 when it is full. The oldest file is deleted. A pipe or a terminal is not rotated."""
 
     def __init__(self, path: Path, bytes_max: int = FILE_BYTES_MAX, files_max: int = FILES_MAX) -> None:
-        self._path, self._bytes_max, self._files_max = path, bytes_max, files_max
+        self._path = path
+        self._bytes_max = bytes_max
+        self._files_max = files_max
         path.parent.mkdir(parents=True, exist_ok=True)
         self._file = FileIO(path, "ab")
 
@@ -198,7 +205,8 @@ def background_log(
             raise ConfigError(f"--log-file {log_file} cannot be written ({error.strerror}): give another one") from None
     handler = BackgroundHandler(file or write or standard_error())
     handler.setFormatter(JsonFormatter() if log_format == "json" else TextFormatter())
-    root, own = logging.getLogger(), logging.getLogger("trmq")
+    root = logging.getLogger()
+    own = logging.getLogger("trmq")
     before = own.level
     own.setLevel((log_level or "info").upper())
     root.addHandler(handler)

@@ -27,7 +27,8 @@ class Pace:
     __slots__ = ("_began", "_clock", "_items")
 
     def __init__(self) -> None:
-        self._clock, self._items = step_clock.get(), 0
+        self._clock = step_clock.get()
+        self._items = 0
         self._began = None if self._clock is None else self._clock()
 
     def due(self) -> bool:

@@ -61,7 +61,8 @@ class paced(Generic[Item]):
 
     def __init__(self, items: Iterable[Item], pace: Pace | None = None) -> None:
         """Nested loops share one `pace`."""
-        self._items, self._pace = iter(items), pace or Pace()
+        self._items = iter(items)
+        self._pace = pace or Pace()
 
     def __aiter__(self) -> Self:
         return self

@@ -53,7 +53,8 @@ class Watermark:
     def reset(self, to: int) -> None:
         """Lower the value after a truncation. Tasks that wait for a higher value get `OffsetOutOfRange`."""
         self._value = to
-        waiters, self._waiters = self._waiters, []
+        waiters = self._waiters
+        self._waiters = []
         for _, _, event in waiters:
             event.set()
 

@@ -65,8 +65,12 @@ class SimDisk(SimDevice):
 
     def _next(self, platter: Platter) -> SimDisk:
         other = SimDisk(capacity=self.capacity, rng=random.Random(self.random.random()))
-        other.latency, other.struck, other.inodes = self.latency, self.struck, self.inodes
-        other.handles, other.mounts, other.hold = self.handles, self.mounts, self.hold
+        other.latency = self.latency
+        other.struck = self.struck
+        other.inodes = self.inodes
+        other.handles = self.handles
+        other.mounts = self.mounts
+        other.hold = self.hold
         other._platter = platter
         return other
 

@@ -75,7 +75,8 @@ class SimFile:
 
     def _fitting(self, offset: int, size: int, free: int) -> int:
         """How many of `size` bytes can be written at `offset` with `free` bytes left on the disk."""
-        node, now = self._node, self._node.cache.taken()
+        node = self._node
+        now = self._node.cache.taken()
         if node.cache.taken(offset, size) - now <= free:
             return size
         return bisect_right(range(1, size), max(0, free), key=lambda some: node.cache.taken(offset, some) - now)
@@ -108,5 +109,6 @@ class SimFile:
             raise DiskFailed(f"cannot make {self.path} durable: {text_of(error)}")
 
     def close(self) -> None:
-        self._disk.handles_open -= not self.closed
+        if not self.closed:
+            self._disk.handles_open -= 1
         self.closed = True

@@ -16,7 +16,8 @@ class _Steps(trio.abc.Instrument):
     """Counts the steps of all tasks, and cancels the scope before the `at`-th."""
 
     def __init__(self, scope: trio.CancelScope, at: int) -> None:
-        self._scope, self._left = scope, at
+        self._scope = scope
+        self._left = at
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
         self._left -= 1

@@ -134,7 +134,8 @@ class SimNet(Links):
         if address[0] in self.names:
             address = self.resolve(address[0])[0], address[1]
         target = self.find(host, address[0])
-        there, back = (host.name, target), (target, host.name)
+        there = (host.name, target)
+        back = (target, host.name)
         rng = self._new_rng(f"connect {there} {self._count}")
         self._count += 1
         with trio.move_on_after(CONNECT_TIMEOUT):
@@ -147,13 +148,15 @@ class SimNet(Links):
         raise TimeoutError(errno.ETIMEDOUT, f"no answer from {address[0]}:{address[1]}")
 
     def _establish(self, host: Endpoint, target: str, address: Address) -> SimStream:
-        there, back = (host.name, target), (target, host.name)
+        there = (host.name, target)
+        back = (target, host.name)
         listener = self._hosts[target].listeners.get(address[1])
         host.alive()
         if listener is None or address in self.refused or listener.full or not listener.serves(host):
             raise ConnectionRefusedError(errno.ECONNREFUSED, f"connection to {address[0]}:{address[1]} refused")
         mine = host.ip if address[0] != "127.0.0.1" else "127.0.0.1"
-        local, remote = (mine, host.free_port()), (address[0] if address[0] != target else listener.host.ip, address[1])
+        local = (mine, host.free_port())
+        remote = (address[0] if address[0] != target else listener.host.ip, address[1])
         out = Pipe(self, *there, self._new_rng(f"pipe {there} {self._count}"), (local, remote))
         incoming = Pipe(self, *back, self._new_rng(f"pipe {back} {self._count}"), (remote, local))
         if self.tap is not None:

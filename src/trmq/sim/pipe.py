@@ -145,7 +145,8 @@ class Pipe:
 
     def take(self, size_max: int) -> bytes | None:
         """Bytes that have arrived, b"" at the end, None when there is nothing yet."""
-        links, queue = self._links, self.queue
+        links = self._links
+        queue = self.queue
         if not queue and self.eof is None:
             return None
         if (links.cuts or links.clogged) and links.blocks(self.name):
@@ -162,15 +163,18 @@ class Pipe:
         self.size -= len(data)
         if self.drop_after is not None:
             self.drop_after -= len(data)
-            links.struck["drop"] += self.drop_after == 0
+            if self.drop_after == 0:
+                links.struck["drop"] += 1
         self.wake()
         if data and links.tap is not None:
             links.tap.read(self, data)
         return data
 
     def _dequeue(self, size_max: int, now: float) -> bytes:
-        links, queue = self._links, self.queue
-        pieces, room = [], size_max
+        links = self._links
+        queue = self.queue
+        pieces = []
+        room = size_max
         if links.split and self.rng.random() < 0.5:
             room = self.rng.randrange(1, room + 1) if room < 64 or self.rng.random() < 0.5 else self.rng.randrange(1, 64)
         if self.drop_after is not None:

@@ -64,9 +64,13 @@ class Node:
 
     def copy(self) -> Node:
         other = Node(0)
-        other.cache, other.durable = self.cache.copy(), self.durable.copy()
-        other.created_size, other.dirty, other.order = self.created_size, list(self.dirty), self.order
-        other.cold, other.unreadable = self.cold, list(self.unreadable)
+        other.cache = self.cache.copy()
+        other.durable = self.durable.copy()
+        other.created_size = self.created_size
+        other.dirty = list(self.dirty)
+        other.order = self.order
+        other.cold = self.cold
+        other.unreadable = list(self.unreadable)
         return other
 
 
@@ -96,7 +100,8 @@ class Platter:
         moved: dict[str, Node | None] = {}
         for path in [old] if old in self.names else [p for p in self.names if p.startswith(f"{old}/")]:
             node = self.names.pop(path)
-            moved[path], moved[new + path[len(old) :]] = None, node
+            moved[path] = None
+            moved[new + path[len(old) :]] = node
         if not moved and old not in self.folders:
             raise FileNotFoundError(errno.ENOENT, "no such file", old)
         self.names.update({path: node for path, node in moved.items() if node is not None})
@@ -175,7 +180,9 @@ def lose_power(platter: Platter, rng: random.Random, kept: Kept | None, *, torn:
             _apply(node.durable, entry)
         if how == "random" and rng.random() < 0.5 and node.cache.size > node.durable.size:
             node.durable.resize(node.cache.size)  # the size reached the disk, the data did not: zeros
-        node.cache, node.dirty, node.created_size = node.durable.copy(), [], 0
+        node.cache = node.durable.copy()
+        node.dirty = []
+        node.created_size = 0
     for change in platter.changes:
         if kept == "all" or (kept != "none" and rng.random() < 0.5):
             apply_names(platter.durable_names, change)

@@ -247,7 +247,8 @@ class SimListener(trio.abc.Listener[SimStream]):
     def close_and_take(self) -> list[SimStream]:
         if self.closed or self.host.dead:
             return []
-        streams, self._waiting = list(self._waiting), deque()
+        streams = list(self._waiting)
+        self._waiting = deque()
         self.shut()
         return streams
 

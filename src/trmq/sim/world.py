@@ -58,7 +58,8 @@ class Clock:
     def rate(self, rate: float) -> None:
         now = trio.current_time()
         self._elapsed_ms += (now - self._since) * 1000 * self._rate
-        self._since, self._rate = now, rate
+        self._since = now
+        self._rate = rate
 
     def sleep(self, ms: int) -> None:
         """The machine has slept. Its wall clock and its uptime count that, and Trio's clock does not."""
@@ -101,10 +102,10 @@ class World:
         if last is None:
             ip = ip or f"10.0.0.{len(self.hosts) + 1}"
             assert all(other.ip != ip for other in self.hosts.values()), f"{ip} is taken"
-            host = SimHost(self, name, ip, 1, SimDisk(rng=self.rng(f"disk {name}")), Clock())
+            host = SimHost(world=self, name=name, ip=ip, incarnation=1, disk=SimDisk(rng=self.rng(f"disk {name}")), clock=Clock())
             host.clock.struck = host.disk.struck = self.struck
         else:
-            host = SimHost(self, name, last.ip, last.incarnation + 1, last.next_disk, last.clock)
+            host = SimHost(world=self, name=name, ip=last.ip, incarnation=last.incarnation + 1, disk=last.next_disk, clock=last.clock)
             host.boot_id = last.next_boot_id
         self.hosts[name] = host
         self.note(name, ("boot", host.incarnation))
@@ -159,7 +160,8 @@ class SimHost(Endpoint):
         self.next_disk = disk
         self.descriptors = SimDescriptors(self)
         self.random = world.rng(f"host {name} {incarnation}")
-        self._pace_random, self._worked_s = world.rng(f"pace {name} {incarnation}"), 0.0
+        self._pace_random = world.rng(f"pace {name} {incarnation}")
+        self._worked_s = 0.0
         self._stalls = world.rng("stalls").random() < 1 / 8
         self.process_id = 1000 + incarnation
         self.boot_id = self.next_boot_id = f"{name}-{incarnation}"

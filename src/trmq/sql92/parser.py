@@ -62,7 +62,8 @@ class _Parser:
         self.operators = self.searched_chars = self._open = 0
 
     def _take(self) -> Token:
-        taken, self.next = self.next, next(self._tokens, self.next)
+        taken = self.next
+        self.next = next(self._tokens, self.next)
         return taken
 
     def _skip(self, kind: str) -> bool:
@@ -106,7 +107,8 @@ class _Parser:
                 self._expect("NULL", "NULL or NOT NULL after IS")
                 term = terms.is_null(term)
             else:
-                opposite, term = sign.kind == "<>", _equal(term, sign, self._comparison())
+                opposite = sign.kind == "<>"
+                term = _equal(term, sign, self._comparison())
             term = _shallow(terms.negated(term) if opposite else term, sign)
         return term
 
@@ -160,7 +162,8 @@ class _Parser:
     def _unary(self) -> Term:
         if self.next.kind not in ("+", "-", "NOT", "("):
             return self._operand()
-        sign, first = self._operator(), self.next
+        sign = self._operator()
+        first = self.next
         self._open += 1
         if self._open > DEPTH_MAX:
             raise BadSelector(sign.at, TOO_DEEP)

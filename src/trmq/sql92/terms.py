@@ -104,12 +104,16 @@ def _reader(term: Term, other: Term) -> Callable[[Any], object] | None:
 
 def _compared(left: Term, sign: str, right: Term, holds: Callable[[Any, Any], bool], without: Callable[[Any, Any], bool | None]) -> Term:
     """`without` decides if an operand is None."""
-    first, second, read_first, read_second = left.value, right.value, _reader(left, right), _reader(right, left)
+    first = left.value
+    second = right.value
+    read_first = _reader(left, right)
+    read_second = _reader(right, left)
     if left.kind is right.kind is str and holds is not operator.eq:
         read_first = read_second = _in_javas_order
 
     def value(properties: Properties) -> bool | None:
-        one, other = first(properties), second(properties)
+        one = first(properties)
+        other = second(properties)
         if one is None or other is None:
             return without(one, other)
         if (read_first and (one := read_first(one)) is None) or (read_second and (other := read_second(other)) is None):
@@ -118,7 +122,8 @@ def _compared(left: Term, sign: str, right: Term, holds: Callable[[Any, Any], bo
 
     if left.name is None or not right.is_literal or (constant := second({})) is None:
         return _condition(value, _step(sign), left, right)
-    name, read = left.name, read_first
+    name = left.name
+    read = read_first
 
     def against_literal(properties: Properties) -> bool | None:
         """The same for the usual form, with fewer calls."""
@@ -155,7 +160,8 @@ def among(term: Term, texts: frozenset[str]) -> Term:
 
 def searched(term: Term, keyword: str, pattern: str, wanted: bool) -> Term:
     """False without a text or without a pattern, also for the forms with NOT."""
-    value, search = term.value, SEARCHES[keyword]
+    value = term.value
+    search = SEARCHES[keyword]
     if term.kind is not str or not pattern:
         return Term(bool, lambda _: False, (("constant", False),), 1 + term.depth)
     step = _step(keyword if wanted else f"NOT {keyword}", [pattern])

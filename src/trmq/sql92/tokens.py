@@ -6,7 +6,11 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-NAME, STRING, INTEGER, FLOAT, END = "name", "string", "integer", "float", "end"
+NAME = "name"
+STRING = "string"
+INTEGER = "integer"
+FLOAT = "float"
+END = "end"
 KEYWORDS = frozenset({"NOT", "AND", "OR", "BETWEEN", "IN", "TRUE", "FALSE", "NULL", "IS", "CONTAINS", "STARTSWITH", "ENDSWITH"})
 OPERAND_ENDS = frozenset({NAME, STRING, INTEGER, FLOAT, "TRUE", "FALSE", "NULL", ")"})
 
@@ -49,7 +53,9 @@ class Token(NamedTuple):
 
 def tokens(text: str) -> Iterator[Token]:
     """The tokens, and then END. Raises `BadSelector`."""
-    at, kind, last_break = 0, END, max(text.rfind("\n"), text.rfind("\r"))
+    at = 0
+    kind = END
+    last_break = max(text.rfind("\n"), text.rfind("\r"))
     while at < len(text):
         is_comment = text.startswith("--", at) and (at < last_break or kind in OPERAND_ENDS)  # in the last line, `a = --3` has two signs
         found = (LINE if is_comment else TOKEN).match(text, at)

@@ -21,8 +21,11 @@ STUCK_MS = 60_000
 """A healthy offset can stand for 35 s: a pull that its filter gives nothing is held for 30 s, and the commit follows within 5 s."""
 TURNS_MIN = 3
 """A slow group takes its queues in turn. One stands still only after it has missed this many turns."""
-STORM_FAILURES_MIN, STORM_SHARE = 20, 0.5
-"""Of the deliveries in a minute."""
+
+# Of the deliveries in a minute.
+STORM_FAILURES_MIN = 20
+STORM_SHARE = 0.5
+
 AT_LIMIT = 0.8
 """A group that finishes this share of its rate limit is slowed by the limit, and not by its handlers."""
 NAMED_MAX = 3
@@ -89,7 +92,8 @@ class Group:
     """One consumer group, from its state at one or more broker groups."""
 
     def __init__(self, states: Sequence[GroupState]) -> None:
-        self.name, self.states = states[0].group, states
+        self.name = states[0].group
+        self.states = states
         self.places = [Place(state.broker, topic, queue) for state in states for topic in state.topics for queue in topic.queues]
         self.topics = [topic for state in states for topic in state.topics]
         self.members: dict[str, MemberState] = {}
@@ -170,7 +174,8 @@ def _paused(group: Group) -> Iterator[Finding]:
     if not group.pauses:
         return
     last_ms = max(group.pauses.values())
-    until_ms, only = None if last_ms >= YEAR_10000_MS else last_ms, _only(group, group.pauses)
+    until_ms = None if last_ms >= YEAR_10000_MS else last_ms
+    only = _only(group, group.pauses)
     end = "" if until_ms is None else f" until {datetime.fromtimestamp(until_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
     text = f"It is paused{end}{f', but only at {only}' if only else ''}, and its lag is {group.lag:,}."
     remedy = f"To end the pause{' earlier' if end else ''}, run `trmq group resume {group.name}`."
@@ -180,7 +185,8 @@ def _paused(group: Group) -> Iterator[Finding]:
 def _limited(group: Group) -> Iterator[Finding]:
     if not (rates := group.rate_limits):
         return
-    rate, only = max(rates.values()), _only(group, rates)
+    rate = max(rates.values())
+    only = _only(group, rates)
     if only or len(set(rates.values())) > 1:
         where = ", ".join(f"{rate:,} at {broker}" for broker, rate in sorted(rates.items()))
         text = f"It is limited to these messages a second: {where}{', and not elsewhere' if only else ''}."
@@ -208,14 +214,28 @@ def _refused(group: Group, standing: list[Place]) -> Iterator[Finding]:
         places = [place for place in standing if place.topic.refusal]
         reason = places[0].topic.refusal if places else by_setting[0]
         remedy = "Change that setting: `trmq group create`, `trmq topic create` and `trmq config set` do so."
-        yield Finding(Cause.REFUSED, bool(places), f"The brokers refuse it: {reason}.", remedy, {"reason": reason}, places)
+        yield Finding(
+            cause=Cause.REFUSED,
+            stuck=bool(places),
+            text=f"The brokers refuse it: {reason}.",
+            remedy=remedy,
+            values={"reason": reason},
+            places=places,
+        )
     # Anybody can name a group in a request. So a refusal explains only a group without members, and queues that no member holds.
     refusing = {state.broker: state.refusal for state in group.states if state.refusal}
     places = [place for place in standing if place.broker in refusing and not (place.topic.refusal or _is_held(place))]
     if refusing and (places or not group.member_count):
         reason = next(iter(refusing.values()))
         remedy = "Check the consumer's user and password, and give the user Sub on the group and its topics (`trmq user show`)."
-        yield Finding(Cause.REFUSED, bool(places), f"Access control refuses it: {reason}.", remedy, {"reason": reason}, places)
+        yield Finding(
+            cause=Cause.REFUSED,
+            stuck=bool(places),
+            text=f"Access control refuses it: {reason}.",
+            remedy=remedy,
+            values={"reason": reason},
+            places=places,
+        )
 
 
 def _no_member(group: Group, standing: list[Place]) -> Iterator[Finding]:
@@ -228,7 +248,7 @@ def _no_member(group: Group, standing: list[Place]) -> Iterator[Finding]:
         remedy = f"Start its consumers. If it is no longer needed, run `trmq group delete {group.name} --yes`."
     is_stuck = bool(standing) or (any(state.is_partial for state in group.states) and group.age_ms >= STUCK_MS)
     text = f"No member is online, and {_count(group.lag, 'message waits', 'messages wait')}."
-    yield Finding(Cause.NO_MEMBER, is_stuck, text, remedy, {"lag": group.lag}, standing)
+    yield Finding(cause=Cause.NO_MEMBER, stuck=is_stuck, text=text, remedy=remedy, values={"lag": group.lag}, places=standing)
 
 
 def _different_subscriptions(group: Group, standing: list[Place]) -> Iterator[Finding]:
@@ -249,7 +269,7 @@ def _different_subscriptions(group: Group, standing: list[Place]) -> Iterator[Fi
         topics = {topic for member in differing for topic in member.filters}
         unread = {topic for topic in topics if not group.pops and any(topic not in member.filters for member in differing)}
         places = [place for place in standing if place.topic.topic in unread]
-        yield Finding(Cause.DIFFERENT_SUBSCRIPTIONS, True, text, remedy, {"members": shown}, places)
+        yield Finding(cause=Cause.DIFFERENT_SUBSCRIPTIONS, stuck=True, text=text, remedy=remedy, values={"members": shown}, places=places)
 
 
 def subscriptions_of(member: MemberState) -> str:
@@ -269,7 +289,14 @@ def _dead_lock_holders(group: Group) -> Iterator[Finding]:
         left_ms = max(place.queue.lock_left_ms for place in places)
         text = f"{holder} is no member any more, but still has the lock of {_some(places)}."
         remedy = f"Wait: the lock expires in {duration(left_ms)}. If it comes back, end that process, because it still renews its locks."
-        yield Finding(Cause.DEAD_LOCK_HOLDER, True, text, remedy, {"client": holder, "left_ms": left_ms} | _values(places), places)
+        yield Finding(
+            cause=Cause.DEAD_LOCK_HOLDER,
+            stuck=True,
+            text=text,
+            remedy=remedy,
+            values={"client": holder, "left_ms": left_ms} | _values(places),
+            places=places,
+        )
 
 
 def _standing(group: Group, standing: list[Place]) -> Iterator[Finding]:
@@ -297,12 +324,20 @@ def _standing(group: Group, standing: list[Place]) -> Iterator[Finding]:
                 "Check that all members have equal subscriptions and allocation strategies, different ids, and reach that broker. "
                 "After a skip, a reset or a reconnection, also look for a member that hangs with a full cache."
             )
-        yield Finding(Cause.QUEUE_WITHOUT_OWNER, True, text, remedy, {"lag": lag} | _values(left_alone), left_alone)
+        yield Finding(
+            cause=Cause.QUEUE_WITHOUT_OWNER,
+            stuck=True,
+            text=text,
+            remedy=remedy,
+            values={"lag": lag} | _values(left_alone),
+            places=left_alone,
+        )
 
 
 def _member_stuck(group: Group, owner: str, places: list[Place]) -> Finding:
     first = places[0]
-    queue, who = first.queue, owner or "A member"
+    queue = first.queue
+    who = owner or "A member"
     still_ms = queue.held_ms if queue.held_ms >= STUCK_MS else min(queue.still_ms, queue.age_ms)
     more = f" {_count(len(places) - 1, 'more queue of it stands', 'more queues of it stand')} still." if len(places) > 1 else ""
     attempt = f", in attempt {queue.attempts}" if queue.attempts > 1 else ""
@@ -320,7 +355,8 @@ def _member_stuck(group: Group, owner: str, places: list[Place]) -> Finding:
 
 
 def _retry_storm(group: Group) -> Iterator[Finding]:
-    failures, deliveries = sum(topic.failures for topic in group.topics), sum(topic.deliveries for topic in group.topics)
+    failures = sum(topic.failures for topic in group.topics)
+    deliveries = sum(topic.deliveries for topic in group.topics)
     if failures >= max(STORM_FAILURES_MIN, STORM_SHARE * deliveries):
         deliveries = max(deliveries, failures)
         text = f"{failures:,} of {deliveries:,} deliveries have failed in the last minute, and are retried."
@@ -345,7 +381,8 @@ def _too_slow(group: Group, standing: list[Place]) -> Iterator[Finding]:
     if not behind:
         return
     topics = {(place.broker, place.topic.topic): place.topic for place in behind}
-    done, new = sum(topic.done_per_s for topic in topics.values()), sum(topic.in_per_s for topic in topics.values())
+    done = sum(topic.done_per_s for topic in topics.values())
+    new = sum(topic.in_per_s for topic in topics.values())
     lag = sum(place.queue.lag for place in group.places if (place.broker, place.topic.topic) in topics and place.key not in stands)
     catch_up_ms = int(1000 * lag / (done - new)) if done > new else None
     outlook = "so it never catches up" if catch_up_ms is None else f"so it catches up in about {duration(catch_up_ms)}"

@@ -58,13 +58,15 @@ async def preview_moves(mq: Client, group: str, topic: str, targets: Mapping[Mes
         raise ConfigError(f"the members of group {group} broadcast, so each keeps its own offsets: let them seek")
     stats = {one.queue: one for one in await readable_queues(mq, topic)}
     progress = await mq.admin.progress(group, topic)
-    offsets, pulled = {one.queue: one.consumer_offset for one in progress}, {one.queue: one.pull_offset for one in progress}
+    offsets = {one.queue: one.consumer_offset for one in progress}
+    pulled = {one.queue: one.pull_offset for one in progress}
     rows = []
     for queue, target in sorted(targets.items()):
         name = f"queue {queue.queue_id} of topic {topic} on broker {queue.broker_name}"
         if queue not in stats:
             raise ConfigError(f"there is no readable {name}: the topic's page lists its queues")
-        first, end = stats[queue].min_offset, stats[queue].max_offset
+        first = stats[queue].min_offset
+        end = stats[queue].max_offset
         if not first <= target <= end:
             raise ConfigError(f"{name} has no offset {target}: choose one from {first} to {end}")
         current = min(max(offsets.get(queue, 0), first), end)
@@ -135,7 +137,8 @@ async def preview_topic(mq: Client, topic: str, wanted: Row) -> Row:
 async def preview_group(mq: Client, group: str, wanted: Row) -> Row:
     if problem := check_group(group):
         raise ConfigError(problem)
-    stored, now_ms = await mq.admin.group(group), mq._instance.host.wall_ms()
+    stored = await mq.admin.group(group)
+    now_ms = mq._instance.host.wall_ms()
     before = None if stored is None else group_settings(stored, now_ms)
     brokers = list(await mq.admin._all_groups()) if before else await _all_brokers(mq)  # a pause must also work during an outage
     return _preview(before, group_settings(NEW_GROUP, now_ms), wanted, brokers)

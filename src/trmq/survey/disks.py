@@ -46,5 +46,6 @@ def describe_deletions(runtime: Mapping[str, str]) -> dict[str, Any]:
     """A member's key `deletions`, if retention has deleted unexpired or unread messages since its start."""
     if "trmqDeletions" not in runtime:
         return {}
-    count, last_ms = int(runtime["trmqDeletions"]), int(runtime["trmqLastDeletionTimestamp"])
+    count = int(runtime["trmqDeletions"])
+    last_ms = int(runtime["trmqLastDeletionTimestamp"])
     return {"deletions": {"count": count, "last_ms": last_ms, "last": runtime["trmqLastDeletion"]}}

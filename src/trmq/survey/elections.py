@@ -56,7 +56,8 @@ def controller_problems(name: str, controller: Mapping[str, Any], configs: Mappi
 def _too_few_copies(brokers: Sequence[Mapping[str, Any]], configs: Mapping[str, Config]) -> list[str]:
     """The value `all` of inSyncReplicas means two or more."""
     master = next((configs.get(broker["address"], {}) for broker in brokers if broker["master"]), {})
-    copies, size = master.get("inSyncReplicas", "0"), sum(broker["in_set"] for broker in brokers)
+    copies = master.get("inSyncReplicas", "0")
+    size = sum(broker["in_set"] for broker in brokers)
     need = int(copies) if copies.isdecimal() else 2
     if size >= need:
         return []
@@ -71,8 +72,10 @@ def voter_problems(configs: Sequence[Config], blank: Sequence[str] = ()) -> list
     lists = [dict(peer_entries(config["dLegerPeers"])) for config in voting]
     if len({frozenset(voters) for voters in lists}) > 1:
         return ["the voters have different dLegerPeers: give the voters of a new group the same ids; else repeat `trmq ha voters`"]
-    voters, present = lists[0] if lists else {}, {config["dLegerSelfId"] for config in voting}
-    missing, guests = sorted(voters.keys() - present), sorted(present - voters.keys())
+    voters = lists[0] if lists else {}
+    present = {config["dLegerSelfId"] for config in voting}
+    missing = sorted(voters.keys() - present)
+    guests = sorted(present - voters.keys())
     is_majority = 2 * len(voters.keys() & {*missing, *blank}) > len(voters)
     remedy = "start it" if is_majority else "start it, with an empty store if its own is gone"
     found = [f"the voter {member}-{voters[member]} is missing: {remedy}" for member in missing]

@@ -143,7 +143,8 @@ def _passed(one: Standing, expired: bool) -> str:
 
 
 def _detour_text(detour: Detour) -> str:
-    at, transaction = _time(detour.at_ms), f"The transaction of producer group {detour.producer_group}"
+    at = _time(detour.at_ms)
+    transaction = f"The transaction of producer group {detour.producer_group}"
     checks = f" The broker has asked the producers {_counted(detour.checks, 'time')}." if detour.checks else ""
     return {
         "timer": f"It is a pending timer, due at {at}.",

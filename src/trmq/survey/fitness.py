@@ -20,7 +20,9 @@ def fitness_problems(reports: Sequence[BrokerReport], unreached: Unreached | Non
     found = [f"the broker at {address} is unfit: {why}" for address, why in reasons.items()]
     master = next((report for report in reports if report.info.broker_id == 0), None)
     if unreached is not None and master is not None and master.info.address == unreached.master:
-        proxy, error = repr(unreached.proxy[:100]), repr(unreached.error[:200])  # any client of a name server can write them
+        # any client of a name server can write them
+        proxy = repr(unreached.proxy[:100])
+        error = repr(unreached.error[:200])
         found.append(f"the proxy on {proxy} cannot reach the master ({error}): check the network between them")
     followed = [report.runtime.get("haMaster") for report in reports if report.runtime.get("haState") == "following"]
     if any(followed) and master is None:

@@ -40,7 +40,8 @@ async def group_rows(
         states.setdefault(state.group, []).append(state)
     one_by_one = [sources[broker] for broker, answer in answers.items() if answer is None]
     settings = await mq.admin.groups() if one_by_one else {}
-    routes, rows = Routes(mq), []
+    routes = Routes(mq)
+    rows = []
     async for name in paced(sorted({*states, *settings})):
         if is_system_group(name) and not system:
             continue
@@ -84,7 +85,8 @@ class Routes:
     """The broker groups of each topic, asked for once."""
 
     def __init__(self, mq: Client) -> None:
-        self._mq, self._known = mq, dict[str, Collection[str]]()
+        self._mq = mq
+        self._known = dict[str, Collection[str]]()
 
     async def brokers_of(self, topic: str) -> Collection[str]:
         if topic not in self._known:

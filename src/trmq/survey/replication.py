@@ -73,7 +73,8 @@ def _room_problems(reports: Sequence[BrokerReport]) -> list[str]:
 
 def describe_member(report: BrokerReport, end: int | None, now: int) -> dict[str, Any]:
     """`end` is the end offset of the master's log, or None if it is unknown."""
-    ha, own = report.ha, max_offset(report)
+    ha = report.ha
+    own = max_offset(report)
     is_slave = not is_master(report)
     return {
         "id": report.info.broker_id,
@@ -113,7 +114,8 @@ def describe_link(report: BrokerReport, ha: HARuntimeInfo, now: int) -> dict[str
 
     A trmq slave reports its own state. That is more exact: in its first seconds a slave may follow without having received data.
     """
-    link, own = ha.ha_client_runtime_info, report.runtime.get("haState")
+    link = ha.ha_client_runtime_info
+    own = report.runtime.get("haState")
     quiet = now - link.last_read_timestamp
     if not link.master_addr:
         state = "no master"

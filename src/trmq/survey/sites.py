@@ -26,7 +26,8 @@ class GroupSites:
     """`reports` are those of one group, and `routed_generation` is the highest that a name server knows for it."""
 
     def __init__(self, reports: Sequence[BrokerReport], routed_generation: int = 0) -> None:
-        self._reports, self._name = reports, reports[0].info.broker_name
+        self._reports = reports
+        self._name = reports[0].info.broker_name
         self._generation = max([routed_generation, *(report.site.generation for report in reports if report.site)])
         self._states = {report.site.member: report.site for report in reports if report.site and not self._is_fenced(report)}
         self._best = max(self._states.values(), key=_knowledge, default=SiteState())
@@ -53,7 +54,8 @@ class GroupSites:
 
     def describe(self, troubles: Sequence[str]) -> dict[str, Any] | None:
         """The group's key `sites`, unless there is nothing to tell. `troubles` are the problems that the standbys have as brokers."""
-        best, standbys = self._best, self._describe_standbys()
+        best = self._best
+        standbys = self._describe_standbys()
         warnings = [*filter(None, map(_standby_warning, standbys)), *troubles, *self._different_settings(), *self._lost_messages()]
         if not (standbys or warnings or best.standbys or best.goal or self._generation or self._empty):
             return None
@@ -139,7 +141,8 @@ class GroupSites:
 
     def _lost_majority(self) -> list[str]:
         """The advised list has all brokers that run, because the best log among them wins."""
-        voters, states = set(self._best.voters), self._states.values()
+        voters = set(self._best.voters)
+        states = self._states.values()
         missing = voters - {member_id(report) for report in self._reports if report.denied or not report.error}
         voting = voters - missing - {state.member for state in states if state.blank}
         if not missing or 2 * len(voting) > len(voters) or any(state.master for state in states) or all(state.blank for state in states):

@@ -38,7 +38,8 @@ def _is_system(name: str) -> bool:
 
 
 def queue_row(stats: QueueStats) -> dict[str, Any]:
-    first, end = stats.min_offset, stats.max_offset
+    first = stats.min_offset
+    end = stats.max_offset
     return {"broker": stats.queue.broker_name, "queue": stats.queue.queue_id, "min": first, "max": end, "messages": end - first}
 
 

@@ -17,7 +17,8 @@ def spare_brokers(group: Mapping[str, Any], reports: Sequence[BrokerReport]) -> 
     master = next((report for report in reports if report.info.broker_id == 0 and not report.error), None)
     if master is None or master.runtime.get("storeProblem") or (master.ha is not None and not master.ha.master):
         return None
-    config, connected = master.config, 1 + (0 if master.ha is None else master.ha.in_sync_slave_nums)
+    config = master.config
+    connected = 1 + (0 if master.ha is None else master.ha.in_sync_slave_nums)
     if config.get("enableDLegerCommitLog") == "true":
         voters = dict(peer_entries(config["dLegerPeers"]))
         # The master counts a slave that has lost power until its link times out.

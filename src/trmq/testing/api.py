@@ -96,7 +96,9 @@ class ClusterStarter:
     _async: AbstractAsyncContextManager[Cluster]
 
     def __init__(self, shape: ClusterShape, topics: Topics, seed: int | None) -> None:
-        self._shape, self._topics, self._seed = shape, topics, seed
+        self._shape = shape
+        self._topics = topics
+        self._seed = seed
 
     def __enter__(self) -> BlockingCluster:
         if self._seed is not None:

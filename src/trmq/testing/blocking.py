@@ -76,7 +76,8 @@ class BlockingCluster(RunningBroker):
 
     def __init__(self, cluster: Cluster, loop: Loop) -> None:
         super().__init__(cluster.namesrv)
-        self._cluster, self._loop = cluster, loop
+        self._cluster = cluster
+        self._loop = loop
         self.brokers = cluster.brokers
         """The names of all brokers, running or not."""
 

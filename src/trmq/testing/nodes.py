@@ -39,7 +39,9 @@ logger = logging.getLogger("trmq.testing")
 Topics: TypeAlias = Iterable[str] | Mapping[str, int]
 """Names of topics, or names with their numbers of queues."""
 QUEUES = 4
-WAIT_S, LOOK_S, SETTLE_S = 30.0, 0.01, 1.0
+WAIT_S = 30.0
+LOOK_S = 0.01
+SETTLE_S = 1.0
 ROLE_KEYS = ("brokerRole", "brokerId")
 OWN_KEYS = (*ROLE_KEYS, "namesrvAddr", "brokerIP1", "bindAddress", "listenPort", "haListenPort", "storePathRootDir")
 
@@ -95,12 +97,15 @@ class Cluster:
     """Only with a seed: the simulated hosts and their network, for more kinds of faults. The code under test runs on the host "client"."""
 
     def __init__(self, shape: ClusterShape, network: Network, nursery: trio.Nursery) -> None:
-        self._shape, self._network, self._nursery = shape, network, nursery
+        self._shape = shape
+        self._network = network
+        self._nursery = nursery
         self._crash: BrokerCrashed | None = None
         self._starting = trio.Lock()
         self.crashed = trio.Event()
         """Set when a node ends by itself."""
-        self._nodes = {name: Node(name, network.address(name)) for name in ("namesrv", "controller")[: 1 + (shape.mode == "controller")]}
+        names = ["namesrv", "controller"] if shape.mode == "controller" else ["namesrv"]
+        self._nodes = {name: Node(name, network.address(name)) for name in names}
         self.namesrv = self.address("namesrv")
         """The address for clients."""
         self.brokers = [f"{group}-{member}" for group, member in shape.members()]
@@ -122,7 +127,8 @@ class Cluster:
         async with self._starting:
             if "proxy" not in self._nodes:
                 check_installed()
-                (ip, free), wanted = self._network.address("proxy"), self._config.grpc_server_port
+                ip, free = self._network.address("proxy")
+                wanted = self._config.grpc_server_port
                 keys = {"grpcAutoCreateTopic": True, **self._nodes[self.brokers[0]].keys}
                 self._nodes["proxy"] = Node("proxy", (ip, wanted if wanted > 0 else free), keys=keys)
                 await self._start(self._nodes["proxy"])
@@ -210,7 +216,8 @@ class Cluster:
         return None
 
     def _in_sync(self, group: str, log_end: int) -> str | None:
-        name, names = self._master(group), self._nodes["namesrv"].server
+        name = self._master(group)
+        names = self._nodes["namesrv"].server
         if name is None or not isinstance(master := self._nodes[name].server, Broker) or not isinstance(names, NameServer):
             return None
         running = [node.server for node in self._group(group) if isinstance(node.server, Broker)]
@@ -241,7 +248,9 @@ class Cluster:
     async def _start(self, node: Node) -> None:
         host = self._network.host(node.name)
         server = self._new_server(node, host)
-        node.host, node.ended, listens = host, trio.Event(), trio.Event()
+        node.host = host
+        node.ended = trio.Event()
+        listens = trio.Event()
         self._nursery.start_soon(self._run, node, host, partial(_serve, node, server, listens), name=node.name)
         with trio.move_on_after(WAIT_S):
             await unless(node.ended, listens.wait)

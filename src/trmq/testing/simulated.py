@@ -19,7 +19,8 @@ from trmq.sim.world import SimHost, World
 
 from .nodes import Cluster, Topics, open_cluster
 
-FIRST_PORT, PORT_STEP = 10911, 10
+FIRST_PORT = 10911
+PORT_STEP = 10
 
 
 class Simulation:

@@ -44,11 +44,14 @@ class Acceptor:
     def __init__(self, host: Host, contexts: Contexts, *, enforcing: bool) -> None:
         self.host = host
         self.refusals = Refusals()
-        self._contexts, self._enforcing = contexts, enforcing
+        self._contexts = contexts
+        self._enforcing = enforcing
         if enforcing:
             enforced.add(contexts)
         self._begun: dict[trio.CancelScope, str] = {}  # with the peer's ip, the oldest first
-        self._newcomers, self._steps, self._wasteful = trio.Lock(), trio.Lock(), trio.Lock()
+        self._newcomers = trio.Lock()
+        self._steps = trio.Lock()
+        self._wasteful = trio.Lock()
 
     async def open(self, below: trio.abc.Stream, first: bytes, plain_ips: Collection[str]) -> TlsStream | None:
         """The TLS stream, or None for a plain connection. Raises `trio.BrokenResourceError` for a refused one."""
@@ -111,7 +114,8 @@ class Accepted(trio.abc.Stream):
     def __init__(self, acceptor: Acceptor, below: trio.abc.Stream, plain_ips: Collection[str]) -> None:
         self.below = below
         self.tls: TlsStream | None = None
-        self._acceptor, self._plain_ips = acceptor, plain_ips
+        self._acceptor = acceptor
+        self._plain_ips = plain_ips
         self._chosen: trio.abc.Stream | None = None
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
@@ -150,7 +154,8 @@ class Listener(trio.abc.Listener[trio.abc.Stream]):
 
     def __init__(self, acceptor: Acceptor, below: trio.abc.Listener[trio.abc.Stream], plain_ips: Collection[str]) -> None:
         self.below = below
-        self._acceptor, self._plain_ips = acceptor, plain_ips
+        self._acceptor = acceptor
+        self._plain_ips = plain_ips
 
     async def accept(self) -> trio.abc.Stream:
         return Accepted(self._acceptor, await self.below.accept(), self._plain_ips)

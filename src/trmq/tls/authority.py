@@ -13,7 +13,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-AUTHORITY_DAYS, SERVER_DAYS = 20 * 365, 5 * 365
+AUTHORITY_DAYS = 20 * 365
+SERVER_DAYS = 5 * 365
 COMMON_NAME_CHARS_MAX = 64
 _USAGES = "digital_signature content_commitment key_encipherment data_encipherment key_agreement key_cert_sign crl_sign"
 
@@ -32,8 +33,10 @@ class Authority:
     """All keys and certificates are PEM. Raises `ValueError` for one that cannot be used."""
 
     def __init__(self, key: bytes, certificate: bytes) -> None:
-        self.key, self.certificate = key, certificate
-        self._key, self._certificate = _private_key(key), x509.load_pem_x509_certificate(certificate)
+        self.key = key
+        self.certificate = certificate
+        self._key = _private_key(key)
+        self._certificate = x509.load_pem_x509_certificate(certificate)
         if self._certificate.public_key() != self._key.public_key():
             raise ValueError("the key does not belong to the certificate")
 

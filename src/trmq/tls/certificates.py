@@ -6,8 +6,9 @@ from datetime import datetime
 from typing import Protocol
 from weakref import WeakKeyDictionary, WeakSet
 
-SERVER, CLIENT = "server", "client"
-"""A certificate's use: on the server's ports, or on the connections that it opens."""
+# A certificate's use: on the server's ports, or on the connections that it opens.
+SERVER = "server"
+CLIENT = "client"
 
 
 class HasCertificate(Protocol):

@@ -58,8 +58,12 @@ class Contexts:
     def __init__(
         self, tls: Tls, names: Names, protocols: str = "TLSv1.2,TLSv1.3", ciphers: str = "", *, optional: bool = False, alpn: str = ""
     ) -> None:
-        self.names, self._alpn = names, alpn
-        self._tls, self._protocols, self._ciphers, self._optional = tls, protocols, ciphers, optional
+        self.names = names
+        self._alpn = alpn
+        self._tls = tls
+        self._protocols = protocols
+        self._ciphers = ciphers
+        self._optional = optional
         self._paths = [os.fspath(path) for path in (tls.trust, tls.certificate, tls.key) if path]
         self._seen = file_stamps(self._paths)
         self._end = datetime.max.replace(tzinfo=UTC)
@@ -68,7 +72,8 @@ class Contexts:
             file = os.fspath(tls.trust)
             self._watch = TrustWatch(file, lambda: _load_trust(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), names.trust, file))
         self._context = self._load()
-        self._problem, self._retry_at = "", 0.0
+        self._problem = ""
+        self._retry_at = 0.0
         if tls.certificate and names is not ARGUMENTS:
             in_use[self] = SERVER if names is SERVER_KEYS else CLIENT
 
@@ -88,16 +93,20 @@ class Contexts:
         if seen != self._seen or (self._problem and trio.current_time() >= self._retry_at):
             self._seen = seen
             try:
-                self._context, self._problem = self._load(), ""
+                self._context = self._load()
+                self._problem = ""
                 log.info("new connections use the changed TLS files %s", ", ".join(self._paths))
             except ConfigError as error:
                 if str(error) != self._problem:
                     log.error("the former TLS files stay in use, because %s", error)
-                self._problem, self._retry_at = str(error), trio.current_time() + RETRY_S
+                self._problem = str(error)
+                self._retry_at = trio.current_time() + RETRY_S
         return self._context
 
     def _load(self) -> ssl.SSLContext:
-        tls, names, server = self._tls, self.names, self.names is SERVER_KEYS
+        tls = self._tls
+        names = self.names
+        server = self.names is SERVER_KEYS
         if tls.context is not None:
             if tls != Tls(context=tls.context):
                 raise ConfigError("Tls(context=) replaces the other arguments: give them to the context, and leave them out here")
@@ -123,7 +132,8 @@ class Contexts:
         return context
 
     def _load_own(self, context: ssl.SSLContext, certificate: str | os.PathLike[str], key: str | os.PathLike[str]) -> None:
-        names, password = self.names, self._tls.key_password
+        names = self.names
+        password = self._tls.key_password
         end = _checked_end(names.certificate, certificate)
         key_text = _read(names.key, key)
         if b"PRIVATE KEY-----" not in key_text:

@@ -10,8 +10,9 @@ from base64 import b64decode
 from datetime import datetime
 from typing import NamedTuple
 
-SEQUENCE, VERSION = 0x30, 0xA0
-"""Tags of elements."""
+# Tags of elements.
+SEQUENCE = 0x30
+VERSION = 0xA0
 
 
 class Element(NamedTuple):
@@ -63,9 +64,11 @@ def _signed_fields(der: bytes) -> list[Element]:
 
 
 def _elements(der: bytes) -> list[Element]:
-    found, at = [], 0
+    found = []
+    at = 0
     while at < len(der):
-        start, size = at + 2, der[at + 1]
+        start = at + 2
+        size = der[at + 1]
         if size > 0x7F:
             start += size & 0x7F
             size = int.from_bytes(der[at + 2 : start])

@@ -21,10 +21,12 @@ class TlsHost:
     def __init__(
         self, below: Host, dialling: Contexts | None, acceptor: Acceptor | None = None, plain_slaves: Collection[str] = ()
     ) -> None:
-        self.below, self.acceptor = below, acceptor
+        self.below = below
+        self.acceptor = acceptor
         self.server_names: dict[Address, str] = {}
         """The name to expect in the certificate at an address, if it is not the address itself."""
-        self._dialling, self._plain_slaves = dialling, plain_slaves
+        self._dialling = dialling
+        self._plain_slaves = plain_slaves
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.below, name)

@@ -23,10 +23,12 @@ def has_other_authority(config: TlsConfig) -> bool:
 
 def _objection(config: TlsConfig, trust: str, name: str | None) -> int | None:
     """OpenSSL's reason to refuse the certificate. None also for files that cannot be used, which `Contexts` explains."""
-    server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     client.check_hostname = name is not None
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     try:
         server.load_cert_chain(config.tls_cert_path, config.tls_key_path or None, lambda: config.tls_key_password)
         client.load_verify_locations(trust)

@@ -6,7 +6,8 @@ import ssl
 
 from .contexts import Names
 
-EXPIRED, NOT_YET_VALID = 10, 9
+EXPIRED = 10
+NOT_YET_VALID = 9
 OTHER_NAME = (62, 64)
 UNKNOWN_AUTHORITY = (2, 18, 19, 20, 21)
 """Values of `X509_V_ERR`."""

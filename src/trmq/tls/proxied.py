@@ -63,7 +63,8 @@ class Proxied(trio.abc.Stream):
     """A connection from a trusted address."""
 
     def __init__(self, host: ProxiedHost, below: trio.abc.Stream, ends: tuple[Address, Address]) -> None:
-        self.below, self.ends = below, ends
+        self.below = below
+        self.ends = ends
         self.tell: Callable[[Address, Address], None] | None = None
         self._host = host
         self._beyond: bytes | None = None  # read with the header, but not returned yet
@@ -75,13 +76,16 @@ class Proxied(trio.abc.Stream):
             await trio.lowlevel.checkpoint()
         if self._beyond:
             size = max_bytes or len(self._beyond)
-            data, self._beyond = self._beyond[:size], self._beyond[size:]
+            data = self._beyond[:size]
+            self._beyond = self._beyond[size:]
             return data
         self.receive_some = self.below.receive_some  # type: ignore[method-assign]  # later reads skip this class
         return await self.below.receive_some(max_bytes)
 
     async def _take_header(self) -> bytes:
-        tell, self.tell = self.tell, None  # it refers to the connection, which refers to this stream
+        # it refers to the connection, which refers to this stream
+        tell = self.tell
+        self.tell = None
         try:
             client, dialled, beyond = await read_proxy_header(self._host.below, self.below, self._host.trusted)
         except BadHeader as error:
@@ -109,7 +113,8 @@ class Proxied(trio.abc.Stream):
 
 class Listener(trio.abc.Listener[trio.abc.Stream]):
     def __init__(self, host: ProxiedHost, below: trio.abc.Listener[trio.abc.Stream]) -> None:
-        self.below, self._host = below, host
+        self.below = below
+        self._host = host
 
     async def accept(self) -> trio.abc.Stream:
         return self._wrap(await self.below.accept())
@@ -130,7 +135,8 @@ class Listener(trio.abc.Listener[trio.abc.Stream]):
 
 class ProxiedHost:
     def __init__(self, below: Host, trusted: Networks) -> None:
-        self.below, self.trusted = below, trusted
+        self.below = below
+        self.trusted = trusted
         self.refusals = Refusals()
         self.wall_ms = below.wall_ms  # each message asks, and `__getattr__` is slow
 

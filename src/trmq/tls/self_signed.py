@@ -48,7 +48,9 @@ def _key_and_certificate() -> bytes:
     from cryptography.hazmat.primitives.hashes import SHA256
     from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-    key, name, now = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=trmq"), datetime.now(UTC)
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name.from_rfc4514_string("CN=trmq")
+    now = datetime.now(UTC)
     draft = x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
     certificate = draft.not_valid_before(now - timedelta(days=1)).not_valid_after(now + timedelta(days=3650)).sign(key, SHA256())
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()) + certificate.public_bytes(Encoding.PEM)

@@ -19,8 +19,11 @@ from .trust import Trust
 
 RECORD_BYTES = 16 * 1024
 """OpenSSL gets at most this much at a time, because its buffers never shrink."""
-HEAD_BYTES, SEALED_BYTES_MAX = 5, RECORD_BYTES + 2048
-"""A record's head ends with the size of its encrypted part, in two bytes. Source: RFC 5246, 6.2.3."""
+
+# A record's head ends with the size of its encrypted part, in two bytes. Source: RFC 5246, 6.2.3.
+HEAD_BYTES = 5
+SEALED_BYTES_MAX = RECORD_BYTES + 2048
+
 EMPTY_RECORDS_MAX = 16
 """Records without content in one read, such as key updates and session tickets. A read full of key updates would take 35 ms."""
 TOO_MANY_KEYS = "it asks for a new TLS handshake or key again and again"
@@ -29,8 +32,10 @@ CHUNK_BYTES = 64 * 1024
 HANDSHAKE_BYTES_MAX = 64 * 1024
 REPLY_BYTES_MAX = 1024
 """OpenSSL answers each request for a new handshake or key. The answers stay in memory until the next write, which may never come."""
-WASTE_BYTES_MAX, FREE_BYTES = 2 * RECORD_BYTES, 256
-"""Received bytes without content are waste, except `FREE_BYTES` in each read. They cost time, and no reader sees them."""
+
+# Received bytes without content are waste, except `FREE_BYTES` in each read. They cost time, and no reader sees them.
+WASTE_BYTES_MAX = 2 * RECORD_BYTES
+FREE_BYTES = 256
 
 
 class HandshakeFailed(OSError):
@@ -51,7 +56,8 @@ class TlsStream(trio.abc.Stream):
     def __init__(self, host: Host, below: trio.abc.Stream, wasteful: trio.Lock | None = None) -> None:
         self.below = below
         self._host = host
-        self._wasteful, self._waste = wasteful, 0
+        self._wasteful = wasteful
+        self._waste = 0
         self._incomplete = b""  # the beginning of the next record
         self._received = b""  # decrypted, but not returned yet
         self._ended = False
@@ -62,7 +68,8 @@ class TlsStream(trio.abc.Stream):
         """`server_name` is None on the server's side."""
         context = contexts.current()
         self._contexts = contexts
-        self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._in = ssl.MemoryBIO()
+        self._out = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._in, self._out, server_side=server_name is None, server_hostname=server_name)
 
     async def shake_hands(self, data: bytes = b"", turn: Callable[[], Awaitable[None]] | None = None) -> None:
@@ -124,7 +131,8 @@ class TlsStream(trio.abc.Stream):
             self._ended = not data
             self._received = self._decrypt(data)
             self._waste = max(0, self._waste + len(data) - len(self._received) * 9 // 8 - FREE_BYTES)  # an eighth for the records' heads
-        plain, self._received = self._received[:size], self._received[size:]
+        plain = self._received[:size]
+        self._received = self._received[size:]
         return plain
 
     def _decrypt(self, data: Buffer) -> bytes:
@@ -132,8 +140,10 @@ class TlsStream(trio.abc.Stream):
         if self._trust is not None:
             self._check_trust()
         data = self._incomplete + data
-        contents, empty_records = [], 0
-        start, size = 0, len(data)
+        contents = []
+        empty_records = 0
+        start = 0
+        size = len(data)
         while start + HEAD_BYTES <= size and not self._ended:
             sealed_bytes = data[start + 3] << 8 | data[start + 4]
             if sealed_bytes > SEALED_BYTES_MAX:
@@ -163,11 +173,13 @@ class TlsStream(trio.abc.Stream):
 
         The transport may take a part of a record. Then the last encrypted byte counts as not sent (`_owed`), so the caller comes back.
         """
-        done, size = 0, len(data)
+        done = 0
+        size = len(data)
         if self._owed:
             if not size or not self._write(self._unsent):
                 return 0
-            done, self._owed = 1, 0
+            done = 1
+            self._owed = 0
         while done < size:
             chunk = data if not done and size <= CHUNK_BYTES else memoryview(data)[done : done + CHUNK_BYTES]
             done += len(chunk)
@@ -195,7 +207,9 @@ class TlsStream(trio.abc.Stream):
 
     async def send_all(self, data: Buffer) -> None:
         rest = memoryview(data)[self._owed :]
-        records, self._unsent, self._owed = self._unsent, b"", 0
+        records = self._unsent
+        self._unsent = b""
+        self._owed = 0
         if records or not rest:
             await self.below.send_all(records)
         for at in range(0, len(rest), CHUNK_BYTES):

@@ -41,7 +41,8 @@ class TrustWatch:
     _trust: Trust
 
     def __init__(self, path: str, load: Callable[[], Trust]) -> None:
-        self._path, self._load = path, load
+        self._path = path
+        self._load = load
         self._seen = file_stamps([path])
         self._next_look = -math.inf
         self._pending: SimpleQueue[Outcome[Trust]] | None = None
@@ -53,7 +54,8 @@ class TrustWatch:
 
     def use(self, trust: Trust) -> None:
         """Take what the caller has just read from the file. Call it before the first `recent`."""
-        self._trust, self._pending = trust, None
+        self._trust = trust
+        self._pending = None
 
     def recent(self) -> Trust:
         """At most `LOOK_EVERY_S` behind the file, unless that is slow or cannot be used."""
@@ -82,7 +84,8 @@ class TrustWatch:
             return
         self._pending = None
         try:
-            self._trust, self._problem = found.unwrap(), ""
+            self._trust = found.unwrap()
+            self._problem = ""
         except ConfigError as error:
             if str(error) != self._problem:
                 log.error("open connections keep the former trust file, because %s", error)

@@ -42,7 +42,9 @@ class Fault:
 
 class Injector:
     def __init__(self, plan: Plan, members: BrokerWatcher, say: Callable[[str], None]) -> None:
-        self.plan, self.members, self.say = plan, members, say
+        self.plan = plan
+        self.members = members
+        self.say = say
         self.faults: list[Fault] = []
         self._open: tuple[Fault, str] | None = None
 
@@ -54,7 +56,8 @@ class Injector:
     async def run(self, until: float) -> None:
         """Alternates kills and pauses while there is time for another fault."""
         pairs = [pair for pair in (("kill", self.plan.kill, self.plan.restart), ("pause", self.plan.pause, self.plan.resume)) if pair[1]]
-        number, observer = 0, self.members.observer
+        number = 0
+        observer = self.members.observer
         while pairs:
             due = (number + 1) * self.plan.period - self.plan.down - min(SPARE_S, (self.plan.period - self.plan.down) / 2)
             now = observer.now - observer.sent_from
@@ -66,10 +69,12 @@ class Injector:
             number += 1
 
     async def _one(self, kind: str, strike: str, mend: str) -> None:
-        observer, members = self.members.observer, self.members
+        observer = self.members.observer
+        members = self.members
         fault = Fault(kind if kind == "pause" else self.plan.fault, strike, observer.now)
         self.faults.append(fault)
-        members.struck_at, members.pausing = len(observer.events), kind == "pause"
+        members.struck_at = len(observer.events)
+        members.pausing = kind == "pause"
         members.struck_s = float("inf")
         self._open = (fault, mend)
         try:

@@ -20,7 +20,9 @@ from .observer import OK, Attempt, MessageTrace, Observer
 from .plan import Expect, Plan
 
 RULES = ("H1", "H2", "H3", "H4", "H5", "H6", "H7", "H8")
-HELD, VIOLATED, UNSEEN = "held", "violated", "not exercised"
+HELD = "held"
+VIOLATED = "violated"
+UNSEEN = "not exercised"
 SETTLED_S = 1.0
 """A master has noticed a stopped slave after this time."""
 LATE_S = 2.0
@@ -121,7 +123,8 @@ def excuse_reused_offsets(findings: list[Finding], places: set[str], notes: list
     (given,) = (finding for finding in findings if finding.clause == CLAUSES["H8"])
     kept = [witness for witness in given.violations if not any(trace.id in places and not trace.given for trace in witness.traces)]
     if skipped := len(given.violations) - len(kept):
-        given.violations, given.witnesses = kept, given.witnesses - skipped
+        given.violations = kept
+        given.witnesses = given.witnesses - skipped
         notes.append(
             f"{skipped:,} messages were not delivered, because they reuse the offsets of lost messages that the group had received. "
             f"Their delivery is not promised; {CLAUSES['H1']} checks whether the loss was allowed"
@@ -136,7 +139,8 @@ def follows_from_loss(findings: list[Finding], notes: list[str]) -> None:
         finding = by_clause[CLAUSES[rule]]
         kept = [witness for witness in finding.violations if not any(trace.id in lost for trace in witness.traces)]
         if gone := len(finding.violations) - len(kept):
-            finding.violations, finding.witnesses = kept, finding.witnesses - gone
+            finding.violations = kept
+            finding.witnesses = finding.witnesses - gone
             notes.append(f"{gone:,} witnesses against {finding.clause} name a message that {CLAUSES['H1']} says is lost: not counted twice")
 
 
@@ -175,7 +179,9 @@ def named_in(text: str, observer: Observer) -> tuple[MessageTrace, ...]:
 
 
 def acknowledgements(observer: Observer, members: BrokerWatcher, plan: Plan) -> list[Finding]:
-    in_time, copied, at_once = new_finding("P-ACK-4"), new_finding("P-ACK-8"), new_finding("P-ACK-9")
+    in_time = new_finding("P-ACK-4")
+    copied = new_finding("P-ACK-8")
+    at_once = new_finding("P-ACK-9")
     for trace in observer.traces.values():
         for attempt in trace.attempts:
             master = members.known.get(attempt.node)

@@ -24,12 +24,19 @@ from trmq_specs.history import BrokerStarted, NodePaused, NodeResumed, NodeStopp
 from .observer import Observer
 from .plan import Expect, Plan
 
-UP, DOWN, SILENT, PAUSED = "up", "down", "silent", "paused"
-PROBE_EVERY, PROBE_TIMEOUT, LOOK_EVERY = 0.1, 1.0, 1.0
-SYNC_MASTER, SLAVE = "SYNC_MASTER", "SLAVE"
+UP = "up"
+DOWN = "down"
+SILENT = "silent"
+PAUSED = "paused"
+PROBE_EVERY = 0.1
+PROBE_TIMEOUT = 1.0
+LOOK_EVERY = 1.0
+SYNC_MASTER = "SYNC_MASTER"
+SLAVE = "SLAVE"
 ROLE_CHANGE_S = 0.5
 """Under elections, a running broker may close its port for this long."""
-VOTE, CONTROLLER = "vote", "controller"
+VOTE = "vote"
+CONTROLLER = "controller"
 
 
 @attrs.define
@@ -83,7 +90,10 @@ class BrokerWatcher:
     """The known brokers. `struck_at` is the position in the history at which the current fault began."""
 
     def __init__(self, plan: Plan, observer: Observer, client: Client, host: Host, nursery: trio.Nursery) -> None:
-        self.plan, self.observer, self.client, self._nursery = plan, observer, client, nursery
+        self.plan = plan
+        self.observer = observer
+        self.client = client
+        self._nursery = nursery
         self.remoting = RemotingClient(host, nursery, connect_timeout=PROBE_TIMEOUT, credentials=plan.credentials)
         self.known: dict[str, WatchedBroker] = {}
         self.struck_at: int | None = None
@@ -185,25 +195,31 @@ class BrokerWatcher:
 
     def _answers(self, address: str, asked: float) -> None:
         member = self.known[address]
-        seen, member.seen_s = member.seen_s, asked
+        seen = member.seen_s
+        member.seen_s = asked
         if member.state == UP and seen >= self.mended_s:
             return
-        was, member.state = member.state, UP
+        was = member.state
+        member.state = UP
         if was == DOWN:
             if member.election and not member.broker_id:
-                member.broker_id, member.config = 1, {**member.config, "brokerRole": SLAVE}  # the next look finds its real id
+                # the next look finds its real id
+                member.config = {**member.config, "brokerRole": SLAVE}
+                member.broker_id = 1
             self._serves(member)
         elif was != UP and member.away[-1][0] == PAUSED:
             self.observer.events.append(NodeResumed(address, self.observer.now))
         self.changed.unpark_all()
 
     def _is_away(self, address: str, state: str, asked: float) -> None:
-        member, now = self.known[address], self.observer.now
+        member = self.known[address]
+        now = self.observer.now
         what = state
         if state == SILENT and self.struck_at is not None and self.pausing and asked >= self.struck_s:
             what = PAUSED
         if member.state == state and member.away and member.away[-1][0] == what:
-            began, was_unsure = member.away[-1][1], self.may_be_changing_its_role(member)
+            began = member.away[-1][1]
+            was_unsure = self.may_be_changing_its_role(member)
             member.away[-1] = (what, began, max(began, asked))
             if was_unsure and not self.may_be_changing_its_role(member):
                 self._stopped(member)

@@ -23,7 +23,9 @@ from trmq_specs.history import (
     SendFinished,
 )
 
-OK, FAILED, UNKNOWN = "OK", "FAILED", "UNKNOWN"
+OK = "OK"
+FAILED = "FAILED"
+UNKNOWN = "UNKNOWN"
 
 
 @attrs.define
@@ -58,7 +60,8 @@ class Observer:
     """The recorder of one run. Times are seconds since its creation."""
 
     def __init__(self, topic: str, consumer_group: str) -> None:
-        self.topic, self.consumer_group = topic, consumer_group
+        self.topic = topic
+        self.consumer_group = consumer_group
         self.start = trio.current_time()
         self.sent_from = 0.0
         """When the sending began. The plan's duration, its faults and the wait for a first answer count from here."""
@@ -96,15 +99,30 @@ class Observer:
         if (stored_by := f"{ip}:{port}") in self.addresses:
             attempt.node = stored_by  # the route may be stale; the answer names the broker that stored it
         status = OK if result.status is SendStatus.SEND_OK else result.status.name
-        attempt.status, attempt.ended, attempt.offset = status, self.now, result.offset
+        attempt.status = status
+        attempt.ended = self.now
+        attempt.offset = result.offset
         self.events.append(AnswerReceived(trace.id, attempt.node, status, self.now))
         trace.outcome = status
         place = (self.topic, result.queue.queue_id)
-        self.events.append(SendFinished(trace.id, status, trace.began, True, self.now, result.queue.broker_name, place, result.offset))
+        self.events.append(
+            SendFinished(
+                trace.id,
+                status,
+                trace.began,
+                chosen=True,
+                at=self.now,
+                group=result.queue.broker_name,
+                queue=place,
+                queue_offset=result.offset,
+            )
+        )
         self.acks.append(self.now)
 
     def attempt_failed(self, attempt: Attempt, problem: str, *, unknown: bool) -> None:
-        attempt.status, attempt.ended, attempt.problem = UNKNOWN if unknown else FAILED, self.now, problem
+        attempt.status = UNKNOWN if unknown else FAILED
+        attempt.ended = self.now
+        attempt.problem = problem
 
     def send_failed(self, trace: MessageTrace, *, unknown: bool) -> None:
         trace.outcome = UNKNOWN if unknown else FAILED
@@ -117,7 +135,11 @@ class Observer:
         if (trace := self.traces.get(id)) is not None:
             trace.given.append((self.now, consumer, queue.broker_name, queue.queue_id, offset))
         place = (queue.topic, queue.queue_id)
-        self.events.append(MessageDelivered(consumer, id, place, queue.broker_name, offset, self.now, self.consumer_group))
+        self.events.append(
+            MessageDelivered(
+                consumer, id, queue=place, group=queue.broker_name, queue_offset=offset, at=self.now, consumer_group=self.consumer_group
+            )
+        )
         self.news.unpark_all()
 
     def group_rebalanced(self) -> None:

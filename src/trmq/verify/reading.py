@@ -22,7 +22,9 @@ from .members import UP, BrokerWatcher, WatchedBroker
 from .workload import identify
 
 GROUP = TOOLS_GROUP
-BATCH, TIMEOUT, STUCK_MAX = 512, 10.0, 40
+BATCH = 512
+TIMEOUT = 10.0
+STUCK_MAX = 40
 
 
 @attrs.define
@@ -38,9 +40,11 @@ class BrokerRead:
 async def read_queue(remoting: RemotingClient, address: str, queue: MessageQueue) -> tuple[int, dict[int, str]]:
     """Reads (first offset, ids by offset) from one member. Raises `RemoteRefused`, `ConnectionLost`, `RequestTimeout`."""
     found: dict[int, str] = {}
-    offset, start, stuck = 0, 0, 0
+    offset = 0
+    start = 0
+    stuck = 0
     while True:
-        fields = pull_fields(GROUP, queue, offset, BATCH, 0, TAG, "*")
+        fields = pull_fields(group=GROUP, queue=queue, offset=offset, count=BATCH, hold_ms=0, kind=TAG, expression="*")
         answer = await remoting.request(address, RequestCode.PULL_MESSAGE, fields, timeout=TIMEOUT)
         if answer.code not in (0, ResponseCode.PULL_NOT_FOUND, ResponseCode.PULL_RETRY_IMMEDIATELY, ResponseCode.PULL_OFFSET_MOVED):
             raise RemoteRefused(answer.code, answer.remark)
@@ -50,7 +54,8 @@ async def read_queue(remoting: RemotingClient, address: str, queue: MessageQueue
                 found[message.offset] = identify(message)
         if not found:
             start = max(start, header.min_offset)
-        moved, offset = header.next_begin_offset > offset, max(offset, header.next_begin_offset)
+        moved = header.next_begin_offset > offset
+        offset = max(offset, header.next_begin_offset)
         if offset >= header.max_offset and answer.code != 0:
             return start, found
         stuck = 0 if moved else stuck + 1

@@ -24,8 +24,15 @@ from .plan import Plan
 from .reading import read_brokers, to_events
 from .workload import Workload
 
-FIRST_QUESTION, SEND_END, SETTLE, DRAIN_IDLE, GOOD_BYE = 4.0, 20.0, 1.0, 25.0, 15.0
-OK, FAILED, BROKEN, INTERRUPTED = 0, 1, 6, 130
+FIRST_QUESTION = 4.0
+SEND_END = 20.0
+SETTLE = 1.0
+DRAIN_IDLE = 25.0
+GOOD_BYE = 15.0
+OK = 0
+FAILED = 1
+BROKEN = 6
+INTERRUPTED = 130
 
 
 class NotRocketMQ(ConfigError):

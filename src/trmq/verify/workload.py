@@ -21,8 +21,11 @@ from .members import BrokerWatcher
 from .observer import Observer
 from .plan import Plan
 
-PRODUCERS, MEMBERS = 3, 2
-TRIES, AGAIN_S, SEND_TIMEOUT = 3, 0.25, 6.0
+PRODUCERS = 3
+MEMBERS = 2
+TRIES = 3
+AGAIN_S = 0.25
+SEND_TIMEOUT = 6.0
 FILLER = b" the quick brown fox jumps over the lazy dog" * 4
 
 
@@ -45,7 +48,11 @@ class Workload:
     """The producers and consumers. `stop` ends the sending; the consumers run until they are cancelled."""
 
     def __init__(self, plan: Plan, observer: Observer, members: BrokerWatcher, client: Client, host: Host) -> None:
-        self.plan, self.observer, self.members, self.client, self.host = plan, observer, members, client, host
+        self.plan = plan
+        self.observer = observer
+        self.members = members
+        self.client = client
+        self.host = host
         self.stop = trio.Event()
         self.lanes = max(6, min(48, int(plan.rate // 10)))
 
@@ -65,7 +72,9 @@ class Workload:
             task_status.started()
 
     async def _lane(self, producer: Producer, name: str, lane: int) -> None:
-        due, pause, number = trio.current_time() + lane / self.plan.rate, self.lanes / self.plan.rate, 0
+        due = trio.current_time() + lane / self.plan.rate
+        pause = self.lanes / self.plan.rate
+        number = 0
         while not self.stop.is_set():
             with trio.move_on_at(due):
                 await self.stop.wait()
@@ -84,7 +93,8 @@ class Workload:
     async def _send(self, producer: Producer, id: str, lane: int, number: int) -> None:
         message = producer.prepare(self.plan.topic, body_of(id), keys=[id])
         trace = self.observer.send_began(id, message.unique_key)
-        unknown, avoid = False, set[str]()
+        unknown = False
+        avoid = set[str]()
         for turn in range(TRIES):
             if turn:
                 await trio.sleep(AGAIN_S)

@@ -46,8 +46,12 @@ def decode_batch(body: bytes | memoryview, parts_max: int = PARTS_MAX) -> list[P
 
 def batch_parts(body: bytes | memoryview, parts_max: int) -> Iterator[Part]:
     """Yield the parts of a batch one by one. A damaged part raises only after the parts before it were yielded."""
-    data, at, end, count = bytes(body), 0, len(body), 0
-    head, properties_head = _HEAD.unpack_from, _PROPERTIES.unpack_from
+    data = bytes(body)
+    at = 0
+    end = len(body)
+    count = 0
+    head = _HEAD.unpack_from
+    properties_head = _PROPERTIES.unpack_from
     while count < parts_max and at + FIXED_SIZE <= end:
         size, _, _, flag, body_size = head(data, at)
         body_end = at + 20 + body_size

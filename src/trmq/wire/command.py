@@ -182,7 +182,8 @@ def decode_odd_header(header: bytes, complaint: str) -> Command:
     """Decode a JSON header that `decode_header` refused with `complaint`. Raises `RemoteProtocolError` (fatal) if that fails too."""
     try:
         found = _any_object(header)
-        language, remark = found.get("language"), found.get("remark")
+        language = found.get("language")
+        remark = found.get("remark")
         found["language"] = language if isinstance(language, str) and language in LANGUAGES else "OTHER"
         found["remark"] = remark if isinstance(remark, str) or remark is None else str(remark)
         ext = found.pop("extFields", None)
@@ -222,7 +223,8 @@ _names = {number: name for name, number in LANGUAGES.items()}
 
 def _binary_fields(header: bytes, at: int, end: int) -> dict[str, str]:
     fields: dict[str, str] = {}
-    key_size_at, value_size_at = _KEY.unpack_from, _VALUE.unpack_from
+    key_size_at = _KEY.unpack_from
+    value_size_at = _VALUE.unpack_from
     for _ in range(FIELDS_MAX + 1):
         if at == end:
             return fields
@@ -284,7 +286,8 @@ def _binary_header(code: int, opaque: int, flag: int, language: str, version: in
     note = (remark or "").encode()
     parts: list[bytes] = []
     for name, value in (ext or {}).items():
-        key, text = name.encode(), value.encode()
+        key = name.encode()
+        text = value.encode()
         parts += (_KEY.pack(len(key)), key, _VALUE.pack(len(text)), text)
     fields = b"".join(parts)
     number = (code + 0x8000 & 0xFFFF) - 0x8000  # int16 on the wire: larger codes are cut, as Java cuts them (ref:protocol#T9)
@@ -336,7 +339,8 @@ def encode_response(
             case "silence":
                 return b""
             case "unknown offset":
-                code, fields = ResponseCode.SUCCESS, {"offset": UNKNOWN_OFFSET}
+                code = ResponseCode.SUCCESS
+                fields = {"offset": UNKNOWN_OFFSET}
     make = _json_header if request.serialize == JSON else _binary_header
     return _frame(make(code, request.opaque, FLAG_RESPONSE, "JAVA", VERSION, remark, fields_of(fields)), request.serialize, body)
 

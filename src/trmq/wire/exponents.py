@@ -20,7 +20,8 @@ def trial_text(data: bytes | bytearray | memoryview | str) -> Steps[bytes | None
     """The text to decode before `data`. None if `data` has few negative exponents, and few escapes that could hide one."""
     if len(data) <= FEW * len("1e-325,"):
         return None
-    text, count = data.encode(errors="replace") if isinstance(data, str) else bytes(data), 0
+    text = data.encode(errors="replace") if isinstance(data, str) else bytes(data)
+    count = 0
     for at in range(0, len(text), STEP_BYTES):
         if at:
             yield

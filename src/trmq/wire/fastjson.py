@@ -75,8 +75,10 @@ def step(steps: Steps[Any]) -> bool:
     return next(steps, True) is None
 
 
-STEP_TOKENS, STEP_CHARS = 1000, 64 * 1024
-"""A step ends after this many tokens or characters: about a millisecond."""
+# A step ends after this many tokens or characters: about a millisecond.
+STEP_TOKENS = 1000
+STEP_CHARS = 64 * 1024
+
 ESCAPES_MAX = 500_000
 """Escapes in one string, which is read in one step. Inside single quotes, a double quote counts as an escape."""
 INTEGERS = range(-(1 << 63), 1 << 64)
@@ -131,7 +133,8 @@ def read_in_steps(data: bytes | bytearray | memoryview | str, enums: Mapping[str
             if wants_key:
                 if number - key_began >= KEY_TOKENS_MAX:
                     raise _complaint(text, token, f"a key of at most {KEY_TOKENS_MAX} words")
-                value, key_began = _object_key(value), 0
+                value = _object_key(value)
+                key_began = 0
         elif not ready:
             raise _complaint(text, token, "',' or the end")
         elif word == "{" or (word == "[" and not wants_key):
@@ -142,7 +145,8 @@ def read_in_steps(data: bytes | bytearray | memoryview | str, enums: Mapping[str
                     raise _complaint(text, token, "a name within a key")
                 key_began = number
             outer.append((here, key))
-            here, key = {} if word == "{" else [], _NO_KEY
+            here = {} if word == "{" else []
+            key = _NO_KEY
             continue
         else:
             value = _scalar(text, token, word, is_key=wants_key)
@@ -202,7 +206,9 @@ def _complaint(text: str, token: re.Match[str], expected: str) -> RemoteProtocol
 
 def _object_key(members: dict[Any, Any]) -> Any:
     if members.keys() == _QUEUE_MEMBERS:
-        topic, broker, queue_id = members["topic"], members["brokerName"], members["queueId"]
+        topic = members["topic"]
+        broker = members["brokerName"]
+        queue_id = members["queueId"]
         if isinstance(topic, str) and isinstance(broker, str) and isinstance(queue_id, int):
             return MessageQueue(topic, broker, queue_id)
     return _hashable(members)

@@ -107,11 +107,13 @@ class FrameBuffer(ABC, Generic[T]):
 
     def _keep(self, data: Buffer) -> None:
         self.pending += len(data)
-        at, room = 0, BLOCK_BYTES - len(self._tail)
+        at = 0
+        room = BLOCK_BYTES - len(self._tail)
         while len(data) - at >= room:
             self._blocks.append(b"".join((self._tail, memoryview(data)[at : at + room])))
             self._tail = bytearray()
-            at, room = at + room, BLOCK_BYTES
+            at = at + room
+            room = BLOCK_BYTES
         self._tail += memoryview(data)[at:]
 
     @abstractmethod
@@ -151,7 +153,9 @@ class FrameDecoder(FrameBuffer[Command]):
     """If this is set, plain requests or answers come as a `FrameRun`."""
 
     def _cut(self, data: bytes, commands: list[Command]) -> int:
-        at, size, room = 0, len(data), self.commands_max
+        at = 0
+        size = len(data)
+        room = self.commands_max
         self.more = False
         while size - at >= 8:
             if len(commands) >= room:
@@ -159,7 +163,8 @@ class FrameDecoder(FrameBuffer[Command]):
                 self.size = 8
                 return at
             length, mark = _START(data, at)
-            kind, header_size = mark >> 24, mark & 0xFFFFFF
+            kind = mark >> 24
+            header_size = mark & 0xFFFFFF
             if length > self.frame_bytes_max or header_size > length - 4 or header_size > self.header_bytes_max or kind > ROCKETMQ:
                 raise self._refusal(data[at : at + 8])
             end = at + 4 + length
@@ -168,7 +173,8 @@ class FrameDecoder(FrameBuffer[Command]):
                 return at
             if self.cut_run is not None and (frames := self.cut_run(data, at)) is not None:
                 commands.append(FrameRun(0, 0, frames=frames))
-                at, room = frames.end, room - frames.count + 1
+                at = frames.end
+                room = room - frames.count + 1
                 continue
             body_at = at + 8 + header_size
             if kind == JSON:
@@ -204,7 +210,8 @@ class FrameRun(Command, gc=False):
     def command(self, number: int) -> Command:
         """One frame as Python decodes it. The last one is kept, because access control marks a command that it has checked."""
         if self.decoded is None or self.decoded_at != number:
-            (self.decoded,), self.decoded_at = FrameDecoder(1 << 32).feed(self.frames.frame(number)), number
+            (self.decoded,) = FrameDecoder(1 << 32).feed(self.frames.frame(number))
+            self.decoded_at = number
         return self.decoded
 
 

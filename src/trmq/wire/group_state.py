@@ -15,8 +15,10 @@ from trmq.wire.headers.base import Header
 
 UNKNOWN = -1
 """In place of a duration."""
-SHOWN_TOPICS_MAX, SHOWN_CHARS_MAX = 8, 127
-"""What is kept of the subscriptions of each member."""
+
+# What is kept of the subscriptions of each member.
+SHOWN_TOPICS_MAX = 8
+SHOWN_CHARS_MAX = 127
 
 
 class GetGroupState(Header):

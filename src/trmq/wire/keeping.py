@@ -7,8 +7,10 @@ from msgspec import field
 from trmq.wire.bodies.base import Body
 from trmq.wire.headers.base import Header, Int32, Int64
 
-ALIVE_MS, ALIVE_MS_MAX = 30_000, 300_000
-"""How long a client counts as alive after its last call: as a rule, and at most."""
+# How long a client counts as alive after its last call: as a rule, and at most.
+ALIVE_MS = 30_000
+ALIVE_MS_MAX = 300_000
+
 KEPT_MS_MAX = 3 * 3_600_000
 """A lease ends this long after its pop, also if its holder lives. The limit is that of Apache's proxy."""
 HOLDS_NOTHING = "trmqHoldsNothing"

@@ -9,8 +9,10 @@ from msgspec import field
 
 from trmq.wire.headers.send import SendMessageV2
 
-CONSUME_RATE, SEND_RATE = "trmq.consume.rate", "trmq.send.rate"
-"""Of a group, and of a topic: messages a second at one broker group."""
+# Of a group, and of a topic: messages a second at one broker group.
+CONSUME_RATE = "trmq.consume.rate"
+SEND_RATE = "trmq.send.rate"
+
 RATES = range(1, 1_000_000_001)
 PAUSED_UNTIL = "trmq.state.paused.until"
 """Of a group: ms since 1970, or `UNTIL_RESUMED`. It stays after that time, and then means nothing."""

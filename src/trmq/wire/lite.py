@@ -14,9 +14,14 @@ from trmq.wire.bodies.base import Body
 from trmq.wire.bodies.report import OffsetWrapper, TopicOffset
 from trmq.wire.headers.base import Header, Int32, Int64
 
-BIND_TOPIC, MODEL, WILDCARD = "lite.bind.topic", "lite.sub.model", "lite.sub.wildcard"
-RESET_ON_TAKEOVER, RESET_ON_UNSUBSCRIBE = "lite.sub.reset.offset.exclusive", "lite.sub.reset.offset.unsubscribe"
-"""Attributes of a group."""
+BIND_TOPIC = "lite.bind.topic"
+MODEL = "lite.sub.model"
+WILDCARD = "lite.sub.wildcard"
+
+# Attributes of a group.
+RESET_ON_TAKEOVER = "lite.sub.reset.offset.exclusive"
+RESET_ON_UNSUBSCRIBE = "lite.sub.reset.offset.unsubscribe"
+
 EXPIRATION = "lite.topic.expiration"
 """An attribute of a parent topic, in minutes."""
 EXPIRED = "trmq.state.lite.expired"
@@ -41,7 +46,8 @@ def lmq_name(topic: str, name: str) -> str:
 
 def lite_shard(name_hash: int, count: int) -> int:
     """Which of a route's `count` queues gets the lite topic with this `java_hash`: the jump consistent hash, as Guava computes it."""
-    state, chosen = name_hash, 0
+    state = name_hash
+    chosen = 0
     while True:
         state = (state * 2862933555777941757 + 1) % (1 << 64)
         following = int((chosen + 1) / (((state >> 33) + 1) / (1 << 31)))

@@ -116,7 +116,8 @@ class LostMessages:
         self.taken += 1
 
     def _take_message(self, message: StoredMessage, topic: str) -> None:
-        mark, properties = fingerprint(message) + _delay(message).encode(), message.properties
+        mark = fingerprint(message) + _delay(message).encode()
+        properties = message.properties
         if message.topic == names.TIMER_TOPIC:
             self._timers.setdefault((topic, properties.get(names.UNIQ_KEY, ""), properties.get(names.TIMER_OUT_MS, "")), []).append(mark)
         elif message.topic == topic:
@@ -140,7 +141,8 @@ class LostMessages:
             self._advance(fingerprint(message) + _delay(message).encode(), 0, Stage.RECALL)
 
     def _take_retry(self, message: StoredMessage, topic: str) -> None:
-        origin, group = message.properties[names.RETRY_TOPIC], topic.split("%", 2)[2]
+        origin = message.properties[names.RETRY_TOPIC]
+        group = topic.split("%", 2)[2]
         if _digest(message, origin) not in self._originals:
             stage = Stage.DEAD if topic.startswith(names.DLQ_PREFIX) else Stage.IN_TOPIC if message.topic == topic else Stage.WAITING
             self._advance(_digest(message, origin, group), message.reconsume_times, stage)

@@ -28,7 +28,9 @@ OF_A_SLAVE = 1_000
 """A slave's handles have this plus its broker id as `revive_qid`. So no other broker takes them for its own, whatever the clocks say."""
 LIMITS_ATTEMPTS = "trmqLimitsAttempts"
 """trmq's own field of the answer with a group's settings: this broker makes the dead letters of pops itself."""
-PLAIN, RETRY_V1, RETRY_V2 = "0", "1", "2"
+PLAIN = "0"
+RETRY_V1 = "1"
+RETRY_V2 = "2"
 _JOINTS = {RETRY_V1: "_", RETRY_V2: "+"}
 
 

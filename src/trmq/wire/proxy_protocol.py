@@ -14,13 +14,18 @@ from typing import NamedTuple
 
 from trmq.host import Address
 
-V1_START, V2_START = b"PROXY ", b"\r\n\r\n\x00\r\nQUIT\n"
+V1_START = b"PROXY "
+V2_START = b"\r\n\r\n\x00\r\nQUIT\n"
 V1_BYTES_MAX = 107
 V2_BYTES_MAX = 4096
 """The format allows 64 KiB. A header is read before any budget counts it, and balancers add at most a few hundred bytes of TLVs."""
-LOCAL, PROXY = 0x20, 0x21
-"""Version 2 with its command. LOCAL is a connection of the balancer itself, such as a health check."""
-TCP4, TCP6 = 0x11, 0x21
+
+# Version 2 with its command. LOCAL is a connection of the balancer itself, such as a health check.
+LOCAL = 0x20
+PROXY = 0x21
+
+TCP4 = 0x11
+TCP6 = 0x21
 NOT_TRUSTED = (
     "it sends a PROXY protocol header, which only a broker's or a proxy's ports for clients take, and only from "
     "proxyProtocolTrustedAddresses: list its address in that key, or switch the header off there"

@@ -39,14 +39,20 @@ STEP_BYTES = 16 * 1024
 """Decompressed bytes that one step reads. In fastjson's dialect, a KiB takes up to a millisecond."""
 TEXT_BYTES_MAX = 16 * 1024
 """The limit for the text of one topic, of the version, or of the filter servers."""
-MAPPING_BYTES_MAX, MAPPINGS_BYTES_MAX = 32 * 1024, 4 * 1024 * 1024
-"""The limits for the mapping of one static topic, and for all mappings. A decoded text takes up to forty times its size."""
+
+# The limits for the mapping of one static topic, and for all mappings. A decoded text takes up to forty times its size.
+MAPPING_BYTES_MAX = 32 * 1024
+MAPPINGS_BYTES_MAX = 4 * 1024 * 1024
+
 DIALECT_BYTES_MAX = 4 * 1024 * 1024
 """The limit for a whole body in fastjson's dialect, also because of its decoded size."""
 DIALECT_MEMBERS_MAX = 120_000
 """Members of all objects in such a body. One step converts them all to their types."""
-MAPPINGS_MAX, MAPPING_PARTS_MAX = 5_000, 1_000
-"""Static topics of one broker, and lists and objects in one mapping. A real mapping has two."""
+
+# Static topics of one broker, and lists and objects in one mapping. A real mapping has two.
+MAPPINGS_MAX = 5_000
+MAPPING_PARTS_MAX = 1_000
+
 TOPICS_MAX = 100_000
 """Topics of one broker. Each takes two JSON objects."""
 ATTRIBUTES_MAX = 5 * TOPICS_MAX
@@ -158,7 +164,8 @@ def _standard_but_the_end(data: bytes) -> Steps[RegisterBrokerBody | None]:
     if at < 0 or not data.endswith(b"}}"):
         return None
     yield
-    before, mappings = b"".join((memoryview(data)[:at], b"}}")), data[at + len(_MAPPINGS) : -2]
+    before = b"".join((memoryview(data)[:at], b"}}"))
+    mappings = data[at + len(_MAPPINGS) : -2]
     yield
     try:
         body = yield from _standard(before)
@@ -208,7 +215,8 @@ def _inflate(data: bytes) -> Steps[bytearray]:
         long = len(data) > STEP_BYTES or len(zlib.decompressobj().decompress(data, STEP_BYTES)) == STEP_BYTES
         if long:
             yield
-        inflater, found = zlib.decompressobj(), bytearray()
+        inflater = zlib.decompressobj()
+        found = bytearray()
         for at in range(0, len(data), INFLATE_BYTES):
             rest = data[at : at + INFLATE_BYTES]
             while rest and not inflater.eof and len(found) <= INFLATED_BYTES_MAX:

@@ -23,8 +23,10 @@ RETURNED_AS = "="
 """A proxy that had an earlier connection to the same broker adds the origin of the present one, with this prefix. That reveals NAT."""
 REPEAT_WITHIN_S = client_times.repeat_within_s()
 """A broker finds the first copy of a send that is repeated within this time."""
-STORES_ONCE, ELECTS = "trmqStoresOnce", "trmqElects"
-"""Fields of a master's answer to a heartbeat of trmq's client. The first says that it reads marks, and has the name of its broker group."""
+
+# Fields of a master's answer to a heartbeat of trmq's client. The first says that it reads marks, and has the name of its broker group.
+STORES_ONCE = "trmqStoresOnce"
+ELECTS = "trmqElects"
 
 
 def repeat_mark(after: str, origins: Iterable[str] = ()) -> str:

@@ -9,8 +9,10 @@ from typing import NamedTuple
 from trmq.wire.headers.base import Header
 from trmq.wire.names import check_group
 
-RESERVE_TIME, UNTIL_READ = "reserve.time", "reserve.until.read"
-"""Hours, or -1 for the broker's fileReservedTime. And the consumer groups that must have read a message, with `GROUP_SEPARATOR`."""
+# Hours, or -1 for the broker's fileReservedTime. And the consumer groups that must have read a message, with `GROUP_SEPARATOR`.
+RESERVE_TIME = "reserve.time"
+UNTIL_READ = "reserve.until.read"
+
 BROKERS_TIME = "-1"
 GROUP_SEPARATOR = ";"
 """A comma would end the attribute."""

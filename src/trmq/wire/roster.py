@@ -21,8 +21,10 @@ PROXY_GROUPS = "TRMQ_PROXY_GROUPS"
 """The namespace in which proxies record the number of each group, which gives it its ports."""
 UNREACHED = "TRMQ_UNREACHED"
 """The namespace in which proxies report the masters that they do not reach."""
-TOPICS_MAX, ENTRY_CHARS_MAX = 2_000, 60_000
-"""A larger entry has no topics. It travels in a request's header, and a name server rewrites its whole file for each change."""
+
+# A larger entry has no topics. It travels in a request's header, and a name server rewrites its whole file for each change.
+TOPICS_MAX = 2_000
+ENTRY_CHARS_MAX = 60_000
 
 
 class RosterEntry(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -33,11 +33,16 @@ from trmq.host import Address, Buffer, Host
 from .codes import ResponseCode
 from .command import Command
 
-ACCESS_KEY, SIGNATURE, STAMP = "AccessKey", "Signature", "AccessFresh"
+ACCESS_KEY = "AccessKey"
+SIGNATURE = "Signature"
+STAMP = "AccessFresh"
 MARK = b"#trmq:"
 NOT_AUTHENTICATED = "authentication failed: check the access key and the secret key"
-NONCE, BROKER_NAME = "nonce", "brokerName"
-"""Fields of the answer to TRMQ_NONCE."""
+
+# Fields of the answer to TRMQ_NONCE.
+NONCE = "nonce"
+BROKER_NAME = "brokerName"
+
 CONSOLE_LOGIN = "consoleLoginRequired"
 """A further field of a broker's answer to TRMQ_NONCE, if it has this key. So a console learns it without any right."""
 AWAITS_USERS = "trmqAwaitsUsers"
@@ -49,11 +54,17 @@ FOR_BROKER = "trmqForBroker"
 """The broker's address, beside `ADMIN_PORT` and then in the repeated request. Behind a proxy, that port may lead to another broker."""
 ADMIN_PORT = "adminPort"
 """A field of the refusal of a request that only the admin listener serves."""
-GRPC_TIME, GRPC_SIGNATURE, GRPC_VALID = "grpcDateTime", "grpcSignature", "grpcValid"
-"""trmq's own fields of AUTH_GET_USER, with which a proxy has a client's signature checked. The answer has the last if it is right."""
+
+# trmq's own fields of AUTH_GET_USER, with which a proxy has a client's signature checked. The answer has the last if it is right.
+GRPC_TIME = "grpcDateTime"
+GRPC_SIGNATURE = "grpcSignature"
+GRPC_VALID = "grpcValid"
+
 _TIME = re.compile(r"[0-9][0-9TZ:+. -]{7,40}")
-QUERY_FLAG, VERSION_UNSIGNED_FLAG = "_UNIQUE_KEY_QUERY", 399
-"""Clients up to 4.9.3 add this field after they have signed."""
+
+# Clients up to 4.9.3 add this field after they have signed.
+QUERY_FLAG = "_UNIQUE_KEY_QUERY"
+VERSION_UNSIGNED_FLAG = 399
 
 
 def signed_values(fields: Mapping[str, str], version: int) -> bytes:
@@ -118,7 +129,10 @@ class Signer:
     def __init__(self, credentials: Credentials, nonce: str) -> None:
         if len(nonce) > NONCE_CHARS_MAX or not nonce.isalnum():  # with a colon, the peer could write the rest of the stamp, and a request
             nonce = ""
-        self._name, self._secret, self._nonce, self._number = credentials.access_key, credentials.secret_key.encode(), nonce, 0
+        self._name = credentials.access_key
+        self._secret = credentials.secret_key.encode()
+        self._nonce = nonce
+        self._number = 0
 
     def change_password(self, password: str) -> None:
         self._secret = password.encode()

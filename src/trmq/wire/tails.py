@@ -15,9 +15,13 @@ from trmq.wire.headers.base import Header, Int64
 
 PIECE_BYTES = 1 << 20
 """Of one read of a tail file."""
-PAGE_RECORDS, PAGE_BYTES = 128, 256 << 10
-"""Of one request that sends records again. A larger record goes alone."""
-STORED, PRESENT = "stored", "present"
+
+# Of one request that sends records again. A larger record goes alone.
+PAGE_RECORDS = 128
+PAGE_BYTES = 256 << 10
+
+STORED = "stored"
+PRESENT = "present"
 
 
 class ForcedTail(Body):
@@ -76,7 +80,8 @@ class TailReader:
         buffer += piece[max(0, self.position - self._fed) :]  # padding may reach into this piece
         self._fed += len(piece)
         while len(buffer) >= BLANK_SIZE_MIN:
-            size, magic = int.from_bytes(buffer[:4]), int.from_bytes(buffer[4:8])
+            size = int.from_bytes(buffer[:4])
+            magic = int.from_bytes(buffer[4:8])
             if magic not in (MAGIC_V1, MAGIC_V2, MAGIC_BLANK) or size < BLANK_SIZE_MIN:
                 raise CorruptRecord("no record begins there")
             if magic != MAGIC_BLANK:

@@ -18,10 +18,16 @@ FIELDS = {
 }
 """The fields of each kind of record, in order. Older clients leave out the last ones."""
 NULL = "null"
-NORMAL, HALF, DELAYED = 0, 1, 3
-"""Values of `message_type`."""
-CONSUMED, FAILED = 0, 4
-"""Values of `outcome`."""
+
+# Values of `message_type`.
+NORMAL = 0
+HALF = 1
+DELAYED = 3
+
+
+# Values of `outcome`.
+CONSUMED = 0
+FAILED = 4
 
 
 @attrs.frozen
@@ -56,4 +62,6 @@ def decode_trace(body: bytes) -> Iterator[TraceRecord]:
         time = found.get("time_ms", "0")
         if "message_id" in found and time.isdecimal() and len(time) < 20:
             success = found["success"] == "true" if "success" in found else None
-            yield TraceRecord(kind, int(time), found.get("group", ""), found["message_id"], success, found)
+            yield TraceRecord(
+                kind, time_ms=int(time), group=found.get("group", ""), message_id=found["message_id"], success=success, details=found
+            )

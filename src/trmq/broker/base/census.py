@@ -104,7 +104,8 @@ class Census:
     """It is true for one term of a master, in which a queue offset names one record."""
 
     def __init__(self, store: Store, deleted: Deletions) -> None:
-        self._store, self._deleted = store, deleted
+        self._store = store
+        self._deleted = deleted
         self._blocks: dict[Hashable, _Block] = {}
         self._totals = Counter[int]()
         self._numbers: dict[str, int] = {}
@@ -118,7 +119,8 @@ class Census:
     async def update(self, nursery: trio.Nursery, parts: Callable[[], Iterable[Part]], wait_s: float) -> None:
         """Catch up with `parts`, which names its recalls first. After `wait_s` the work goes on in the background."""
         if self._done is None:
-            self._done, self.uncounted = trio.Event(), 1
+            self._done = trio.Event()
+            self.uncounted = 1
             nursery.start_soon(self._update, parts, self._done)
         with trio.move_on_after(wait_s):
             await self._done.wait()
@@ -130,7 +132,8 @@ class Census:
         return self._totals[self._numbers[topic]] if topic in self._numbers else 0
 
     async def first(self, topic: str, limit: int) -> list[Found]:
-        number, found = self._numbers.get(topic), list[Found]()
+        number = self._numbers.get(topic)
+        found = list[Found]()
         async for block in paced(list(self._blocks.values())):
             if number in block.counts and (len(found) < limit or min(block.orders) <= found[-1].order):
                 own = compress(zip(block.orders, block.places, strict=True), map(eq, block.topics, repeat(number)))
@@ -149,14 +152,16 @@ class Census:
                 self._totals.subtract(self._blocks.pop(name).counts)
             changed = [part async for part in paced(now.values()) if self._has_changed(part)]
             self.uncounted += sum(part.size for part in changed)
-            recalls, rolled = list[_Block](), list[_Block]()
+            recalls = list[_Block]()
+            rolled = list[_Block]()
             for part in changed:
                 new = await self._read_block(part)
                 (recalls if part.recalls else rolled).append(new)
                 self.uncounted -= part.size
             await self._cancel(recalls, rolled)
         finally:
-            self._done, self.uncounted = None, 0
+            self._done = None
+            self.uncounted = 0
             done.set()
 
     async def _follow_deletions(self) -> None:
@@ -165,7 +170,10 @@ class Census:
             if not self.count(topic):
                 del self._totals[self._numbers.pop(topic)], self._deleted_at[topic]
             elif self._deleted.table.get(topic) != at:
-                self._blocks, self._totals, self._numbers, self._deleted_at = {}, Counter(), {}, {}
+                self._blocks = {}
+                self._totals = Counter()
+                self._numbers = {}
+                self._deleted_at = {}
                 return
 
     def _has_changed(self, part: Part) -> bool:
@@ -174,7 +182,9 @@ class Census:
     async def _read_block(self, part: Part) -> _Block:
         """Returns its new recalls, or its new timers that are rolled copies."""
         await trio.lowlevel.checkpoint()
-        old, block, special = self._blocks.get(part.name), _empty(part), _empty(part)
+        old = self._blocks.get(part.name)
+        block = _empty(part)
+        special = _empty(part)
         known = {} if old is None else dict(zip(old.places, range(len(old.places)), strict=True))
         new = []
         async for offset in paced(sorted(part.offsets())):
@@ -204,7 +214,9 @@ class Census:
             return [one for offset in offsets for one in await self._read_some(part, [offset])]
 
     def _read(self, part: Part, offsets: list[int]) -> list[tuple[int, Judged]]:
-        index, read, first = self._store.queue(part.topic, part.queue_id), self._store.log.read, offsets[0]
+        index = self._store.queue(part.topic, part.queue_id)
+        read = self._store.log.read
+        first = offsets[0]
         count = offsets[-1] + 1 - first
         if index is None or len(units := bytes(index.units(first, count))) < count * UNIT_SIZE:
             raise CorruptRecord("a waiting record has expired")
@@ -223,7 +235,8 @@ class Census:
             return NOTHING
         if topic not in self._numbers:
             self._last_number += 1
-            self._numbers[topic], self._deleted_at[topic] = self._last_number, self._deleted.table.get(topic)
+            self._numbers[topic] = self._last_number
+            self._deleted_at[topic] = self._deleted.table.get(topic)
         if part.topic != TIMER_TOPIC:
             return Judged(self._numbers[topic], code if part.topic == SCHEDULE_TOPIC else phy, 0, is_rolled=False)
         if not CODE_MIN <= code <= CODE_MAX:  # Apache's broker has written the unit
@@ -265,7 +278,9 @@ def parts_of(topic: str, queue_id: int, offsets: range) -> Iterator[Part]:
     """The parts of a queue in which all these offsets wait."""
     for start in range(offsets.start // BLOCK * BLOCK, offsets.stop, BLOCK):
         if own := range(max(start, offsets.start), min(start + BLOCK, offsets.stop)):
-            yield Part((topic, queue_id, start), topic, queue_id, start, len(own), own, own.__iter__)
+            yield Part(
+                name=(topic, queue_id, start), topic=topic, queue_id=queue_id, start=start, size=len(own), version=own, offsets=own.__iter__
+            )
 
 
 def _empty(part: Part) -> _Block:

@@ -58,7 +58,8 @@ async def write_all(appends: Iterable[Callable[[], T]], commit: Callable[[], Awa
 @contextmanager
 def beyond_the_disk_limit(store: Store) -> Iterator[None]:
     """Append although the disk is too full for sends. Do not await inside."""
-    refusal, store.refuse_writes = store.refuse_writes, None
+    refusal = store.refuse_writes
+    store.refuse_writes = None
     try:
         yield
     finally:

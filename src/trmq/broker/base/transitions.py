@@ -94,5 +94,6 @@ class Transitions:
         self.leaving.set()
 
     def store_closed(self) -> None:
-        self.repairs, self.grace = False, trio.CancelScope()
+        self.repairs = False
+        self.grace = trio.CancelScope()
         self.leaving.clear()

@@ -24,13 +24,15 @@ def clock_ms() -> int:
 
 def gathered(pieces: Iterable[bytes]) -> Iterator[bytes]:
     """Regroup the bytes into pieces of about `PIECE_BYTES`. Yields at least one piece."""
-    parts, size = [], 0
+    parts = []
+    size = 0
     for piece in pieces:
         parts.append(piece)
         size += len(piece)
         if size >= PIECE_BYTES:
             yield b"".join(parts)
-            parts, size = [], 0
+            parts = []
+            size = 0
     yield b"".join(parts)
 
 

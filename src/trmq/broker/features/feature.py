@@ -126,7 +126,9 @@ class Feature:
         self._asked.set()
 
     def start(self, nursery: trio.Nursery) -> None:
-        self.working, self._scope, self._ended = True, trio.CancelScope(), trio.Event()
+        self.working = True
+        self._scope = trio.CancelScope()
+        self._ended = trio.Event()
         self._asked = trio.Event()
         nursery.start_soon(self._supervise, self._ended)
 

@@ -38,11 +38,14 @@ from .cluster.cluster_lookup import cluster_info
 
 logger = logging.getLogger("trmq.broker")
 
-ASK_S, SAVE_S = client_times.TIMEOUT_S / 2, client_times.TIMEOUT_S / 3
-"""The consumer waits meanwhile, and some clients take a timeout for "no offset"."""
+# The consumer waits meanwhile, and some clients take a timeout for "no offset".
+ASK_S = client_times.TIMEOUT_S / 2
+SAVE_S = client_times.TIMEOUT_S / 3
+
 GOOD_FOR_S = 10.0
 """One inquiry serves all queues that a group starts together."""
-ASKING_MAX, RECENT_MAX = 32, 10_000
+ASKING_MAX = 32
+RECENT_MAX = 10_000
 CLOCKS_APART_MS = 2_000
 """A new group reaches all brokers at once. A time that is earlier by less than this is no evidence of an older group."""
 ANSWERS = ResponseCode.SUCCESS, ResponseCode.QUERY_NOT_FOUND
@@ -87,7 +90,8 @@ class Inquiry:
         return self.listed is not None and self.listed <= names
 
     async def run(self, client: RemotingClient, config: BrokerConfig) -> None:
-        fields, asked = {"consumerGroup": self.group, "topic": self.topic, "queueId": "0", BEGAN_MS: ""}, set[str]()
+        fields = {"consumerGroup": self.group, "topic": self.topic, "queueId": "0", BEGAN_MS: ""}
+        asked = set[str]()
         lists: list[set[str]] = []
 
         async def ask_name_server(name_server: str) -> None:
@@ -133,7 +137,8 @@ class StartTimes:
     """Lives for one round. What it learns goes into the table of offsets, so it outlasts restarts and failovers."""
 
     def __init__(self, broker: Asking, offset_by_time: Callable[[str, int, int], int]) -> None:
-        self._broker, self._offset_by_time = broker, offset_by_time
+        self._broker = broker
+        self._offset_by_time = offset_by_time
         self._recent: dict[tuple[str, str], Inquiry] = {}
         self._asking = trio.CapacityLimiter(ASKING_MAX)
 
@@ -158,7 +163,10 @@ class StartTimes:
 
     async def _save_provisional(self, inquiry: Inquiry, queue_id: int) -> None:
         """The consumer outlives a crash of this master, and commits its start to the next one."""
-        broker, table, group, topic = self._broker, self._broker.offsets, inquiry.group, inquiry.topic
+        broker = self._broker
+        table = self._broker.offsets
+        group = inquiry.group
+        topic = inquiry.topic
         if len(table.provisional) < BEGAN_MAX:
             table.note_provisional(f"{topic}@{group}", queue_id, table.since_ms(group, topic) or broker.now_ms())
             with trio.move_on_after(SAVE_S), suppress(TrmqError):
@@ -181,7 +189,10 @@ class StartTimes:
         return inquiry
 
     async def _inquire(self, inquiry: Inquiry) -> None:
-        broker, table, group, topic = self._broker, self._broker.offsets, inquiry.group, inquiry.topic
+        broker = self._broker
+        table = self._broker.offsets
+        group = inquiry.group
+        topic = inquiry.topic
         try:
             with trio.move_on_after(ASK_S):
                 async with self._asking:
@@ -200,7 +211,9 @@ class StartTimes:
 
     def _take_time(self, inquiry: Inquiry) -> bool:
         """Returns whether the table has changed."""
-        table, group, topic = self._broker.offsets, inquiry.group, inquiry.topic
+        table = self._broker.offsets
+        group = inquiry.group
+        topic = inquiry.topic
         known_ms = table.since_ms(group, topic)
         if topic in self._broker.topics and inquiry.earliest_ms < (known_ms or math.inf) - CLOCKS_APART_MS:
             table.begin(group, topic, int(inquiry.earliest_ms))
@@ -208,7 +221,10 @@ class StartTimes:
 
     async def go_back(self, group: str, topic: str, earlier_ms: int, margin_ms: int) -> None:
         """Reset each queue whose provisional start has skipped messages since `earlier_ms`. That makes the start final."""
-        broker, table, key, skipped = self._broker, self._broker.offsets, f"{topic}@{group}", {}
+        broker = self._broker
+        table = self._broker.offsets
+        key = f"{topic}@{group}"
+        skipped = {}
         if topic in broker.topics.mappings:  # a static topic's group has logical offsets
             return
         async for queue_id, since_ms in paced(table.provisional.get(key, {}).copy().items()):
@@ -216,7 +232,8 @@ class StartTimes:
                 first = await loaded(broker.store.disk, partial(self._skipped, topic, queue_id, earlier_ms, since_ms))
                 if first is not None:
                     skipped[queue_id] = first
-        still, at = table.provisional.get(key, {}), table.queues_of(group, topic)
+        still = table.provisional.get(key, {})
+        at = table.queues_of(group, topic)
         if moved := {queue_id: first for queue_id, first in skipped.items() if queue_id in still and first < at.get(queue_id, math.inf)}:
             logger.warning("group %s subscribed to %s earlier than this broker knew: %d queues go back", group, topic, len(moved))
             table.reset_all(group, topic, moved)

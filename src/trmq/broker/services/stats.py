@@ -61,7 +61,10 @@ DLQ_PUT_NUMS = "DLQ_PUT_NUMS"
 class Event(IntEnum):
     """What metrics count for each topic."""
 
-    COMMITTED, ROLLED_BACK, TIMER_SET, TIMER_DUE = auto(), auto(), auto(), auto()
+    COMMITTED = auto()
+    ROLLED_BACK = auto()
+    TIMER_SET = auto()
+    TIMER_DUE = auto()
 
 
 EVENT_BOUNDS_S = {Event.COMMITTED: (5, 60, 600, 3600, 43_200, 86_400), Event.TIMER_SET: (60, 600, 3600, 43_200, 86_400, 259_200)}
@@ -206,7 +209,8 @@ class BrokerStats:
 
     def stored(self, answers: list[Stored], ms: float, frames: list[bytes] | None) -> None:
         """These requests stored records, and were answered `ms` after their batch was read. It is a `pending_acks.Count`."""
-        meter, total = self.requests, 0
+        meter = self.requests
+        total = 0
         if meter is not None and frames is not None and frames != [one.answer for one in answers]:
             _count_each(meter, answers, ms, frames)
             meter = None
@@ -405,9 +409,11 @@ class BrokerStats:
             await trio.sleep(SAMPLE_S)
             quiet = 0 if await self._take() else quiet + 1
             if quiet > WINDOWS_S[-1] / SAMPLE_S + 1:
-                self._active, self.is_idle = trio.Event(), True
+                self._active = trio.Event()
+                self.is_idle = True
                 await self._active.wait()
-                self._active, self.is_idle = None, False
+                self._active = None
+                self.is_idle = False
                 await self._resume()
                 quiet = 0
 

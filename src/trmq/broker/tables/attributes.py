@@ -16,7 +16,8 @@ from trmq.wire import limits, lite, recall, retention
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 
-QUEUE_TYPE, BATCH_QUEUES = "queue.type", "BatchCQ"
+QUEUE_TYPE = "queue.type"
+BATCH_QUEUES = "BatchCQ"
 MESSAGE_TYPES = frozenset({"UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "LITE", "MIXED"})
 BOOLEAN = frozenset({"true", "false"})
 Values: TypeAlias = frozenset[str] | range | None

@@ -45,8 +45,10 @@ QUEUES = "#"
 """Like `GROUP`, for removed queues."""
 HIDING = PURGED, AGED
 """The prefixes of the entries that only hide messages."""
-TOPIC_DELETED, GROUP_DELETED = "topicDeleted", "groupDeleted"
-"""Fields of a commit that a slave forwards to its master: the last deletion offsets that the slave knows."""
+
+# Fields of a commit that a slave forwards to its master: the last deletion offsets that the slave knows.
+TOPIC_DELETED = "topicDeleted"
+GROUP_DELETED = "groupDeleted"
 
 
 def removal(topic: str, first: int) -> str:

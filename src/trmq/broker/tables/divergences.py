@@ -68,7 +68,8 @@ class DivergenceFile(Body):
 class Divergences(Table):
     """`changed` is called after every change, to have it saved and copied."""
 
-    path, kinds = PATH, ()
+    path = PATH
+    kinds = ()
 
     def __init__(self, changed: Callable[[], None]) -> None:
         self.known: list[Divergence] = []
@@ -112,7 +113,8 @@ class Divergences(Table):
         if known == self.known:
             return
         self.added += any(one not in self.known for one in known)
-        self.known, self.latest_ms = known, max([self.latest_ms, *(one.ms for one in known)])
+        self.known = known
+        self.latest_ms = max([self.latest_ms, *(one.ms for one in known)])
         self._changed()
 
     def reading(self, queue: str, name: str, offset: int) -> Reading:
@@ -126,7 +128,8 @@ class Divergences(Table):
         if (former := readers.get(name)) == reading:  # after a second rewind it may have reached that offset in this log
             reading = replace(reading, rewound_from=None)
         if former != reading:
-            self._reader_count += former is None
+            if former is None:
+                self._reader_count += 1
             readers[name] = reading
             if self._reader_count > READERS_MAX:
                 self._reader_count -= len(self.readers.pop(next(iter(self.readers))))
@@ -159,7 +162,8 @@ class Divergences(Table):
             self._changed()
 
     def _take_readers(self, found: DivergenceFile) -> None:
-        self.readers, self.latest_ms = found.readers, max(self.latest_ms, found.latest_ms)
+        self.readers = found.readers
+        self.latest_ms = max(self.latest_ms, found.latest_ms)
         self.made_at = found.made_at
         self._reader_count = sum(map(len, self.readers.values()))
 

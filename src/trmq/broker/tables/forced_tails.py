@@ -30,14 +30,17 @@ REMEMBERED_MAX = 50_000
 
 async def lost_label(log: CommitLog, at: int) -> str:
     """The label for the file of the tail from `at` on. Raises `Unreadable`, `OffsetOutOfRange`."""
-    reader, lost, more = TailReader(), LostMessages(), 0
+    reader = TailReader()
+    lost = LostMessages()
+    more = 0
     try:
         while at < log.max_phy:
             piece = await next_piece(log.disk, log, at, log.max_phy)
             at += len(piece)
             async for _, message in paced(reader.feed(piece)):
                 if lost.taken == REMEMBERED_MAX:
-                    lost, more = LostMessages(), more + lost.count
+                    more = more + lost.count
+                    lost = LostMessages()
                 lost.take(message)
         reader.finish()
     except Unreadable:
@@ -78,7 +81,8 @@ class ForcedTails:
     async def settle(self, name: str, *, given_up: bool) -> None:
         """Raises `RemoteProtocolError`, `DiskFull`, `DiskFailed`."""
         await self._disk.ready()
-        path, tail = self._path(name), self.tails[name]
+        path = self._path(name)
+        tail = self.tails[name]
         paths = (tail_path(tail.start, tail.end, number, "-given-up" if given_up else "-resent") for number in count(1))
         self._disk.rename(path, next(one for one in paths if not self._disk.exists(one)))
         del self.tails[name]

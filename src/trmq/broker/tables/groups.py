@@ -84,7 +84,9 @@ class ForbiddenEntry(Entry, tag="forbidden", frozen=True):
 class GroupTable(Table):
     """The groups of one broker. `changed` is called after every change, to have it persisted."""
 
-    path, kinds, copied_by = PATH, (GroupEntry, ForbiddenEntry), RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG
+    path = PATH
+    kinds = (GroupEntry, ForbiddenEntry)
+    copied_by = RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG
 
     def __init__(
         self,
@@ -220,7 +222,8 @@ class GroupTable(Table):
         found.trmq_declared = kept | (found.trmq_declared or {})
         made = yield from _automatic_in(found)
         own = {name: self.table[name] for name in BROKER_GROUPS if name in self.table}
-        former, self.table = self.table, own | found.subscription_group_table
+        former = self.table
+        self.table = own | found.subscription_group_table
         for name in {name: None for table in (former, self.table) for name, config in table.items() if config.attributes}:
             if name not in former or name not in self.table or former[name].attributes != self.table[name].attributes:
                 self.on_attributes(name)
@@ -261,7 +264,9 @@ class GroupTable(Table):
 
 
 def _automatic_in(found: SubscriptionGroupWrapper) -> Steps[dict[str, None]]:
-    made, declared, pace = dict[str, None](), found.trmq_declared or {}, Pace()
+    made = dict[str, None]()
+    declared = found.trmq_declared or {}
+    pace = Pace()
     for name, config in found.subscription_group_table.items():
         if name in BROKER_GROUPS:
             continue

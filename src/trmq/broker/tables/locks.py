@@ -69,7 +69,8 @@ class QueueLocks:
             self._count += weight - held.weight
             if held.client_id != client_id:
                 held = QueueLock(client_id, now_ms, weight, held.wanted)
-            held.taken_ms, held.weight = now_ms, weight
+            held.taken_ms = now_ms
+            held.weight = weight
             held.is_inherited = False
             table.pop(queue, None)
             table[queue] = held  # move it to the end
@@ -89,7 +90,8 @@ class QueueLocks:
 
     def unlock(self, group: str, queues: Iterable[MessageQueue], client_id: str) -> bool:
         """Release the locks that `client_id` holds on `queues`. Returns True if another client wants one of them."""
-        table, wanted = self._groups.get(group, {}), False
+        table = self._groups.get(group, {})
+        wanted = False
         for queue in queues:
             held = table.get(queue)
             if held is not None and held.client_id == client_id:

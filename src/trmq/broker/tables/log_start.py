@@ -38,7 +38,8 @@ from .topics import TopicTable
 
 logger = logging.getLogger("trmq.broker")
 
-ELECTION_BYTES, MASTERLESS_S = 16 << 10, 60.0
+ELECTION_BYTES = 16 << 10
+MASTERLESS_S = 60.0
 NAMED_MAX = 3
 """A report names the groups that have missed the most."""
 
@@ -63,14 +64,22 @@ class LogStart:
         self._elects = elects
         self._blocked = -inf, -inf
         """When retention first and last found neither a master nor room for an election. Infinite after that has cost a file."""
-        self._store, self._offsets, self._topics, self._group_file = store, offsets, topics, group_file
-        self._is_slave, self._copied_out, self._waiting, self._now_ms = is_slave, copied_out, waiting, now_ms
+        self._store = store
+        self._offsets = offsets
+        self._topics = topics
+        self._group_file = group_file
+        self._is_slave = is_slave
+        self._copied_out = copied_out
+        self._waiting = waiting
+        self._now_ms = now_ms
         self._masters_start: Callable[[], Awaitable[int | None]] | None = None
         self._shared_end: Callable[[], int] = lambda: 0
         self._asking = trio.CancelScope()
         self._waited_below: dict[str, int] = {}
         """The kinds of messages that waited in the files of this round."""
-        self._deletions, self._last, self._last_ms = 0, "", 0
+        self._deletions = 0
+        self._last = ""
+        self._last_ms = 0
         self.holders_below: Callable[[int], list[str]] = lambda end: []
         """Says for whom the retention of single topics kept the log below an offset."""
         self.has_left: Callable[[str, str], bool] = lambda group, topic: False
@@ -82,7 +91,8 @@ class LogStart:
     @contextmanager
     def following(self, masters_start: Callable[[], Awaitable[int | None]], shared_end: Callable[[], int]) -> Iterator[None]:
         """A slave can ask its master inside this block. That master's deletions say nothing about this log beyond `shared_end`."""
-        self._masters_start, self._shared_end = masters_start, shared_end
+        self._masters_start = masters_start
+        self._shared_end = shared_end
         try:
             yield
         finally:
@@ -117,7 +127,9 @@ class LogStart:
         return self._elects and self._blocks_elections()
 
     def _blocks_elections(self) -> bool:
-        config, now, (first, last) = self._store.config, trio.current_time(), self._blocked
+        config = self._store.config
+        now = trio.current_time()
+        first, last = self._blocked
         if self._has_room() or first == inf:
             return False
         self._blocked = first if now < last + config.clean_interval_s + MASTERLESS_S else now, now
@@ -131,17 +143,23 @@ class LogStart:
         if not start:
             self._group_file.note_queues(knows_all=True)
         await self._group_file.save()
-        end, waited, self._waited_below = self._store.min_phy, self._waited_below, {}
-        unread, kinds = await self._unread(start, end), [kind for kind, below in waited.items() if below <= end]
+        end = self._store.min_phy
+        waited = self._waited_below
+        self._waited_below = {}
+        unread = await self._unread(start, end)
+        kinds = [kind for kind, below in waited.items() if below <= end]
         self.unread_deleted += unread.total()
         if unexpired or unread or kinds:
-            self._deletions, self._last_ms = self._deletions + 1, self._now_ms()
+            self._deletions += 1
+            self._last_ms = self._now_ms()
             self._last = describe_deletion(start, end, unexpired, unread, kinds, self.holders_below(end))
             logger.warning("%s", self._last)
 
     async def _unread(self, start: int, end: int) -> Counter[tuple[str, str]]:
         """(group, topic) -> how many of the removed messages lie at or after the group's offsets."""
-        unread, table, pace = Counter[tuple[str, str]](), self._offsets.table, Pace()
+        unread = Counter[tuple[str, str]]()
+        table = self._offsets.table
+        pace = Pace()
         named = {key: queues async for key, queues in paced(self._named_groups(), pace)} if self._topics.with_retention else {}
         for key in [*table, *(key for key in named if key not in table)]:
             topic, _, group = key.rpartition("@")

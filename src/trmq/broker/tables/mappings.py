@@ -18,9 +18,14 @@ from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import ResponseCode
 
 PATH = "config/topicQueueMapping.json"
-TOPICS_MAX, BYTES_MAX = 128, 256 << 10
-"""The static topics of a broker, and the size of one mapping (about 2,000 parts). Together they fit into one registration."""
-QUEUES_MAX, SCOPE_CHARS_MAX, OFFSET_MAX = 65_535, 127, 1 << 62
+
+# The static topics of a broker, and the size of one mapping (about 2,000 parts). Together they fit into one registration.
+TOPICS_MAX = 128
+BYTES_MAX = 256 << 10
+
+QUEUES_MAX = 65_535
+SCOPE_CHARS_MAX = 127
+OFFSET_MAX = 1 << 62
 BLOCK = 10_000
 
 
@@ -108,7 +113,8 @@ def _in_order(parts: list[Part]) -> bool:
 
 def _continued(new: QueueMapping, number: int, before: list[Part], *, same_epoch: bool) -> list[Part]:
     """The new parts of a queue. A repeated remapping sends -1 again for a logical offset that is decided, and that offset stays."""
-    known, parts = {part.gen: part for part in before}, []
+    known = {part.gen: part for part in before}
+    parts = []
     for part in new.hosted_queues[number]:
         old = known.get(part.gen, part)
         moved = old.logic_offset != part.logic_offset and -1 not in (old.logic_offset, part.logic_offset)

@@ -90,7 +90,8 @@ class OffsetChanges:
         return self.in_use if self.log_end is None else self.log_end() >= self._saved_log_end + LOG_AHEAD_BYTES
 
     def suffices(self) -> bool:
-        offsets, count = self._offsets, len(self._keys)
+        offsets = self._offsets
+        count = len(self._keys)
         is_cheaper = count <= CHANGED_KEYS_MAX and self._keys_written + count < len(offsets.table)
         return self.in_use and is_cheaper and not (offsets.dirty or offsets.unwritten or self._is_table_old())
 

@@ -21,7 +21,8 @@ def of_any(names: Container[str]) -> Choice:
 
 def prepared(choice: Choice, table: Iterable[str]) -> Steps[Choice]:
     """Apply `choice` in steps, and return a faster equivalent. If the table has only grown since, that checks only the new keys."""
-    seen, found = list(table), []
+    seen = list(table)
+    found = []
     for first in range(0, len(seen), LOOKS_A_STEP):
         if first:
             yield
@@ -50,13 +51,17 @@ class KeysByName:
         """Search, unless the last search still holds."""
         if self._seen and self._added(table) is not None:
             return
-        seen, found, names = list(table), dict[str, list[str]](), self._names
+        seen = list(table)
+        found = dict[str, list[str]]()
+        names = self._names
         for first in range(0, len(seen), SORTED_A_STEP):
             if first:
                 yield
             for key in of_any(names)(seen[first : first + SORTED_A_STEP]):
                 found.setdefault(topic if (topic := key[: (at := key.rfind("@"))]) in names else key[at:], []).append(key)
-        self._seen, self._found, self._taken = seen, found, set()
+        self._seen = seen
+        self._found = found
+        self._taken = set()
 
     def take(self, name: str, table: dict[str, Any]) -> list[str]:
         """The keys of `name`. The caller must remove them. A batch has either topics or groups."""
@@ -68,7 +73,8 @@ class KeysByName:
 
     def _added(self, table: dict[str, Any]) -> list[str] | None:
         """The keys that have come since the search, or None if others have gone."""
-        seen, taken = self._seen, self._taken
+        seen = self._seen
+        taken = self._taken
         while seen and seen[-1] in taken:
             taken.remove(seen.pop())
         if (count := len(table) - len(seen) + len(taken)) < 0:

@@ -11,8 +11,9 @@ from trmq.runtime.signals import Signal
 from .metadata import Metadata
 from .offsets import PATH, OffsetTable
 
-PAUSE_S, PAUSE_PER_KEY_S = 0.01, 0.00002
-"""How long a first offset waits for others to be written with it. A large table is written less often."""
+# How long a first offset waits for others to be written with it. A large table is written less often.
+PAUSE_S = 0.01
+PAUSE_PER_KEY_S = 0.00002
 
 
 class OffsetWriter:

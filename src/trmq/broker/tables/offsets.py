@@ -165,7 +165,9 @@ class OffsetTable(Table):
     copies them with `ProgressCopy`, which waits for the log.
     """
 
-    path, kinds, copied_by = PATH, (OffsetEntry, BeganEntry), RequestCode.GET_ALL_CONSUMER_OFFSET
+    path = PATH
+    kinds = (OffsetEntry, BeganEntry)
+    copied_by = RequestCode.GET_ALL_CONSUMER_OFFSET
     is_progress = True
     supplement: OffsetChanges
 
@@ -411,7 +413,8 @@ class OffsetTable(Table):
         committed offsets, `only` names the keys to compare.
 
         A power cut or a truncation has shortened the log. An offset beyond a queue's end would skip the next messages stored there."""
-        lowered, pace = 0, Pace()
+        lowered = 0
+        pace = Pace()
         committed = self.table if only is None else {key: self.table[key] for key in only if key in self.table}
         for table in (committed, self.resets, self.owed):
             for key, queues in list(table.items()):

@@ -26,7 +26,8 @@ class OldRoutes:
     """The times at which the routes lost a write permission. A slave notes them too, and a restart forgets them."""
 
     def __init__(self, config: BrokerConfig, clock_ms: Callable[[], int]) -> None:
-        self._config, self._clock_ms = config, clock_ms
+        self._config = config
+        self._clock_ms = clock_ms
         self._broker_ms: int | None = None
         self._topics_ms: dict[str, int] = {}
 

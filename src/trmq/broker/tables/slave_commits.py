@@ -37,7 +37,8 @@ class SlaveCommits:
         before = table.get(key, {})
         if queues and queues == before and key not in self._owed:
             return {}
-        told, owed = self.last_merged.get(key, {}), self._owed.get(key, {})
+        told = self.last_merged.get(key, {})
+        owed = self._owed.get(key, {})
         ahead = {
             queue_id: own
             for queue_id, own in owed.items()

@@ -119,7 +119,8 @@ def width(config: TopicConfig) -> int:
 
 def system_topics(config: BrokerConfig) -> list[TopicConfig]:
     """The topics every broker has and registers from the first moment."""
-    cluster, name = config.broker_cluster_name, config.broker_name
+    cluster = config.broker_cluster_name
+    name = config.broker_name
     topics = [
         queues(SELF_TEST_TOPIC, 1),
         queues(BENCHMARK_TOPIC, 1024),
@@ -146,7 +147,9 @@ class TopicTable(Table):
     """The topics of one broker. `changed(names)` is called after every change with the topics it touched. A slave copies them with
     `TopicCopy`, which also carries out deletions."""
 
-    path, kinds, copied_by = PATH, (TopicEntry,), RequestCode.GET_ALL_TOPIC_CONFIG
+    path = PATH
+    kinds = (TopicEntry,)
+    copied_by = RequestCode.GET_ALL_TOPIC_CONFIG
     supplement: TopicFile
 
     def __init__(
@@ -242,7 +245,8 @@ class TopicTable(Table):
     def update(self, config: TopicConfig, mapping: QueueMapping | None = None) -> None:
         """Create or replace a topic. Without `mapping`, a static topic keeps its own."""
         if mapping is not None:
-            self.mappings[config.topic_name], self.had_mappings = mapping, True
+            self.mappings[config.topic_name] = mapping
+            self.had_mappings = True
         if config.topic_name not in self.table:
             self.on_made(config.topic_name)
         self.old_routes.note_topic(config.topic_name, self.table.get(config.topic_name), config)
@@ -313,7 +317,8 @@ class TopicTable(Table):
             else:
                 self.table[name] = config
                 self._note_retention(name, config)
-        self.version, self.copied = version, copied
+        self.version = version
+        self.copied = copied
 
     def load_mappings(self, data: bytes | None) -> None:
         """Load their file after the table's. A crash may have come between the two writes, so each topic gets the queues of its mapping."""
@@ -342,16 +347,19 @@ class TopicTable(Table):
         self.touched.update(changed, self.table.keys() - table.keys())
         for name in changed:
             self.old_routes.note_topic(name, self.table.get(name), table[name])
-        self.table, self.mappings = table, {name: mapping for name, mapping in mappings.items() if name in table}
+        self.mappings = {name: mapping for name, mapping in mappings.items() if name in table}
+        self.table = table
         self.had_mappings |= bool(mappings)
         for name in changed:
             self._note_retention(name, table[name])
-        self.version, self.copied = found.data_version, copied
+        self.version = found.data_version
+        self.copied = copied
         self._changed(list(changed))
 
     def take_over(self, epoch: int | None = None) -> None:
         """Raise the state version at a promotion. An elected master uses its `epoch`, as Apache's does."""
-        self.version, self.copied = newer_state(self.version, self._now_ms()), None
+        self.version = newer_state(self.version, self._now_ms())
+        self.copied = None
         if epoch is not None:
             self.version = msgspec.structs.replace(self.version, state_version=epoch)
 

@@ -49,12 +49,15 @@ class UpdateTable(Table):
     Raises `ConfigError` for an invalid file.
     """
 
-    path, kinds = PATH, (SettingEntry,)
+    path = PATH
+    kinds = (SettingEntry,)
 
     def __init__(
         self, loaded: Loaded[BrokerConfig], text: bytes | None, now_ms: Callable[[], int], changed: Callable[[dict[str, Any]], None]
     ) -> None:
-        self._loaded, self._now_ms, self._changed = loaded, now_ms, changed
+        self._loaded = loaded
+        self._now_ms = now_ms
+        self._changed = changed
         found = read_updates(text)
         at_start, valid = updated(loaded, found)
         self.config_at_start = at_start.config

@@ -59,7 +59,8 @@ def _object(name: str, fields: object) -> str:
 
 
 async def delete(mq: Client, options: Options) -> None:
-    group, cluster = options["groupName"], "" if "brokerAddr" in options else options["clusterName"]
+    group = options["groupName"]
+    cluster = "" if "brokerAddr" in options else options["clusterName"]
     fields = {"groupName": group, "cleanOffset": java(options.is_true("removeOffset"))}
     for address in await masters(mq, options):
         await mq._instance.ask(address, RequestCode.DELETE_SUBSCRIPTIONGROUP, fields, timeout=GROUP_CHANGE_S)
@@ -77,15 +78,25 @@ async def progress(mq: Client, options: Options) -> None:
     layout = "%-64.64s  %-32.32s  %-4s  %-20s  %-20s  %-20s %-20s%s"
     row(layout, "#Topic", "#Broker Name", "#QID", "#Broker Offset", "#Consumer Offset", "#Diff", "#Inflight", "#LastTime")
     for queue, one in sorted(queues.items()):
-        offsets = one["brokerOffset"], one["consumerOffset"], _ahead("brokerOffset", one), _ahead("pullOffset", one)
-        row(layout, queue.topic, queue.broker_name, queue.queue_id, *offsets, " " + (when(one["lastTimestamp"]) or "N/A"))
+        row(
+            layout,
+            queue.topic,
+            queue.broker_name,
+            queue.queue_id,
+            one["brokerOffset"],
+            one["consumerOffset"],
+            _ahead("brokerOffset", one),
+            _ahead("pullOffset", one),
+            " " + (when(one["lastTimestamp"]) or "N/A"),
+        )
     print(f"\nConsume TPS: {rate:.2f}\nConsume Diff Total: {_ahead('brokerOffset', *queues.values())}")
     print(f"Consume Inflight Total: {_ahead('pullOffset', *queues.values())}")
 
 
 async def _stats(mq: Client, group: str, topic: str | None = None) -> tuple[dict[MessageQueue, dict[str, int]], float]:
     """The offsets of each queue, and the messages a second."""
-    route, fields = await mq.admin.route(topic or RETRY_PREFIX + group), {"consumerGroup": group} | ({"topic": topic} if topic else {})
+    route = await mq.admin.route(topic or RETRY_PREFIX + group)
+    fields = {"consumerGroup": group} | ({"topic": topic} if topic else {})
     answers = await mq.admin._groups.ask(route.brokers, RequestCode.GET_CONSUME_STATS, fields)
     tables = [fastjson.loads(answer.body) for answer in answers.values()]
     return {queue: one for table in tables for queue, one in table["offsetTable"].items()}, sum(table["consumeTps"] for table in tables)
@@ -99,7 +110,9 @@ async def _all_groups(mq: Client) -> None:
     layout = "%-64.64s  %-6s  %-24s %-5s  %-14s  %-7s  %s"
     row(layout, "#Group", "#Count", "#Version", "#Type", "#Model", "#TPS", "#Diff Total")
     for topic in (one for one in await mq.admin.topics() if one.startswith(RETRY_PREFIX)):
-        group, members, figures = topic.removeprefix(RETRY_PREFIX).partition("+")[0], (0, "OFFLINE", "", ""), (0, 0)
+        group = topic.removeprefix(RETRY_PREFIX).partition("+")[0]
+        members = (0, "OFFLINE", "", "")
+        figures = (0, 0)
         with suppress(TrmqError):
             queues, rate = await _stats(mq, group)
             figures = int(rate), _ahead("brokerOffset", *queues.values())

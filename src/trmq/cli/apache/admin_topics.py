@@ -44,7 +44,8 @@ async def update(mq: Client, options: Options) -> None:
 
 
 async def _set_order(mq: Client, config: TopicConfig, scope: str, groups: list[str]) -> None:
-    place, before = {"namespace": "ORDER_TOPIC_CONFIG", "key": config.topic_name}, ""
+    place = {"namespace": "ORDER_TOPIC_CONFIG", "key": config.topic_name}
+    before = ""
     if scope == "broker":
         with suppress(RemoteRefused):
             before = (await mq.admin.name_servers.ask(RequestCode.GET_KV_CONFIG, place)).ext["value"]
@@ -61,7 +62,8 @@ async def remove(mq: Client, topic: str, cluster: str) -> None:
 
 
 async def delete(mq: Client, options: Options) -> None:
-    topic, cluster = options["topic"], options["clusterName"]
+    topic = options["topic"]
+    cluster = options["clusterName"]
     await remove(mq, topic, cluster)
     print(f"delete topic [{topic}] from cluster [{cluster}] success.\ndelete topic [{topic}] from NameServer success.")
 
@@ -74,7 +76,8 @@ async def names(mq: Client, options: Options) -> None:
         return
     row("%-20s  %-48s  %-48s", "#Cluster Name", "#Topic", "#Consumer Group")
     for topic in (one for one in topics if not one.startswith((RETRY_PREFIX, DLQ_PREFIX))):
-        cluster, groups = "", None
+        cluster = ""
+        groups = None
         with suppress(TrmqError, LookupError):
             first = (await mq.admin.name_servers.route_data(topic)).broker_datas[0]
             cluster = first.cluster
@@ -89,7 +92,8 @@ async def route(mq: Client, options: Options) -> None:
 
 
 async def status(mq: Client, options: Options) -> None:
-    topic, layout = options["topic"], "%-32.32s  %-4s  %-20s  %-20s    %s"
+    topic = options["topic"]
+    layout = "%-32.32s  %-4s  %-20s  %-20s    %s"
     answers = await mq.admin._groups.ask((await mq.admin.route(topic)).brokers, RequestCode.GET_TOPIC_STATS_INFO, {"topic": topic})
     tables = [fastjson.loads(answer.body) for answer in answers.values()]
     row(layout, "#Broker Name", "#QID", "#Min Offset", "#Max Offset", "#Last Updated")
@@ -102,7 +106,8 @@ async def status(mq: Client, options: Options) -> None:
 async def send(mq: Client, options: Options) -> None:
     if "qid" in options and "broker" not in options:
         raise ConfigError("-i needs the name of a broker group: give -b")
-    topic, layout = options["topic"], "%-32s  %-4s  %-20s    %s"
+    topic = options["topic"]
+    layout = "%-32s  %-4s  %-20s    %s"
     queue = MessageQueue(topic, options["broker"], options.number("qid", 0)) if "qid" in options else None
     async with mq.producer() as producer:
         keys = options.get("key", "").split()

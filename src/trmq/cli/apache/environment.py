@@ -15,7 +15,8 @@ KEYS = {
     "rocketmq.broker.diskSpaceCleanForciblyRatio": "diskSpaceCleanForciblyRatio",
 }
 """The key for each property. Those of TLS are keys themselves."""
-HOME, PROXY_FILE = "user.home", "com.rocketmq.proxy.configPath"
+HOME = "user.home"
+PROXY_FILE = "com.rocketmq.proxy.configPath"
 
 
 def _java_options() -> list[tuple[str, str]]:

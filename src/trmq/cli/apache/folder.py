@@ -47,7 +47,9 @@ def scripts(folder: Path, /) -> None:
     folder
         It stands for ROCKETMQ_HOME. Files that its `conf` has already are kept.
     """
-    python, programs, conf = shlex.quote(sys.executable), folder / "bin", folder / "conf"
+    python = shlex.quote(sys.executable)
+    programs = folder / "bin"
+    conf = folder / "conf"
     texts = {programs / name: SCRIPT.format(python=python, name=name) for name in NAMES}
     texts |= {programs / name: WITHOUT_JAVA for name in ("runserver.sh", "runbroker.sh", "tools.sh")}
     for path in texts:

@@ -21,7 +21,8 @@ class _BootLines(io.StringIO):
 
     def __init__(self, logs: list[logging.Handler]) -> None:
         super().__init__()
-        self._output, self._logs = sys.stdout, logs
+        self._output = sys.stdout
+        self._logs = logs
 
     def flush(self) -> None:
         lines = self.getvalue().splitlines()

@@ -59,8 +59,10 @@ OWN_COMMANDS = {
     "^hastatus|syncstate|epoch|^elect": "ha",
 }
 """For a pattern of Apache's other commands, the one of trmq that does their job."""
-START_S, AGAIN_S = 3.0, 0.1
-"""Set-ups call mqadmin while their servers start, and rely on the seconds that its JVM needs. So it waits this long for them."""
+
+# Set-ups call mqadmin while their servers start, and rely on the seconds that its JVM needs. So it waits this long for them.
+START_S = 3.0
+AGAIN_S = 0.1
 
 
 def mqadmin(words: Sequence[str]) -> int:

@@ -33,14 +33,18 @@ def parse(program: str, usage: str, words: Sequence[str]) -> Options:
     entries = f"{usage} n:namesrvAddr= h:help".split()
     by_name = {name: entry for entry in entries for name in _names(entry) if name}
     help_line = f"usage: {program} {' '.join(map(_shown, entries))}"
-    options, ignored, rest = Options(), list[str](), iter(words)
+    options = Options()
+    ignored = list[str]()
+    rest = iter(words)
     for word in rest:
         if not word.startswith("-"):
             ignored.append(word)
             continue
         name, attached, value = word.lstrip("-").partition("=")
         if name not in by_name and "=" in by_name.get(word[1:2], ""):  # -tOrders
-            name, attached, value = word[1], "=", word[2:]
+            name = word[1]
+            attached = "="
+            value = word[2:]
         if name not in by_name:
             raise ConfigError(f"trmq's {program} has no option {word.partition('=')[0]}; {help_line}")
         if "=" in by_name[name] and not attached:

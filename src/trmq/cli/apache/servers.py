@@ -53,7 +53,8 @@ def mqproxy(words: Sequence[str]) -> int:
 
 def _proxy(options: Options) -> int:
     file = ProxyFile(_given_or_usual(options.get("proxyConfigPath") or java_property(PROXY_FILE), "rmq-proxy.json"))
-    mode, broker_file = file.take("proxyMode"), file.take("brokerConfigPath")
+    mode = file.take("proxyMode")
+    broker_file = file.take("brokerConfigPath")
     mode = (options.get("proxyMode") or mode or "cluster").lower()
     if mode not in ("local", "cluster"):
         raise ConfigError(f"proxyMode {mode!r} must be local or cluster")
@@ -77,10 +78,12 @@ def _proxy(options: Options) -> int:
 
 def _no_more_open(loaded: Loaded[BrokerConfig], *, is_local: bool) -> Loaded[BrokerConfig]:
     """At its remoting port, Apache's proxy checks users and ends TLS itself. By default, trmq's leaves both to the brokers."""
-    config, warnings = loaded.config, loaded.warnings
+    config = loaded.config
+    warnings = loaded.warnings
     checks_users = config.authentication_enabled or config.authorization_enabled
     if checks_users and config.remoting_listen_port >= 0 and OPEN_REMOTING not in os.environ:
-        port, config = config.remoting_listen_port, attrs.evolve(config, remoting_listen_port=-1)
+        port = config.remoting_listen_port
+        config = attrs.evolve(config, remoting_listen_port=-1)
         remedy = f"give remoting clients the name servers, or set {OPEN_REMOTING}={port} if the brokers check them"
         warnings = (*warnings, f"port {port} stays closed, because the proxy cannot check users there: {remedy}")
     if config.accepts_tls and not is_local and loaded.origins.get("remotingTlsEndsAtProxy", "default") == "default":

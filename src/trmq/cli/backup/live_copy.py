@@ -35,7 +35,10 @@ class LiveCopy:
     """The copy of one store in `target`. `log` is the folder of its commit log, and `count` gets the size of each write."""
 
     def __init__(self, store: Path, log: Path, target: Path, count: Callable[[int], None]) -> None:
-        self._store, self._log, self._target, self._count = store, log, target, count
+        self._store = store
+        self._log = log
+        self._target = target
+        self._count = count
         self._disk = RealDisk(store)
         self._files: dict[str, Content] = {}
         self._settled: dict[str, tuple[object, Content]] = {}
@@ -65,7 +68,8 @@ class LiveCopy:
 
     def _pass(self) -> str | None:
         """Returns why the files may not fit together, or None."""
-        first, self._files = self._look(), {}
+        first = self._look()
+        self._files = {}
         for path, data in first.checkpoints().items():
             self._files[path] = self._write(path, [(0, data)], len(data))
         copied = [self._copy(self._store / path, path) for path in tables_and_indexes(self._store)]
@@ -85,7 +89,8 @@ class LiveCopy:
         """Copy the bytes below `end`, unless an earlier pass has them. False if the file is gone."""
         try:
             stat = source.stat()
-            end, is_settled = min(end, stat.st_size), stat.st_mtime < datetime.now().timestamp() - SETTLED_S
+            end = min(end, stat.st_size)
+            is_settled = stat.st_mtime < datetime.now().timestamp() - SETTLED_S
             version = stat.st_ino, stat.st_size, stat.st_mtime_ns, end
             known, content = self._settled.pop(path, (None, None))
             if content is None or known != version:

@@ -12,7 +12,8 @@ from trmq.errors import ConfigError, CorruptRecord
 
 from .parts import TOPS
 
-FILES, UNFINISHED = "files", "unfinished-backup"
+FILES = "files"
+UNFINISHED = "unfinished-backup"
 FORMAT = 1
 
 

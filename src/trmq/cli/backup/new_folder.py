@@ -74,7 +74,8 @@ def _private() -> Iterator[None]:
 @contextmanager
 def _locked(folder: Path) -> Iterator[RealDisk]:
     """It is the lock of a store, so it keeps brokers out too. A new folder is private, because it gets all messages."""
-    disk, made = RealDisk(folder), [path for path in (folder, *folder.parents) if not path.exists()]
+    disk = RealDisk(folder)
+    made = [path for path in (folder, *folder.parents) if not path.exists()]
     try:
         folder.mkdir(0o700, parents=True, exist_ok=True)
         trio.run(_sync, disk, [path.parent for path in made])

@@ -26,8 +26,11 @@ from .sparse import must_be_apart, pieces_of, write_sparse
 
 def restore_backup(backup: Path, store: Path, meter: Meter, commit_log: Path = Path(LINK)) -> Manifest:
     """This only reads the backup. Raises `ConfigError`, `LogError` and `OSError`, and then leaves no file in `store`."""
-    manifest, files = read_manifest(backup), backup / FILES
-    logs, disk, meter.total = log_folders(store, commit_log, files), RealDisk(files), manifest.used
+    manifest = read_manifest(backup)
+    files = backup / FILES
+    logs = log_folders(store, commit_log, files)
+    disk = RealDisk(files)
+    meter.total = manifest.used
     log = logs[Path()]
     if any(folder.resolve().is_relative_to(backup.resolve()) for folder in (store, log)) or store.is_relative_to(log):
         raise ConfigError(f"the folders {backup}, {store} and {log} overlap: give the backup, the store and its log one each")
@@ -40,7 +43,8 @@ def restore_backup(backup: Path, store: Path, meter: Meter, commit_log: Path = P
         if not inside:
             _link_log(store / LINK, log)
         for path, content in manifest.files.items():
-            source, folder = files / path, Path(path).parent
+            source = files / path
+            folder = Path(path).parent
             target = places.get(folder, store / folder) / source.name
             pieces = pieces_of(disk, source, source.stat().st_ino, content.length)
             if write_sparse(target, pieces, content.size, meter.count).sha256 != content.sha256:

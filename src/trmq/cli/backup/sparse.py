@@ -44,7 +44,10 @@ def pieces_of(disk: Disk, path: Path, inode: int, end: int) -> Iterator[Piece]:
 def write_sparse(path: Path, pieces: Iterable[Piece], size: int, count: Callable[[int], None]) -> Content:
     """Write a new file without its zero pages, so it may end before `size`. `count` gets the size of each write."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    digest, end, used, synced = hashlib.sha256(), 0, 0, 0
+    digest = hashlib.sha256()
+    end = 0
+    used = 0
+    synced = 0
     try:
         file = path.open("xb")
     except FileExistsError:
@@ -56,7 +59,8 @@ def write_sparse(path: Path, pieces: Iterable[Piece], size: int, count: Callable
             digest.update(data)
             file.seek(at)
             file.write(data)
-            end, used = at + len(data), used + len(data)
+            end = at + len(data)
+            used = used + len(data)
             if used - synced >= SYNC_BYTES:
                 os.fsync(file.fileno())
                 synced = used

@@ -25,14 +25,16 @@ class StoreView:
     """`log` is the folder of the commit log. Raises `FileNotFoundError` if the broker removes a file at this moment."""
 
     def __init__(self, store: Path, log: Path) -> None:
-        self._store, self._log = store, log
+        self._store = store
+        self._log = log
         self._disk = disk = RealDisk(store)
         self._tails = [name for name in disk.names("trmq") if name.startswith("tail-")]
         # A purge or a topic's own time changes no queue file, and may come every few seconds.
         self._deleted = {name: end for name, end in read_deleted_topics(disk).items() if not name.startswith((AGED, PURGED))}
         self._topics = {(name, (store / QUEUE_FOLDER / name).stat().st_ino) for name in disk.names(QUEUE_FOLDER)}
         self._checkpoints = checkpoints = Checkpoints(disk)
-        self._foreign, self._open = checkpoints.foreign(), disk.exists(ABORT_PATH)
+        self._foreign = checkpoints.foreign()
+        self._open = disk.exists(ABORT_PATH)
         self._marks = Marks() if self._foreign or checkpoints.marks is None else checkpoints.marks
         self.segments = [int(name) for name in names_in(log) if NAME.match(name)]
         """The log offset at which each segment begins."""
@@ -42,7 +44,8 @@ class StoreView:
         self._last_bytes = self._read_last_bytes()
 
     def _check(self) -> None:
-        disk, store = self._disk, self._store
+        disk = self._disk
+        store = self._store
         if disk.exists(lost_tail.PATH) or disk.exists(dropping.PATH) or self._begins_late():
             raise ConfigError(f"{store} lacks a part of its log until it has copied that again: back up the master's store")
         if self._open and not self._checkpoints.abort_is_ours():
@@ -84,7 +87,8 @@ class StoreView:
 
     def change_until(self, later: StoreView) -> str | None:
         """What else has happened that files from the time between may disagree about, or None."""
-        old, new = self._marks, later._marks
+        old = self._marks
+        new = later._marks
         if old.incarnation != new.incarnation or new.queues < old.queues or (self._foreign and (self._open or later._open)):
             return "the broker has started, or has rebuilt its queues"
         if self._tails != later._tails or new.flushed < old.flushed or self._read_last_bytes() != self._last_bytes:

@@ -42,7 +42,8 @@ def take_backup(store: Path, target: Path, meter: Meter, commit_log: Path = Path
 
 
 def _check_room(target: Path, size: int, open_logs: list[Path]) -> None:
-    disk, limit = RealDisk(target), StoreConfig().disk_force_ratio
+    disk = RealDisk(target)
+    limit = StoreConfig().disk_force_ratio
     total, free = disk.space("")
     if total and size > free:
         raise DiskFull

@@ -10,7 +10,8 @@ from trmq.errors import ConfigError
 
 from .common import DEFAULT_STORE, folder_of
 
-GROUPS, LINK = "groups", "commitlog"
+GROUPS = "groups"
+LINK = "commitlog"
 
 
 def store_of(config: BrokerConfig, number: int = 1) -> Path:

@@ -10,7 +10,8 @@ from contextlib import contextmanager
 @contextmanager
 def progress_line() -> Iterator[Callable[[str], None]]:
     """A line on standard error that updates in place, and is erased at the end. It shows only on a terminal."""
-    shown, on_terminal = "", sys.stderr.isatty()
+    on_terminal = sys.stderr.isatty()
+    shown = ""
 
     def show(text: str) -> None:
         nonlocal shown

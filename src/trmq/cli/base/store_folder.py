@@ -9,7 +9,8 @@ from trmq.errors import ConfigError
 
 PARTS = ("consumequeue", "index", "checkpoint", "abort", "config")
 """A folder is a store if it has one of these or a commit log."""
-MANIFEST, RESTORING_PATH = "manifest.json", "unfinished-restore"
+MANIFEST = "manifest.json"
+RESTORING_PATH = "unfinished-restore"
 
 
 def must_be_store(folder: Path, commit_log: str) -> None:

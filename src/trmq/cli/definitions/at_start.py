@@ -28,7 +28,8 @@ from .user_plan import ONLY_AS_CONFIGURED
 
 logger = logging.getLogger("trmq.cli")
 
-TRIES_MAX, AGAIN_S = 5, 1.0
+TRIES_MAX = 5
+AGAIN_S = 1.0
 
 
 class Starting(Protocol):
@@ -93,7 +94,8 @@ class StartFile:
             await trio.sleep(AGAIN_S)
 
     async def _apply_at_master(self, broker: Starting) -> TrmqError | None:
-        config, name = broker.config, self._file.document.name
+        config = broker.config
+        name = self._file.document.name
         assert broker.local_port is not None
         successor = broker.failover.assignment.master if broker.failover is not None and broker.is_slave else ""
         master = BrokerInfo(config.broker_cluster_name, config.broker_name, MASTER, successor or broker.public_address)

@@ -34,7 +34,8 @@ class Document:
     """The file at `path`, or standard input for -. All methods raise `ConfigError`."""
 
     def __init__(self, path: Path) -> None:
-        self.name, self._converter = "standard input" if str(path) == "-" else str(path), make_converter(forbid_extra_keys=True)
+        self.name = "standard input" if str(path) == "-" else str(path)
+        self._converter = make_converter(forbid_extra_keys=True)
         text = _blanked(TRAILING_COMMA, _blanked(COMMENT, _text_of(path, self.name)))
         if not text.strip():
             raise ConfigError(f"{self.name} is empty")
@@ -49,7 +50,8 @@ class Document:
             raise ConfigError(f"{self.name} is not JSON: {error}") from None
         self._lines: dict[Place, int] = {(): 1}
         for place, line in _places(text):
-            first, self._lines[place] = self._lines.get(place), line
+            first = self._lines.get(place)
+            self._lines[place] = line
             if first is not None:
                 raise self.error(place, f"{str(place[-1])[:128]!r} is given twice, first in line {first}: remove one")
 
@@ -130,7 +132,8 @@ def _blanked(pattern: re.Pattern[str], text: str) -> str:
 def _places(text: str) -> Iterator[tuple[Place, int]]:
     """Each member and item of valid JSON, with its line."""
     place: list[str | int] = []
-    line, counted = 1, 0
+    line = 1
+    counted = 0
     for token in TOKEN.finditer(text):
         mark = token[0][0]
         if mark in "{[":
@@ -139,5 +142,6 @@ def _places(text: str) -> Iterator[tuple[Place, int]]:
             place.pop()
         elif token["key"] or (mark in "[," and isinstance(place[-1], int)):
             place[-1] = json.loads(token["key"]) if token["key"] else int(place[-1]) + 1
-            line, counted = line + text.count("\n", counted, token.end()), token.end()
+            line = line + text.count("\n", counted, token.end())
+            counted = token.end()
             yield tuple(place), line

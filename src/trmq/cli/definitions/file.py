@@ -19,7 +19,8 @@ from .metadata import OF_CLUSTER, is_metadata, translate
 from .settings import GROUP, TOPIC, Kind, Settings
 from .user_file import Users, users_in, written_users
 
-ONLY_ON, PER_BROKER = "only_on", "per_broker"
+ONLY_ON = "only_on"
+PER_BROKER = "per_broker"
 
 
 class Definition(NamedTuple):
@@ -44,7 +45,8 @@ class Definitions(NamedTuple):
 
 def read_definitions(path: Path, *, whole_cluster: bool = False) -> Definitions:
     """Checks all that does not depend on the brokers. Raises `ConfigError`. `whole_cluster`: the caller knows all broker groups."""
-    document, has_sums = Document(path), False
+    document = Document(path)
+    has_sums = False
     if is_metadata(document):
         has_sums = OF_CLUSTER in document.data
         translate(document)

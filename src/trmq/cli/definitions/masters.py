@@ -53,17 +53,30 @@ async def read_master(mq: Client, members: Sequence[BrokerInfo]) -> Master:
     async def brokers() -> Sequence[BrokerInfo]:
         return members
 
-    master, instance = members[0], mq.admin._instance
-    name, tables = master.broker_name, BrokerTables(instance, master.address)
+    master = members[0]
+    instance = mq.admin._instance
+    name = master.broker_name
+    tables = BrokerTables(instance, master.address)
     with naming(f"broker group {name}"):
-        runtime, topics, groups = await mq.admin.broker_runtime(master.address), await tables.topics(), await tables.groups()
+        runtime = await mq.admin.broker_runtime(master.address)
+        topics = await tables.topics()
+        groups = await tables.groups()
     own = {topic for topic in topics.topic_config_table if not is_users_topic(topic, name, master.cluster)}
     static = set(topics.topic_queue_mapping_detail_map or ())
     sections: dict[str, dict[str, Config]] = {
         TOPIC.section: {topic: one for topic, one in topics.topic_config_table.items() if topic not in own and topic not in static},
         GROUP.section: {group: one for group, one in groups.subscription_group_table.items() if not is_system_group(group)},
     }
-    return Master(name, release(runtime), tables, Access(instance, brokers, one_group=True), sections, own, static, _expiring(groups))
+    return Master(
+        name,
+        release=release(runtime),
+        tables=tables,
+        access=Access(instance, brokers, one_group=True),
+        sections=sections,
+        own_topics=own,
+        static_topics=static,
+        expiring_groups=_expiring(groups),
+    )
 
 
 def _expiring(groups: SubscriptionGroupWrapper) -> frozenset[str]:

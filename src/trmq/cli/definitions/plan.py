@@ -19,6 +19,7 @@ from trmq.client.admin.results import QueueStats
 from trmq.client.admin.retention import count_before
 from trmq.client.admin.tables import attribute_changes
 from trmq.client.core.routes import MASTER
+from trmq.common.plain_text import count_of
 from trmq.errors import ConfigError
 from trmq.message import SENDS_STATE, WRITE
 from trmq.moving.order import keeps_keys_together
@@ -43,7 +44,9 @@ class Plan:
     """`notes` say what stays different. `hiding` is the error for the first step that would hide messages."""
 
     def __init__(self, mq: Client, file: Definitions, masters: Sequence[Master]) -> None:
-        self._mq, self._file, self._masters = mq, file, masters
+        self._mq = mq
+        self._file = file
+        self._masters = masters
         self.steps: list[Step] = []
         self.notes: list[str] = []
         self.hiding: ConfigError | None = None
@@ -73,7 +76,8 @@ class Plan:
                 self.notes.append(f"{master.name} runs {master.release}, so it gets no users")
                 continue
             with naming(f"the users of broker group {master.name}"):
-                present, configured = await user_plan.users_of(master.access), await master.access._configured_users()
+                present = await user_plan.users_of(master.access)
+                configured = await master.access._configured_users()
             wanted = self._file.users
             if _lacks_new_attributes(master) and any(user.send_rate for user in wanted.values()):
                 self.notes.append(f"{master.name} runs {master.release}, so its users do not get send_rate")
@@ -81,7 +85,9 @@ class Plan:
             self.steps += user_plan.plan(master.access, master.name, present, wanted, passwords, configured)
 
     async def _compare(self, kind: Kind, name: str, master: Master, lacking: set[str]) -> None:
-        document, place, subject = self._file.document, (kind.section, name), f"{kind.word} {name}"
+        document = self._file.document
+        place = (kind.section, name)
+        subject = f"{kind.word} {name}"
         present = master.sections[kind.section].get(name)
         if kind is TOPIC and name in master.own_topics:
             raise belongs_to_brokers(document, kind, name)
@@ -121,29 +127,35 @@ class Plan:
     # Each of the next methods returns one consequence of a change in words, or "".
 
     async def _removed_queues(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> str:
-        name, removed = wanted.topic_name, range(wanted.read_queue_nums, present.read_queue_nums)
+        name = wanted.topic_name
+        removed = range(wanted.read_queue_nums, present.read_queue_nums)
         queues = await self._queues(master, name) if removed else []
         if not (hidden := sum(one.max_offset - one.min_offset for one in queues if one.queue.queue_id in removed)):
             return ""
         problem = f"has {present.read_queue_nums} queues on {master.name}, and with {wanted.read_queue_nums} consumers"
         self._hides(name, f"{problem} would not see {hidden:,} of its messages", f'add "read_queues": {present.read_queue_nums}')
-        return f"; this hides {hidden:,} message{'s' * (hidden != 1)} from consumers"
+        return f"; this hides {count_of(hidden, 'message')} from consumers"
 
     async def _stricter_retention(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> str:
-        old, new, address = RetentionRule.of(present.attributes), RetentionRule.of(wanted.attributes), master.tables.address
+        old = RetentionRule.of(present.attributes)
+        new = RetentionRule.of(wanted.attributes)
+        address = master.tables.address
         if old == new or not new.is_stricter(old, brokers_hours := await reserved_hours(self._mq, address)):
             return ""
-        name, hours, instance = wanted.topic_name, new.hours_or(brokers_hours), self._mq.admin._instance
+        name = wanted.topic_name
+        hours = new.hours_or(brokers_hours)
+        instance = self._mq.admin._instance
         before_ms = instance.host.wall_ms() - round(hours * HOUR_MS)
         if not (count := await count_before(instance, await self._queues(master, name), before_ms, address)):
             return ""
-        messages = f"{count:,} message{'s' * (count != 1)} older than {time_text(hours)}"
+        messages = f"{count_of(count, 'message')} older than {time_text(hours)}"
         problem = f"has {messages} on {master.name}, which the file's retention gives up for ever"
         self._hides(name, problem, f"give it its present {RESERVE_TIME} and {UNTIL_READ}")
         return f"; this gives up {messages} for ever"
 
     def _unread_queues(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> str:
-        written, read = wanted.write_queue_nums, wanted.read_queue_nums
+        written = wanted.write_queue_nums
+        read = wanted.read_queue_nums
         was_so = present.read_queue_nums <= read and written <= present.write_queue_nums
         if written <= read or was_so:
             return ""
@@ -159,7 +171,8 @@ class Plan:
         return "; sharding keys move to other queues, so unread messages can lose their order"
 
     async def _write(self, master: Master, name: str, wanted: Any, present: Any) -> None:
-        is_topic, admin = isinstance(wanted, TopicConfig), self._mq.admin
+        is_topic = isinstance(wanted, TopicConfig)
+        admin = self._mq.admin
         with naming(f"{master.name}: {name}"):
             await (master.tables.write_topic if is_topic else master.tables.write_group)(wanted, present)
         if is_topic and present is None:
@@ -190,9 +203,11 @@ def checked_config(file: Definitions, kind: Kind, name: str, broker: str, presen
     """What the file wants on this broker group. Raises `ConfigError` if trmq's broker would refuse its attributes.
 
     Those that the broker has already are not judged, because Apache knows further ones."""
-    entry, subject = file.sections[kind.section][name], f"{kind.word} {name}"
+    entry = file.sections[kind.section][name]
+    subject = f"{kind.word} {name}"
     own = entry.per_broker.get(broker, {})
-    wanted, before = config_of(kind, name, entry.settings | own, present), {} if present is None else present.attributes
+    wanted = config_of(kind, name, entry.settings | own, present)
+    before = {} if present is None else present.attributes
     place = kind.section, name, *((PER_BROKER, broker) if "attributes" in own else ()), "attributes"
     changes = {key: value for key, value in wanted.attributes.items() if before.get(key) != value}
     for key, value in changes.items():
@@ -254,7 +269,8 @@ def _change(kind: Kind, present: Config | None, wanted: Config) -> str:
 
 
 def _differences(kind: Kind, present: Config, wanted: Config) -> list[tuple[str, str, str]]:
-    old, new = _flat(kind, present, defaults=True), _flat(kind, wanted, defaults=True)
+    old = _flat(kind, present, defaults=True)
+    new = _flat(kind, wanted, defaults=True)
     named = _flat(kind, present) | _flat(kind, wanted)  # read_queues only if it differs from queues
     return [(name, old.get(name, "none"), new.get(name, "none")) for name in named if old.get(name) != new.get(name)]
 

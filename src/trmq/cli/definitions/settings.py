@@ -18,7 +18,9 @@ from trmq.wire.retry_policy import UNUSED, listed_policy
 
 Settings = dict[str, Any]
 Config = TopicConfig | SubscriptionGroupConfig
-QUEUE_COUNTS, JAVA_INTS, JAVA_LONGS = range(QUEUES_MAX + 1), range(-1 << 31, 1 << 31), range(-1 << 63, 1 << 63)
+QUEUE_COUNTS = range(QUEUES_MAX + 1)
+JAVA_INTS = range(-1 << 31, 1 << 31)
+JAVA_LONGS = range(-1 << 63, 1 << 63)
 
 
 class Setting(NamedTuple):
@@ -86,7 +88,8 @@ def as_it_will_be(config: Config) -> Config:
 
 def settings_of(kind: Kind, config: Config, *, defaults: bool = False) -> Settings:
     """Without `defaults`: only those that a file must name."""
-    config, usual = definition(config), kind.config("")  # type: ignore[type-var]
+    config = definition(config)  # type: ignore[type-var]
+    usual = kind.config("")
     found = {name: getattr(config, setting.field) for name, setting in kind.settings.items()}
     omitted = {name: getattr(usual, setting.field) for name, setting in kind.settings.items()}
     if isinstance(config, TopicConfig):

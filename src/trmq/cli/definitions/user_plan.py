@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from trmq.broker.services.access.policy import Entry
 from trmq.client.admin.access import Access
-from trmq.common.plain_text import inert
+from trmq.common.plain_text import count_of, inert
 from trmq.errors import ConfigError
 from trmq.wire.bodies.access import SUBJECT_PREFIX, AclInfo, PolicyInfo
 from trmq.wire.codes import RequestCode
@@ -38,7 +38,7 @@ async def run_steps(steps: Sequence[Step], *, dry_run: bool) -> None:
     finally:  # a closed output must not stop the changes half way
         for step in steps[:done]:
             print(inert(step.text).encode(sys.stdout.encoding, "backslashreplace").decode(sys.stdout.encoding))
-    print(f"{done} change{'s' * (done != 1)} {'would be made' if dry_run else 'made'}")
+    print(f"{count_of(done, 'change')} {'would be made' if dry_run else 'made'}")
 
 
 async def users_of(access: Access) -> Users:
@@ -83,7 +83,8 @@ def plan(
 
 def _changes(access: Access, old: User, new: User) -> Iterator[Step]:
     """One request has all changed entries. Before it, the user has at most its old rights, and after it at most its new ones."""
-    name, update = new.name, partial(access.update_user, new.name)
+    name = new.name
+    update = partial(access.update_user, new.name)
     before, after = ({entry.key: _sorted(entry) for entry in user.entries} for user in (old, new))
 
     def revoke(*, allows: bool) -> Iterator[Step]:
@@ -111,7 +112,8 @@ def _changes(access: Access, old: User, new: User) -> Iterator[Step]:
 
 
 async def _put(access: Access, name: str, entries: list[Entry]) -> None:
-    subject, policies = SUBJECT_PREFIX + name, dict[bool, PolicyInfo]()
+    subject = SUBJECT_PREFIX + name
+    policies = dict[bool, PolicyInfo]()
     for one in entries:
         policies.setdefault(one.is_default, PolicyInfo([], "Default" if one.is_default else "Custom")).entries.append(one.info())
     await access._change(None, RequestCode.AUTH_UPDATE_ACL, {"subject": subject}, AclInfo([*policies.values()], subject))

@@ -22,7 +22,8 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.send import SendMessageV2
 
 TOPIC = "demo-application"
-TRIES, PAUSE_S = 3, 0.02
+TRIES = 3
+PAUSE_S = 0.02
 SEND = SendMessageV2("application", TOPIC, AUTO_CREATE_TOPIC, 1, queue_id=0, sys_flag=0, born_timestamp=0, flag=0, properties="")
 
 
@@ -39,13 +40,22 @@ class PlainSender:
             if trio.current_time() >= self._poll_at or not self._master:
                 await self._poll(remoting)
             acked = await self._send(remoting)
-            self.sent, self.failed = self.sent + 1, self.failed + (not acked)
+            if not acked:
+                self.failed += 1
+            self.sent += 1
             await trio.sleep(PAUSE_S)
 
     async def _poll(self, remoting: RemotingClient) -> None:
         self._poll_at = trio.current_time() + ROUTE_POLL_S
         with suppress(TrmqError):
-            answer = await call(remoting, self.name_server, RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": TOPIC}, b"", TIMEOUT_S)
+            answer = await call(
+                remoting,
+                address=self.name_server,
+                code=RequestCode.GET_ROUTEINFO_BY_TOPIC,
+                fields={"topic": TOPIC},
+                body=b"",
+                timeout=TIMEOUT_S,
+            )
             self._master = decode_body(answer.body, TopicRouteData).broker_datas[0].broker_addrs.get(0, "")
 
     async def _send(self, remoting: RemotingClient) -> bool:

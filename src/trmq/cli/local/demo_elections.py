@@ -25,7 +25,8 @@ KILLS = 5
 BETWEEN_S = 1.5
 WINDOW_KEYS = 100_000
 RETRY_S = 10.0
-PROXY_PORT, PROXY_PORTS = 9900, FIRST_MASTER + GROUP_PORTS
+PROXY_PORT = 9900
+PROXY_PORTS = FIRST_MASTER + GROUP_PORTS
 
 
 async def free_proxy_port() -> int:
@@ -74,7 +75,8 @@ class ElectionDemo(FailoverDemo):
             await trio.sleep(BETWEEN_S)
             pauses.append(await self.kill_master())
         await self.settle()
-        middle, longest = self.note("no_master_median", median(pauses)), self.note("no_master_max", max(pauses))
+        middle = self.note("no_master_median", median(pauses))
+        longest = self.note("no_master_max", max(pauses))
         self.say(f"time without a master: median {middle}, longest {longest}")
         direct, proxy = (f"{one.failed:,} of {one.sent:,}" for one in self.applications.values())
         self.say(f"failed sends with Java's defaults: {direct} without the proxy, {proxy} through the proxy")
@@ -82,11 +84,13 @@ class ElectionDemo(FailoverDemo):
     async def kill_master(self) -> float:
         """Returns the longest time without an acknowledgement."""
         old = await self.master()
-        pid, before = self.supervisor.members[old].pid, self.seconds
+        pid = self.supervisor.members[old].pid
+        before = self.seconds
         await self.supervisor.kill(old)
         death = self.seconds + 0.02  # answers of the dead master may still be in the socket
         await self.until(lambda: any(self.account.acks_of("a", death)), "no other broker took over")
-        pause, account = self.account.longest_pause(before - 0.1, self.seconds), self.account
+        pause = self.account.longest_pause(before - 0.1, self.seconds)
+        account = self.account
         self.say(
             f"kill -9 {pid} ({old}): no master for {pause * 1000:.0f} ms; acknowledged {len(account.acks):,}, "
             f"received {account.received_count:,}, duplicated {account.duplicated:,}"
@@ -96,7 +100,8 @@ class ElectionDemo(FailoverDemo):
 
     async def master(self) -> str:
         """Wait until the name server lists a master that both slaves follow. Returns its name."""
-        names, why = {member.node.address: member.node.name for member in self.supervisor.brokers}, "none is registered"
+        names = {member.node.address: member.node.name for member in self.supervisor.brokers}
+        why = "none is registered"
         with trio.move_on_after(START_MAX_S):
             while True:
                 try:

@@ -22,9 +22,15 @@ from trmq.runtime.signals import Broadcast
 
 from .delivery_account import OK, Account, summary
 
-TOPIC, GROUP = "demo", "demo"
-STEADY_S, BREAK_S, OUTAGE_S, AFTER_S = 3.0, 1.0, 4.0, 3.0
-START_MAX_S, SWITCH_MAX_S, DRAIN_MAX_S = 30.0, 40.0, 20.0
+TOPIC = "demo"
+GROUP = "demo"
+STEADY_S = 3.0
+BREAK_S = 1.0
+OUTAGE_S = 4.0
+AFTER_S = 3.0
+START_MAX_S = 30.0
+SWITCH_MAX_S = 40.0
+DRAIN_MAX_S = 20.0
 AGAIN_S = 0.01
 PREFETCH = 16
 """Messages per queue that the consumer fetches ahead. It is small, so that most unread messages are on the brokers when the master dies."""
@@ -152,7 +158,8 @@ class FailoverDemo:
 
     async def outage(self, death: float) -> None:
         """Wait until the producer and the consumer have switched, then let them run for a while."""
-        slave, before = self.address("a-1"), len(self.account.receipts)
+        slave = self.address("a-1")
+        before = len(self.account.receipts)
         await self.until(lambda: any(self.account.acks_of("b", death)), "the producer did not go on with group b")
         first = min(ack.at for ack in self.account.acks_of("b", death))
         self.say(f"the producer goes on with group b: first acknowledgement {self.note('producer_went_on', first - death)} after the death")
@@ -166,7 +173,8 @@ class FailoverDemo:
 
     async def restart_master(self) -> None:
         """Restart the master, and wait until the producer and the consumer use it again."""
-        master, before = self.address("a-0"), len(self.account.receipts)
+        master = self.address("a-0")
+        before = len(self.account.receipts)
         again = self.seconds
         self.say("the master of group a is started again")
         await self.supervisor.restart("a-0")
@@ -202,7 +210,8 @@ class FailoverDemo:
     async def produce(self, producer: Producer) -> None:
         """Send at a fixed rate, without waiting for earlier sends."""
         room = trio.CapacityLimiter(IN_FLIGHT_MAX)
-        start, count = trio.current_time(), 0
+        start = trio.current_time()
+        count = 0
         async with trio.open_nursery() as nursery:
             while not self.stop.is_set():
                 token = object()

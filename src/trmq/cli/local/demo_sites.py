@@ -18,7 +18,8 @@ from .delivery_account import OK
 from .demo_elections import BETWEEN_S, RETRY_S
 from .demo_run import AGAIN_S, HELD_MAX, START_MAX_S, TOPIC, DemoFailed, FailoverDemo
 
-EAST, WEST = (0, 1, 2), (3, 4, 5)
+EAST = (0, 1, 2)
+WEST = (3, 4, 5)
 
 
 def _ids(site: tuple[int, ...]) -> str:

@@ -13,7 +13,8 @@ from trmq.cli.servers.supervisor import NodeProcess, Supervisor
 from trmq.client import Client
 from trmq.errors import TrmqError
 
-SAMPLE_S, ANSWER_TIMEOUT_S = 0.5, 1.0
+SAMPLE_S = 0.5
+ANSWER_TIMEOUT_S = 1.0
 RATE_S = 2.0
 """The table shows the average rate over this many seconds."""
 
@@ -39,7 +40,10 @@ class BrokerStatus:
 
     def lost(self) -> None:
         """Forget the state of a broker that does not answer."""
-        self.answers, self.max_offset, self.problem, self.leads = False, None, "", False
+        self.answers = False
+        self.max_offset = None
+        self.problem = ""
+        self.leads = False
         self.samples.clear()
 
     @property
@@ -47,7 +51,8 @@ class BrokerStatus:
         """Messages per second. Never negative, although the broker's counter resets at midnight and at a restart."""
         if len(self.samples) < 2:
             return 0.0
-        (begin, first), (end, last) = self.samples[0], self.samples[-1]
+        begin, first = self.samples[0]
+        end, last = self.samples[-1]
         return max(0.0, (last - first) / (end - begin)) if end > begin else 0.0
 
 
@@ -93,7 +98,8 @@ def sorted_members(supervisor: Supervisor) -> Sequence[tuple[str, NodeProcess]]:
 
 def row_of(member: NodeProcess, status: BrokerStatus | None, end: int | None) -> dict[str, Any]:
     """`end` is the end offset of the master's log, or None if it is unknown."""
-    node, master = member.node, is_master(member, status)
+    node = member.node
+    master = is_master(member, status)
     role = ("SYNC_MASTER" if master else "SLAVE") if node.elected and member.state == "up" else node.role
     row = {"node": node.name, "role": role, "pid": member.pid or "", "address": node.address, "state": state_of(member, status)}
     own = status.max_offset if status is not None and member.state == "up" else None

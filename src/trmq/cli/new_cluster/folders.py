@@ -15,8 +15,14 @@ from trmq.config.fields import INNER_USER
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError
 
-APPLICATIONS, OPERATOR, AUTHORITY = "applications", "operator", "ca"
-CONF, CA_CERTIFICATE, CA_KEY, CERTIFICATE, KEY = "trmq.conf", "ca.pem", "ca.key", "server.pem", "server.key"
+APPLICATIONS = "applications"
+OPERATOR = "operator"
+AUTHORITY = "ca"
+CONF = "trmq.conf"
+CA_CERTIFICATE = "ca.pem"
+CA_KEY = "ca.key"
+CERTIFICATE = "server.pem"
+KEY = "server.key"
 Folders = dict[str, dict[str, bytes]]
 """The content of each file, by its folder and its name."""
 

@@ -11,7 +11,9 @@ from trmq.relay.ports import port_step
 def ports_to_open(config: BrokerConfig) -> dict[str, str]:
     """For the file that `trmq cluster init` writes. The brokers' VIP ports are left out: no current client uses them by default."""
     steps = [PORT_STEP * at for at in range(config.broker_groups)]
-    names, first, metrics = config.machine_namesrv_port, config.listen_port, config.metrics_prom_exporter_port
+    names = config.machine_namesrv_port
+    first = config.listen_port
+    metrics = config.metrics_prom_exporter_port
     proxy = f"{config.remoting_listen_port}-{config.remoting_listen_port + port_step(len(steps) - 1, len(config.machine_hosts))}"
     ports: dict[str, list[object]] = {
         "the other machines": [names, proxy, f"{first}-{first + steps[-1] + VOTE_PORT_STEP}"],

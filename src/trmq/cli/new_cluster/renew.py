@@ -28,8 +28,11 @@ def renew_cluster(*, folder: Path = FOLDER, extra_name: ExtraNames = None) -> in
     from trmq.tls.authority import Authority, names_in, new_key
     from trmq.tls.der import from_pem, validity
 
-    extra_names, renewed, folder = checked_hosts(extra_name or ()), dict[Path, bytes](), folder.expanduser()
-    place, new_keys = folder / AUTHORITY, dict[Path, bytes]()
+    extra_names = checked_hosts(extra_name or ())
+    renewed = dict[Path, bytes]()
+    folder = folder.expanduser()
+    place = folder / AUTHORITY
+    new_keys = dict[Path, bytes]()
     try:
         authority = Authority((place / CA_KEY).read_bytes(), (place / CA_CERTIFICATE).read_bytes())
         for place in sorted(file.parent for file in folder.glob(f"*/{CERTIFICATE}")):

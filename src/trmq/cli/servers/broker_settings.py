@@ -59,13 +59,15 @@ def _is_store(folder: Path) -> bool:
 def _with_old_sizes(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
     """Apache ignores the old spellings, so its store has files of the default size. That store must open with the same file."""
     for setting in loaded.old_sizes:
-        key, config = ALIASES[setting.key], loaded.config
+        key = ALIASES[setting.key]
+        config = loaded.config
         attribute = attributes(BrokerConfig)[key]
         if loaded.origins[key] != setting.origin or getattr(config, attribute.name) == attribute.default:
             continue
         if any(file.stat().st_size == attribute.default for file in _files_of(config, key)[:1]):
             default: dict[str, Any] = {attribute.name: attribute.default}
-            config, origins = attrs.evolve(config, **default), {**loaded.origins, key: "default"}
+            config = attrs.evolve(config, **default)
+            origins = {**loaded.origins, key: "default"}
             loaded = attrs.evolve(loaded, config=config, origins=origins, unneeded=(*loaded.unneeded, setting.key))
         else:
             warning = f"{setting.origin}: {setting.key} counts here, but Apache ignores it: write {key} on all brokers, or on none"
@@ -81,7 +83,8 @@ def _files_of(config: BrokerConfig, size_key: str) -> list[Path]:
 
 def log_elsewhere(config: BrokerConfig) -> Path | None:
     """The folder of a commit log outside the store. Raises `ConfigError` if the two do not belong together."""
-    store, log = store_of(config), folder_of(Path(config.store_path_commit_log))
+    store = store_of(config)
+    log = folder_of(Path(config.store_path_commit_log))
     if log_inside(config) is not None:
         return None
     if store.resolve().is_relative_to(log.resolve()):

@@ -24,7 +24,9 @@ def console(options: Namespace) -> int:
 
     switches = Switches(options.read_only, options.allow_changes)
     with config_file(options.config, has_name_servers=bool(options.namesrv)) as config:
-        host, namesrv, credentials = client_machine(), addresses(options.namesrv), client_user()
+        host = client_machine()
+        namesrv = addresses(options.namesrv)
+        credentials = client_user()
     require_login = options.require_login or (config is not None and config.console_login_required)
     if options.namesrv_certificate_name:
         expect_name(host, parse_address(namesrv), options.namesrv_certificate_name)

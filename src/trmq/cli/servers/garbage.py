@@ -16,12 +16,18 @@ GARBAGE = 3_000, 1, 2
 are low, so that each collection stays short."""
 GARBAGE_AT_START = 100_000
 """The collector's threshold while the broker loads its store."""
-YOUNG_MAX, YOUNG_EVERY_S = 10_000, 0.1
-"""The limit of objects that the collector has not examined yet, and how often they are counted."""
+
+# The limit of objects that the collector has not examined yet, and how often they are counted.
+YOUNG_MAX = 10_000
+YOUNG_EVERY_S = 0.1
+
 COUNT_AFTER_CPU_S = 0.08
 """Only work makes objects, so a count waits until the server has used this much CPU time since the last."""
-IDLE_CPU_S, IDLE_EVERY_S = 0.015, 0.5
-"""A server is idle while it has used less CPU time since its last look. It then looks less often."""
+
+# A server is idle while it has used less CPU time since its last look. It then looks less often.
+IDLE_CPU_S = 0.015
+IDLE_EVERY_S = 0.5
+
 OLD_AFTER_S = 2.0
 """A collection of all objects waits this long after a round began, so that it does not delay a failover."""
 OLD_REST = 500
@@ -64,11 +70,14 @@ async def collect_young() -> None:
     long: 70 ms with 10,000 clients. No event reports this, so this task counts at intervals. A count takes up to a millisecond, so an idle
     server leaves it out.
     """
-    counted_at, looked_at, is_idle = 0.0, 0.0, False
+    counted_at = 0.0
+    looked_at = 0.0
+    is_idle = False
     while True:
         await trio.sleep(IDLE_EVERY_S if is_idle else YOUNG_EVERY_S)
         cpu_s = sum(os.times()[:2])
-        is_idle, looked_at = cpu_s < looked_at + IDLE_CPU_S, cpu_s
+        is_idle = cpu_s < looked_at + IDLE_CPU_S
+        looked_at = cpu_s
         if cpu_s >= counted_at + COUNT_AFTER_CPU_S:
             counted_at = cpu_s
             if keep_survivors in gc.callbacks and len(gc.get_objects()) > YOUNG_MAX:

@@ -18,8 +18,10 @@ from trmq.remoting import parse_address
 from .nodes import PORT_STEP
 
 VIP_PORT_STEP = 2
-HERE, ANNOUNCED = "", "the announced address"
-"""They stand for a host in the comparison of ports."""
+
+# They stand for a host in the comparison of ports.
+HERE = ""
+ANNOUNCED = "the announced address"
 
 
 def name_of(first_name: str, number: int) -> str:

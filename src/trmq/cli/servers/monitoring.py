@@ -34,7 +34,8 @@ class Monitoring:
         """The server itself listens at `server`. Raises `ConfigError` for a busy port."""
         from trmq.metrics.collector import Collector
 
-        host, self._collector = RealHost("."), Collector(self._config, list(sources), certificate_ends, reachable_until)
+        host = RealHost(".")
+        self._collector = Collector(self._config, list(sources), certificate_ends, reachable_until)
         nursery.start_soon(loop_delay().count_freezes)
         if self._listener is not None:
             from trmq.metrics.endpoint import Endpoint

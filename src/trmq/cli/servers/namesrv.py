@@ -29,9 +29,11 @@ def run_namesrv(options: Namespace, loaded: Loaded[NamesrvConfig]) -> int:
     async def run(stop: trio.Event) -> None:
         report_keys(loaded)
         raise_file_limit()
-        host, config = RealHost(folder_of(store)), loaded.config
+        host = RealHost(folder_of(store))
+        config = loaded.config
         server = NameServer(host, config, origins=loaded.origins)
-        controller, monitoring = None, Monitoring(config)
+        controller = None
+        monitoring = Monitoring(config)
         async with trio.open_nursery() as nursery:
             if config.enable_controller_in_namesrv:
                 from .controller import new_controller, say_controller  # 1 MB

@@ -11,8 +11,11 @@ from trmq.config import load_broker
 from trmq.config.shape import ClusterShape
 from trmq.errors import ConfigError
 
-NAMESRV_PORT, BROKER_PORT, PORT_STEP = 9876, 10911, 10
-"""The first ports to try, and the distance between brokers. A broker also uses the next port, for its slaves."""
+# The first ports to try, and the distance between brokers. A broker also uses the next port, for its slaves.
+NAMESRV_PORT = 9876
+BROKER_PORT = 10911
+PORT_STEP = 10
+
 RELAY = "remoting"
 """The name of the node that is the proxy for remoting clients."""
 MACHINE_PROXY = "machine's proxy"
@@ -80,14 +83,21 @@ def plan(
     elections = {"controller" if name == "namesrv" else name: f"127.0.0.1:{port + ELECTION_PORT_STEP}" for name, port in ports.items()}
     for group, member in shape.members():
         name = f"{group}-{member}"
-        role, port = "slave" if member else shape.role, ports[name]
+        role = "slave" if member else shape.role
+        port = ports[name]
         keys = [part for key, value in shape.keys(group, member, elections).items() for part in ("--set", f"{key}={value}")]
         network = ("--namesrv", f"127.0.0.1:{namesrv_port}", "--listen-port", str(port), "--bind", "127.0.0.1")
         arguments = ("serve", *network, "--store", str(folder / name / "store"), *end, *keys)
         if shape.mode == "manual":
-            nodes.append(NodePlan(name, role.upper(), port, 2 if member else 1, arguments, group, member))
+            nodes.append(
+                NodePlan(
+                    name, role=role.upper(), port=port, rank=2 if member else 1, arguments=arguments, broker_name=group, broker_id=member
+                )
+            )
         else:
-            nodes.append(NodePlan(name, "broker", port, 1, arguments, group, member, elected=True))
+            nodes.append(
+                NodePlan(name, role="broker", port=port, rank=1, arguments=arguments, broker_name=group, broker_id=member, elected=True)
+            )
     if grpc_port is not None:
         keys = [f"--set={key}={value}" for key, value in {"grpcAutoCreateTopic": "true", **shape.settings}.items()]
         arguments = ("proxy", "--namesrv", f"127.0.0.1:{namesrv_port}", "--grpc-port", str(grpc_port), "--bind", "127.0.0.1", *end, *keys)

@@ -26,7 +26,8 @@ class Outcome:
         """From then on, a process that cannot start is tried again, while the others serve."""
         self.dispensable: set[str] = set()
         """The names of processes for which that holds from the beginning."""
-        self._kind, self._title = kind, title
+        self._kind = kind
+        self._title = title
         self._failure: tuple[str, int] | None = None
         self._sentences: dict[str, str] = {}
 
@@ -41,7 +42,8 @@ class Outcome:
             relay_log(member.node.name, line)
 
     def changed(self, member: NodeProcess) -> None:
-        name, code = member.node.name, member.process and member.process.returncode
+        name = member.node.name
+        code = member.process and member.process.returncode
         kind, title = (name, f"the {name}") if member.node.role == MACHINE_PROXY else (self._kind, f"{self._title} {name}")
         if member.state == "up":
             logger.info("the %s is up, process %s", kind, member.pid, extra={"group": name})

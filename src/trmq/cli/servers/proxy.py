@@ -53,7 +53,8 @@ def proxy(options: Namespace) -> int:
 
 
 def run_proxy(options: Namespace, loaded: Loaded[BrokerConfig]) -> int:
-    config, count = proxy_settings(loaded), 1 if options.workers is None else worker_count(options.workers)
+    config = proxy_settings(loaded)
+    count = 1 if options.workers is None else worker_count(options.workers)
     if config.grpc_server_port >= 0:
         check_installed()
     if options.shared_ports is None:
@@ -72,7 +73,8 @@ async def _serve(config: BrokerConfig, options: Namespace, orphaned: trio.Event,
     host = RealHost(".") if shared_ports is None else WorkerHost(shared_ports)
     config = config.resolved(host.name, host.local_ip())
     budget = server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
-    grpc, relay = _grpc_server(host, config, budget), own_relay(host, config, budget)
+    grpc = _grpc_server(host, config, budget)
+    relay = own_relay(host, config, budget)
     has_tls_links = config.remoting_tls_ends_at_proxy or (config.proxy_beside_application and config.dials_tls)
     if grpc is None and not has_tls_links:  # else other tasks carry messages too
         give_copying_priority()
@@ -134,7 +136,8 @@ async def _follow_password(grpc: Proxy, options: Namespace, user: Credentials) -
                 logger.warning("the proxy keeps its password: %s", error)
             continue
         if found != user:
-            user, logged = found, ""
+            user = found
+            logged = ""
             await grpc.change_password(user.secret_key)
             logger.info("the proxy signs with the new password of %s", user.access_key)
 
@@ -149,7 +152,8 @@ def _grpc_server(host: Host, config: BrokerConfig, budget: Budget[Any]) -> Proxy
 
 def proxy_settings(loaded: Loaded[BrokerConfig]) -> BrokerConfig:
     """A proxy with a Super user's credentials would lend them to everybody. So it checks its clients, unless it is told not to."""
-    config, origins = loaded.config, loaded.origins
+    config = loaded.config
+    origins = loaded.origins
     if origins["authenticationEnabled"] == "default":
         config = attrs.evolve(config, authentication_enabled=config.inner_credentials is not None)
     if origins["authorizationEnabled"] == "default":

@@ -67,7 +67,9 @@ class Workers:
 
     def __init__(self, config: BrokerConfig, options: Namespace, count: int) -> None:
         self.outcome = Outcome("worker", "the proxy's")
-        self._config, self._options, self._count = config, options, count
+        self._config = config
+        self._options = options
+        self._count = count
         self._boot_lines: dict[str, None] = {}
         """All workers print the same ones."""
         self._watchdog = Watchdog()
@@ -80,7 +82,8 @@ class Workers:
         # `server_host` also loads the certificate, whose end the metrics and /readyz report.
         check = MasterCheck(server_host(host, config), config.namesrv_addresses, config.inner_credentials)
         self._source = WorkersSource(config.broker_cluster_name, host.name, lambda: check.unreached)
-        ports, monitoring = SharedPorts(host, self._count), Monitoring(config)
+        ports = SharedPorts(host, self._count)
+        monitoring = Monitoring(config)
         nodes = plan_workers(config, self._options, self._count, ports.descriptor)
         supervisor = Supervisor(nodes, Path(), True, self._changed, self)
         async with trio.open_nursery() as nursery:

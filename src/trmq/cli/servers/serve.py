@@ -101,14 +101,16 @@ async def _serve(
     """Run the servers. The name server stops last, so that the broker can unregister."""
     raise_file_limit()
     expect_objects()
-    folder, config = store_of(loaded.config), with_linked_log(loaded.config)
+    folder = store_of(loaded.config)
+    config = with_linked_log(loaded.config)
     budget = server_budget(RealHost(folder), connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
     monitoring = Monitoring(config)
     async with trio.open_nursery() as outer:
         if namesrv_port is not None:
             config = attrs.evolve(config, namesrv_addr=await start_name_server(outer, config, folder, namesrv_port, budget))
         broker = Broker(RealHost(folder), config, loaded.origins, zone=os.environ.get("ROCKETMQ_ZONE", ""))
-        broker.budget, broker.group_count = budget, group_count
+        broker.budget = budget
+        broker.group_count = group_count
         broker.registration.with_own_name_server = namesrv_port is not None or supervised == WITH_NAMESRV
         if broker.registration.with_own_name_server:  # the certificate need not name loopback
             expect_name(broker.host, parse_address(config.namesrv_addr), broker.config.broker_ip1.strip("[]"))

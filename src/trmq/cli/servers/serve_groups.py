@@ -45,8 +45,10 @@ logger = logging.getLogger("trmq.cli")
 
 GRPC_DRAIN_S = 10.0
 """A broker that is to stop first lets its gRPC endpoint finish, within this time."""
-GRPC, RELAY = "gRPC proxy", "remoting proxy"
-"""Keys of their boot lines. No broker's name has a space."""
+
+# Keys of their boot lines. No broker's name has a space.
+GRPC = "gRPC proxy"
+RELAY = "remoting proxy"
 
 
 def serve_groups(options: Namespace, loaded: Loaded[BrokerConfig]) -> int:
@@ -75,7 +77,8 @@ def refuse_conflicts(loaded: Loaded[BrokerConfig], options: Namespace, count: in
     config = loaded.config
     if options.config is not None and (not options.config.is_file() or options.config.is_relative_to("/dev/fd")):
         raise ConfigError(f"each broker of --groups reads {options.config} at its start, so it must be a regular file: save it as one")
-    log, others = log_of(config), store_of(config) / GROUPS
+    log = log_of(config)
+    others = store_of(config) / GROUPS
     if count > 1 and (log.is_symlink() or log_inside(config) is None) and not others.exists():
         raise ConfigError(f"{log} is a link, but new groups would keep their logs in {others}: create that folder, or link it to a disk")
 
@@ -91,21 +94,34 @@ def plan_groups(config: BrokerConfig, options: Namespace, count: int, own_namesr
     grpc_number = None if config.is_machine else 1 if config.elects or config.is_slave else count
     nodes = []
     for number in range(1, count + 1):
-        name, ports = name_of(first_name, number), ports_of(config, number)
+        name = name_of(first_name, number)
+        ports = ports_of(config, number)
         own: dict[str, object] = {"namesrvAddr": own_namesrv} if own_namesrv else {}
         if config.remoting_listen_port >= 0:  # this process serves it, or the machine's proxy
             own |= {"remotingListenPort": -1, "remotingAccessAddr": ""}
         own |= group_keys(config, first_name, number) | spread_settings(config, number, count)
         if number > config.init_application_groups > 0:  # it gets its users from `trmq cluster add`
             own["initApplicationGroups"] = 0
-        rank, boot_lines = 1 if config.is_machine else min(number, 2), 1
+        rank = 1 if config.is_machine else min(number, 2)
+        boot_lines = 1
         if config.grpc_server_port >= 0 and number != grpc_number:
             own["grpcServerPort"] = -1
         elif config.grpc_server_port >= 0:
-            rank, boot_lines = min(number, 3), 2
+            rank = min(number, 3)
+            boot_lines = 2
         keys = [f"--set={key}={value}" for key, value in (options.flags | own).items()]
         keys += [f"--groups={count}"] if number == 1 else []  # it compares the number with the other machines'
-        nodes.append(NodePlan(name, config.broker_role, ports["listenPort"], rank, (*shared, *keys), name, boot_lines=boot_lines))
+        nodes.append(
+            NodePlan(
+                name,
+                role=config.broker_role,
+                port=ports["listenPort"],
+                rank=rank,
+                arguments=(*shared, *keys),
+                broker_name=name,
+                boot_lines=boot_lines,
+            )
+        )
     return nodes
 
 
@@ -131,7 +147,9 @@ class Groups:
         self.outcome = Outcome("broker", "group")
         if log_of(config).exists():  # after a reboot, another program at a port of the proxy must not keep the voters down
             self.outcome.dispensable.add(MACHINE_PROXY)
-        self._config, self._options, self._count = config, options, count
+        self._config = config
+        self._options = options
+        self._count = count
         self._boot_lines: dict[str, str] | None = {}
         """None once they are printed."""
         self._watchdog = Watchdog(MACHINE_PROXY)
@@ -140,7 +158,9 @@ class Groups:
     async def run(self, namesrv_port: int | None, console: OwnConsole | None, stop: trio.Event) -> None:
         """The name server stops last, so that the brokers can unregister."""
         raise_file_limit()
-        config, folder, own_namesrv = self._config, store_of(self._config), None
+        config = self._config
+        folder = store_of(self._config)
+        own_namesrv = None
         async with trio.open_nursery() as nursery:
             budget = server_budget(RealHost(folder), connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
             if namesrv_port is not None:
@@ -163,7 +183,8 @@ class Groups:
     async def _start(self, namesrv: str, console: OwnConsole | None) -> None:
         """Print the boot lines only when all groups are up here. They wait for no other machine, and so for no election."""
         await self._supervisor.start(["up"], self.outcome.dispensable)
-        lines, self._boot_lines = self._boot_lines or {}, None
+        lines = self._boot_lines or {}
+        self._boot_lines = None
         self.outcome.has_started = True
         print("\n".join(lines[name] for name in (*self._supervisor.members, GRPC, RELAY) if name in lines), flush=True)
         if sys.stdout.isatty():

@@ -40,8 +40,11 @@ def _words(*words: str) -> dict[str, str]:
 
 ROLE_WORDS = {role.lower(): role for role in ROLES}
 FLUSHES = {"async": "ASYNC_FLUSH", "sync": "SYNC_FLUSH"}
-WITH_NAMESRV, WITHOUT_NAMESRV = "with-namesrv", "without-namesrv"
-"""The values of the hidden option `--supervised`, which `trmq serve --groups` gives to its brokers: whether it runs their name server."""
+
+# The values of the hidden option `--supervised`, which `trmq serve --groups` gives to its brokers: whether it runs their name server.
+WITH_NAMESRV = "with-namesrv"
+WITHOUT_NAMESRV = "without-namesrv"
+
 BIND = Option("--bind ADDRESS", "Address to listen on. Default: loopback only.", "bindAddress")
 METRICS = Option(
     "--metrics-port PORT", "Serve /metrics and the probes /healthz, /readyz and /master here, usually 5557.", "metricsPort", int
@@ -229,7 +232,8 @@ class _Once(Action):
 class _Parser(ArgumentParser):
     def __init__(self, command: str) -> None:
         super().__init__(f"trmq {command}", "%(prog)s [OPTIONS]", formatter_class=RawDescriptionHelpFormatter, allow_abbrev=False)
-        self.description, self.epilog = VERBS[command][1], EXAMPLES.get(command)
+        self.description = VERBS[command][1]
+        self.epilog = EXAMPLES.get(command)
         self._options = SERVERS[command]
         for option in self._options:
             if option.type is bool:

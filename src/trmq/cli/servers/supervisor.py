@@ -34,8 +34,10 @@ from .nodes import PORT_STEP, NodePlan, wanted_ports
 
 logger = logging.getLogger("trmq.cli")
 
-RESTART_S, RESTART_MAX_S = 2.0, 30.0
-"""The pause before a restart. It doubles after each start that fails."""
+# The pause before a restart. It doubles after each start that fails.
+RESTART_S = 2.0
+RESTART_MAX_S = 30.0
+
 STOP_GRACE_S = 15.0
 PORT_TRIES_MAX = 1000
 LOCK = "dev.lock"
@@ -186,7 +188,8 @@ class Supervisor:
 
     async def _run_once(self, member: NodeProcess) -> None:
         """Start the node's process and wait until it ends."""
-        member.came_up, member.boot_lines_heard = False, 0
+        member.came_up = False
+        member.boot_lines_heard = 0
         if not self._stopping:
             member.wanted.clear()
         try:
@@ -230,7 +233,8 @@ class Supervisor:
         else:
             with open_log(member.log) as log:
                 log.write(f"{line}\n".encode())
-        member.boot_lines_heard += BOOTED in line
+        if BOOTED in line:
+            member.boot_lines_heard += 1
         if member.boot_lines_heard == member.node.boot_lines and not member.came_up:
             member.came_up = True
             self._change(member, "up")

@@ -82,12 +82,14 @@ class WorkersSource(ProxySource):
     def __init__(self, cluster: str, host_name: str, unreached: Callable[[], Iterable[str]]) -> None:
         self.is_stopping = False
         self._reports: dict[str, Report] = {}
-        self._request_sums, self._refusal_sums = Counter[str](), Counter[tuple[str, str]]()
+        self._request_sums = Counter[str]()
+        self._refusal_sums = Counter[tuple[str, str]]()
         super().__init__(cluster, host_name, self._problem_of_all, self._request_sums, self._refusal_sums, unreached)
 
     def note(self, worker: str, line: str) -> None:
         with suppress(msgspec.DecodeError):  # the worker has ended in the middle of the line
-            report, before = msgspec.json.decode(line.removeprefix(REPORT), type=Report), self._reports.get(worker, Report())
+            report = msgspec.json.decode(line.removeprefix(REPORT), type=Report)
+            before = self._reports.get(worker, Report())
             self._request_sums.update(Counter(report.requests) - Counter(before.requests))
             self._refusal_sums.update(Counter(dict(report.refusals)) - Counter(dict(before.refusals)))
             self._reports[worker] = report

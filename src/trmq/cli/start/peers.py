@@ -26,8 +26,10 @@ from .mistakes import name_warnings
 
 logger = logging.getLogger("trmq.cli")
 
-AGAIN_S, ASK_S = 5.0, 3.0
-"""The first try waits too, for machines that start together."""
+# The first try waits too, for machines that start together.
+AGAIN_S = 5.0
+ASK_S = 3.0
+
 MASTERS_S = 1.0
 READY = "The cluster is ready: each broker group has a master."
 CLOSED = "start trmq there, or let this machine through its firewall"
@@ -65,7 +67,8 @@ async def check_surroundings(host: Host, config: BrokerConfig, around: Surroundi
 
 
 async def _check_peer(host: Host, client: RemotingClient, name: str, ports: Mapping[int, Port]) -> None:
-    problems, said = dict.fromkeys(sorted(ports), ""), set[str]()
+    problems = dict.fromkeys(sorted(ports), "")
+    said = set[str]()
 
     async def check(port: int) -> None:
         if problem := await _problem(host, client, (name, port), ports[port]):

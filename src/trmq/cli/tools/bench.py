@@ -138,7 +138,8 @@ def bench(
     if properties < 0:
         raise ConfigError("--properties must not be negative")
     name = topic or f"bench_{scenario}"
-    run, load = Measurements(), Load(name, b"x" * size, properties, CHINESE_TAGS if chinese else TAGS)
+    run = Measurements()
+    load = Load(name, b"x" * size, properties, CHINESE_TAGS if chinese else TAGS)
 
     async def work(mq: Client) -> int:
         await ensure(mq, name)
@@ -197,7 +198,8 @@ async def drive(one: Any, concurrency: int, rate: float | None, warm: float, sec
         while True:
             begin = now()
             if rate is not None:
-                begin, number = start + number / rate, number + 1
+                begin = start + number / rate
+                number += 1
                 await trio.sleep_until(begin)
             try:
                 await one(begin)
@@ -208,7 +210,8 @@ async def drive(one: Any, concurrency: int, rate: float | None, warm: float, sec
         for _ in range(concurrency):
             nursery.start_soon(worker)
         await trio.sleep(warm)
-        run.measuring, begin = True, now()
+        begin = now()
+        run.measuring = True
         await trio.sleep(seconds)
         with trio.move_on_after(FIRST_RESULT_S):
             await run.has_result.wait()

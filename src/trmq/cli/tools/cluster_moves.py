@@ -98,7 +98,8 @@ class Progress:
     """A bar on a terminal, and a line now and then in a log."""
 
     def __init__(self, show: Callable[[str], None]) -> None:
-        self._show, self._logged_at = show, -LOGGED_S
+        self._show = show
+        self._logged_at = -LOGGED_S
 
     def say(self, text: str) -> None:
         self._show("")

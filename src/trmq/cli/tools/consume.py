@@ -131,7 +131,8 @@ async def inherit_offsets(mq: Client, group: str, topic: str) -> None:
     """Give a default group without offsets those of `FORMER_GROUP`, so that no message is skipped or comes again.
 
     Consuming needs neither these rights nor every broker, so a failure is only reported."""
-    admin, former = mq.admin, None
+    admin = mq.admin
+    former = None
     try:
         with suppress(RemoteRefused):  # the usual answer to a user with rights on its own group
             former = await admin.group(FORMER_GROUP)

@@ -45,7 +45,8 @@ def _each(group: str, which: Which | None, namesrv: str | None, visit: Visit) ->
     since_ms, until_ms = (LONG_MAX if ms < 0 else ms for ms in map(moment_ms, (chosen.since, chosen.until)))
 
     async def work(mq: Client) -> int:
-        missing, found = set(chosen.id), False
+        missing = set(chosen.id)
+        found = False
         letters = mq.admin.dead_letters_of(group, ids=chosen.id, topic=chosen.topic, since_ms=since_ms, until_ms=until_ms)
         try:
             async for letter in letters:

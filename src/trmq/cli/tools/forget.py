@@ -18,7 +18,8 @@ from trmq.real_host import RealDisk
 
 from .resync import ResyncPlan, carry_out, lock_store
 
-ROLE, ROLE_KEYS = "role", ("brokerRole", "brokerId")
+ROLE = "role"
+ROLE_KEYS = ("brokerRole", "brokerId")
 REBUILT = "the next start builds it again from the log"
 EFFECTS = {
     ROLE: "the role from `trmq ha promote` or `demote` ends, and the configuration decides",

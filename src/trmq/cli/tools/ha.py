@@ -205,10 +205,12 @@ def epochs_ha(broker: str, /, *, namesrv: NameServer = None, output: Format = Ou
     """
 
     async def work(mq: Client) -> int:
-        found, code = [], 0
+        found = []
+        code = 0
         for info in await members_of(mq, broker, with_standbys=True):
             try:
-                log, where = await mq.admin.elections.epochs(info.address), {"id": info.broker_id, "address": info.address}
+                log = await mq.admin.elections.epochs(info.address)
+                where = {"id": info.broker_id, "address": info.address}
             except (ConnectionLost, RequestTimeout) as error:
                 code = explain(error)
                 continue
@@ -262,7 +264,9 @@ def show_groups(groups: Sequence[Mapping[str, Any]]) -> None:
 
 def rows(groups: Sequence[Mapping[str, Any]], now: int) -> tuple[list[dict[str, Any]], list[dict[str, Any]], list[dict[str, Any]]]:
     """The three tables: members, slaves as masters see them, links as slaves see them."""
-    members, slaves, links = [], [], []
+    members = []
+    slaves = []
+    links = []
     epochs = any("epoch" in member for group in groups for member in group["members"])
     for group in groups:
         for member in group["members"]:

@@ -126,7 +126,8 @@ async def switch_groups(mq: Client, plans: Mapping[str, SwitchPlan]) -> int:
 
 
 def describe(plan: SwitchPlan) -> list[str]:
-    old, new = ", ".join(plan.survey.voters), ", ".join(plan.voters)
+    old = ", ".join(plan.survey.voters)
+    new = ", ".join(plan.voters)
     if plan.asks_master:
         return [f"switch from {old} to {new}"]
     if plan.forcing is None:

@@ -114,18 +114,21 @@ class LineCutter:
     """Cuts input into lines. Input that begins with a byte order mark is text, and becomes UTF-8. Other bytes stay as they are."""
 
     def __init__(self) -> None:
-        self._rest, self._began = b"", False
+        self._rest = b""
+        self._began = False
         self._decoder: codecs.IncrementalDecoder | None = None
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         """The lines that are complete. Empty `data` ends the input."""
         ends = not data
         if not self._began:
-            data, self._rest = self._rest + data, b""
+            data = self._rest + data
+            self._rest = b""
             if not ends and any(len(data) < len(mark) and mark.startswith(data) for mark in MARKS):
                 self._rest = data
                 return
-            self._began, mark = True, next((mark for mark in MARKS if data.startswith(mark)), b"")
+            mark = next((mark for mark in MARKS if data.startswith(mark)), b"")
+            self._began = True
             self._decoder = codecs.getincrementaldecoder(MARKS[mark])() if MARKS.get(mark) else None
             data = data[len(mark) :]
         *whole, self._rest = (self._rest + self._in_utf8(data, ends)).split(b"\n")

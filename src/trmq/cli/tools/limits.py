@@ -13,7 +13,7 @@ from trmq.cli.base.options import NameServer
 from trmq.cli.base.retention_time import SECONDS
 from trmq.cli.base.session import with_client
 from trmq.client import Client
-from trmq.common.plain_text import inert
+from trmq.common.plain_text import count_of, inert
 from trmq.errors import ConfigError, TrmqError
 from trmq.survey.changes import topic_settings
 from trmq.wire.limits import RATES
@@ -39,7 +39,7 @@ def _say_rate(who: str, verb: str, rate: int | None, brokers: Sequence[str]) -> 
         print(f"{inert(who)} has no rate limit")
         return
     total = f" at each of {len(brokers)} broker groups, so up to {rate * len(brokers):,} in all" if len(brokers) > 1 else ""
-    print(f"{inert(who)} {verb} at most {rate:,} message{'s' * (rate != 1)} a second{total}")
+    print(f"{inert(who)} {verb} at most {count_of(rate, 'message')} a second{total}")
 
 
 async def send_limit_for_people(mq: Client, topic: str) -> dict[str, str]:

@@ -153,7 +153,8 @@ def _show_waiting(ask: Callable[[Client], Awaitable[dict[str, Any]]], what: str,
         found = await ask(mq)
         if found["rows"] or output is not Output.table:
             show([readable(row) for row in found["rows"]] if output is Output.table else found["rows"], output)
-        total = [] if found["total"] is None else [f"{what}: {'at least ' * bool(found['unknown'])}{found['total']:,}"]
+        at_least = "at least " if found["unknown"] else ""
+        total = [] if found["total"] is None else [f"{what}: {at_least}{found['total']:,}"]
         _tell(total + found["unknown"])
         return EXIT_FAILED if found["unknown"] else 0
 
@@ -184,7 +185,8 @@ def query_message(
     waiting
         With `-o json`, also give the pending timers and open transactions. A table always has them.
     """
-    begin, end = moment_ms(since), moment_ms(until)
+    begin = moment_ms(since)
+    end = moment_ms(until)
     bodies = Bodies()
 
     async def work(mq: Client) -> int:

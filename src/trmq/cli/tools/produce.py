@@ -72,7 +72,8 @@ def produce(
     quiet
         Print nothing per message.
     """
-    sent, given = LineTracker(), Line("", tag, key, delay=delay, deliver_at=deliver_at)
+    sent = LineTracker()
+    given = Line("", tag, key, delay=delay, deliver_at=deliver_at)
 
     async def work(mq: Client) -> int | None:
         logging.getLogger("trmq.client").addFilter(_not_of_outbox)
@@ -107,7 +108,10 @@ class LineSender:
     A round has the lines that are waiting, and at most one for each sharding key. So no line overtakes a failed one with its key."""
 
     def __init__(self, producer: Producer, sent: LineTracker, output: Output | None, jsonl: bool = False) -> None:
-        self._producer, self._sent, self._output, self._jsonl = producer, sent, output, jsonl
+        self._producer = producer
+        self._sent = sent
+        self._output = output
+        self._jsonl = jsonl
         self._avoid_until: dict[str, float] = {}
         self._last: MessageQueue | None = None
         """The queue of the latest line without a sharding key. The producer chooses the first, and the others follow in turn."""
@@ -138,7 +142,8 @@ class LineSender:
         ready: deque[Numbered] = deque()
         while self._sent.problem is None and (ready or await _take(waiting, ready)):
             queues = await self._queues(ready[0][1].topic)
-            keys, begun = set[str | None](), list[tuple[int, Message, MessageQueue | None, PendingSend]]()
+            keys = set[str | None]()
+            begun = list[tuple[int, Message, MessageQueue | None, PendingSend]]()
             turn = count(queues.index(self._last) + 1 if self._last in queues else 0)
             while ready and (queues or not begun) and ((key := ready[0][1].sharding_key) is None or key not in keys):
                 number, message = ready.popleft()

@@ -115,7 +115,7 @@ def plan_resync(folder: Path, commit_log: str, now: datetime) -> ResyncPlan:
         moves.append(commit_log)
     size = sum(on_disk(folder / move) for move in moves)
     free = shutil.disk_usage(folder / commit_log if commit_log in moves else folder).free
-    return ResyncPlan(folder, aside, tuple(moves), size, free, read_role(folder))
+    return ResyncPlan(store=folder, aside=aside, moves=tuple(moves), size=size, free=free, role=read_role(folder))
 
 
 def on_disk(path: Path) -> int:

@@ -14,6 +14,7 @@ from trmq.cli.base.options import Format
 from trmq.cli.base.output import Output, show, show_one
 from trmq.cli.base.progress import progress_line, share
 from trmq.cli.base.store_folder import must_be_store
+from trmq.common.plain_text import count_of
 from trmq.errors import ConfigError
 from trmq.log.check.check import check_store as verify
 from trmq.log.check.report import CheckReport, Finding
@@ -98,7 +99,7 @@ def show_report(folder: Path, report: CheckReport) -> None:
     for kind, more in report.hidden.items():
         print(f"and {more} more of kind {kind}")
     errors = report.facts.get("errors", 0)
-    print("\nThe store is fine." if report.ok else f"\nThe store is DAMAGED: {errors} error{'s' * (errors != 1)}.")
+    print("\nThe store is fine." if report.ok else f"\nThe store is DAMAGED: {count_of(errors, 'error')}.")
 
 
 def row(finding: Finding) -> dict[str, Any]:

@@ -95,7 +95,8 @@ def _identity(message: Received) -> tuple[str, str, int, int]:
 
 def messages_of(path: Path) -> Iterator[Received]:
     """The records of the file in order, without the padding at the end of a segment. Raises `CorruptRecord`."""
-    file, reader = RealDisk(path.parent).open_read(path.name), TailReader()
+    file = RealDisk(path.parent).open_read(path.name)
+    reader = TailReader()
     try:
         for at in range(0, file.size, PIECE_BYTES):
             for record, _ in reader.feed(bytes(file.read_at(at, PIECE_BYTES))):

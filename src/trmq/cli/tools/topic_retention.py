@@ -48,12 +48,14 @@ async def refuse_to_hide(mq: Client, topic: str, wanted: Mapping[str, str], addr
     """Raises `ConfigError` if the new rule is stricter at one of these masters, and the topic has messages that are too old for it."""
     stricter = []
     for address, known in (await _attributes(mq, topic, addresses)).items():
-        new, brokers_hours = RetentionRule.of({**known, **wanted}), await reserved_hours(mq, address)
+        new = RetentionRule.of({**known, **wanted})
+        brokers_hours = await reserved_hours(mq, address)
         if new.is_stricter(RetentionRule.of(known), brokers_hours):
             stricter.append((new.hours_or(brokers_hours), new))
     if not stricter:
         return
-    instance, (hours, new) = mq.admin._instance, min(stricter, key=lambda one: one[0])
+    instance = mq.admin._instance
+    hours, new = min(stricter, key=lambda one: one[0])
     if messages := await count_before(instance, await mq.admin.topic_stats(topic), instance.host.wall_ms() - round(hours * HOUR_MS)):
         once = ", once they are read" if new.groups else ""
         effect = f"lets the broker delete them{once}" if new.hours is None else f"hides them for ever{once}, and frees no disk"

@@ -197,7 +197,8 @@ def apply_user(
     from trmq.cli.definitions.user_file import read_passwords, read_users
     from trmq.cli.definitions.user_plan import Step, plan, run_steps, users_of
 
-    wanted, secrets = read_users(file), read_passwords(passwords) if passwords else {}
+    wanted = read_users(file)
+    secrets = read_passwords(passwords) if passwords else {}
 
     async def work(mq: Client) -> None:
         steps: list[Step] = []

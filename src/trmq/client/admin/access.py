@@ -92,7 +92,9 @@ class Access:
     """
 
     def __init__(self, instance: Instance, brokers: Callable[[], Awaitable[Sequence[BrokerInfo]]], *, one_group: bool = False) -> None:
-        self._instance, self._all_brokers, self._one_group = instance, brokers, one_group
+        self._instance = instance
+        self._all_brokers = brokers
+        self._one_group = one_group
         self._groups = BrokerGroups(instance)
 
     async def create_user(self, name: str, password: str, *, is_super: bool = False, cluster: str | None = None) -> None:
@@ -176,7 +178,14 @@ class Access:
         """The policy entries of one user or of all, at all masters."""
         found = await self._read(cluster, RequestCode.AUTH_LIST_ACL, {"subjectFilter": SUBJECT_PREFIX + (user or "")}, list[AclInfo])
         entries = {
-            Permission(name, one.resource or "", tuple(one.actions), one.decision == "Allow", tuple(one.source_ips), kind == "Default")
+            Permission(
+                user=name,
+                resource=one.resource or "",
+                actions=tuple(one.actions),
+                allows=one.decision == "Allow",
+                source_ips=tuple(one.source_ips),
+                is_default=kind == "Default",
+            )
             for name, policies in (((acl.subject or "").removeprefix(SUBJECT_PREFIX), acl.policies) for acl in found)
             for kind, one in ((policy.policy_type, one) for policy in policies for one in policy.entries)
             if user in (None, name)
@@ -282,7 +291,8 @@ def _require_masters(groups: Mapping[str, GroupAddresses], outcome: str = "") ->
 
 
 def _user(info: UserInfo) -> User:
-    is_super, enabled = info.user_type == "Super", info.user_status != "disable"
+    is_super = info.user_type == "Super"
+    enabled = info.user_status != "disable"
     return User(info.username or "", is_super, enabled, info.trmq_send_rate or 0, bool(info.trmq_old_password))
 
 

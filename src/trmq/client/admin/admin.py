@@ -302,7 +302,9 @@ class Admin:
         only_declares = partial(self._topic_has, topic, wanted if has_settings or not keeps_queues else {})
         given: dict[str, Any] = {name: value for name, value in wanted.items() if value is not None}
         changes = {f"+{name}": value for name, value in (attributes or {}).items()}
-        perms, new_at = [], dict[str, str]()  # a master that lacked the topic -> itself or its successor
+        # a master that lacked the topic -> itself or its successor
+        perms = []
+        new_at = dict[str, str]()
         masters = [broker] if broker else await self._masters_to_set(cluster, f"topic {topic}", only_declares)
         if any(name != "message.type" or value in TYPES_OF_5 for name, value in (attributes or {}).items()):
             await self._instance.feature(Abilities).require(Need.SETTINGS, masters)
@@ -652,7 +654,8 @@ class Admin:
         """
         route = _ordinary(await self._route_to_change(topic))
         await self._every_master(route=route)
-        stored, offsets = BrokerOffsets(self._instance, source_group), {}
+        stored = BrokerOffsets(self._instance, source_group)
+        offsets = {}
         for stats in await self.topic_stats(topic):
             if stats.queue in route.subscribe and (offset := await stored.read(stats.queue)) is not None:
                 offsets[stats.queue] = min(max(offset, stats.min_offset), stats.max_offset)
@@ -743,7 +746,8 @@ class Admin:
     async def _search(self, offset_message_id: str, brokers: Collection[BrokerInfo]) -> Received | None:
         """The message with exactly this id. The broker at the id's address is asked first, and then all others."""
         (ip, port), phy_offset = stored = decode_message_id(offset_message_id)
-        names, found = {info.address: info.broker_name for info in brokers}, list[Received]()
+        names = {info.address: info.broker_name for info in brokers}
+        found = list[Received]()
 
         async def ask(address: str) -> None:
             message = await self._message_at(address, names[address], phy_offset)
@@ -778,7 +782,8 @@ class Admin:
         1
         """
         (ip, port), _ = decode_message_id(offset_message_id)
-        brokers, stored_at = await self.cluster(), f"{ip}:{port}"
+        brokers = await self.cluster()
+        stored_at = f"{ip}:{port}"
         group = {info.broker_name for info in brokers if info.address == stored_at}
         if (found := await self._search(offset_message_id, brokers)) is not None:
             group = {found.queue.broker_name}
@@ -892,5 +897,6 @@ def _ordinary(route: TopicRoute) -> TopicRoute:
 
 
 def _progress(queue: MessageQueue, stats: Mapping[str, Any]) -> QueueProgress:
-    pulled, last_ms = int(stats.get("pullOffset") or 0), int(stats.get("lastTimestamp") or 0)
+    pulled = int(stats.get("pullOffset") or 0)
+    last_ms = int(stats.get("lastTimestamp") or 0)
     return QueueProgress(queue, int(stats["brokerOffset"]), int(stats["consumerOffset"]), pulled, last_ms)

@@ -51,14 +51,19 @@ class ApacheFate:
     """One inquiry. `key` is the message's UNIQ_KEY."""
 
     def __init__(self, groups: BrokerGroups, name: str, route: TopicRoute, key: str | None) -> None:
-        self._groups, self._name, self._brokers, self._key = groups, name, {name: route.brokers[name]}, key
-        self._topic, self._is_static = route.topic, bool(route.leaders)
+        self._groups = groups
+        self._name = name
+        self._brokers = {name: route.brokers[name]}
+        self._key = key
+        self._topic = route.topic
+        self._is_static = bool(route.leaders)
         self._fate = MessageFate()
         self._levels_ms: tuple[int, ...] = ()
 
     async def run(self, place: tuple[MessageQueue, int] | None, message: Received | None) -> MessageFate:
         """The arguments are those of `Inquiries.fate`."""
-        fate, topic = self._fate, self._topic
+        fate = self._fate
+        topic = self._topic
         known = await self._json(RequestCode.QUERY_TOPIC_CONSUME_BY_WHO, {"topic": topic})
         fate.groups = sorted(name for name in known.get("groupList") or () if not is_system_group(name))
         if place is None or place[0].broker_name != self._name or place[0].topic != topic:
@@ -67,7 +72,8 @@ class ApacheFate:
         first = 0
         if place is not None:
             first = await self._first(place[0])
-            fate.ahead, fate.expired = max(0, place[1] - first), place[1] < first
+            fate.ahead = max(0, place[1] - first)
+            fate.expired = place[1] < first
         shared = await self._copies(topic, lambda one: DEAD_LETTER_ID in one.properties)
         for system_topic in SCHEDULE_TOPIC, TIMER_TOPIC:
             shared += await self._copies(system_topic, lambda one: one.properties.get(REAL_TOPIC, "").startswith(RETRY_PREFIX))
@@ -169,13 +175,18 @@ class ApacheFate:
         one.pops = members.get("consumeType") == "CONSUME_POP" or is_of_grpc(group, members)
         one.filter = None if subscription is None else subscription.get("subString") or "*"
         if message is not None:
-            one.stored_ms, one.log_offset, one.retries = message.store_ms, message.phy_offset, message.reconsume_times
+            one.stored_ms = message.store_ms
+            one.log_offset = message.phy_offset
+            one.retries = message.reconsume_times
             one.resent = DEAD_LETTER_ID in message.properties
             if queue.topic in WAITING_TOPICS:
-                one.state, one.at_ms = "retry", await self._due_ms(message)
+                one.at_ms = await self._due_ms(message)
+                one.state = "retry"
                 return one
             if queue.topic == DLQ_PREFIX + group != self._topic:
-                one.state, one.at_ms, one.reason = "dead", message.store_ms, message.properties.get(DEAD_LETTER_REASON)
+                one.state = "dead"
+                one.at_ms = message.store_ms
+                one.reason = message.properties.get(DEAD_LETTER_REASON)
                 return one
             if queue.topic == self._topic and subscription is not None and _rejects(subscription, message):
                 one.state = "filtered"
@@ -186,7 +197,8 @@ class ApacheFate:
         pulled = int(own.get("pullOffset") or 0) if one.online else 0
         one.state, one.behind = by_offsets(offset, first, own.get("consumerOffset"), pulled)
         if one.pops and one.state in ("passed", "in_work"):  # Apache's offset passes a message when it is popped
-            one.state, one.doubt = "unknown", "apache_pop"
+            one.state = "unknown"
+            one.doubt = "apache_pop"
         return one
 
 

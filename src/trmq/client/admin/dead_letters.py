@@ -227,7 +227,8 @@ class DeadLetters:
             return first if first > offset else end  # retention, or the topic's deletion
         if not letters and page_end > offset + 1:  # the damage may be in the next record
             return await self._read(queue, offset, offset + 1, end)
-        following, intact = letters[-1].offset + 1 if letters else page_end, {letter.offset for letter in letters}
+        following = letters[-1].offset + 1 if letters else page_end
+        intact = {letter.offset for letter in letters}
         self._damaged += [(queue, one) for one in range(offset, following) if one not in intact]
         self._page.extend(filter(self._selection.takes, letters))
         return following
@@ -398,5 +399,8 @@ def _copy(letter: DeadLetter, origin: str, topic: str, again_key: str | None, *,
     encoded = encode_properties(properties)
     if len(encoded) > names.PROPERTIES_BYTES_MAX - BROKER_ADDS:
         raise MessageIllegal(f"its properties have {len(encoded)} bytes, too many for a copy: export it, and send it with fewer")
-    key, lite = letter.lite_topic or letter.sharding_key, bool(letter.lite_topic)
-    return Message(topic, letter.body, letter.message_id, encoded.decode(), key, letter.flag, lite=lite)
+    key = letter.lite_topic or letter.sharding_key
+    lite = bool(letter.lite_topic)
+    return Message(
+        topic, letter.body, unique_key=letter.message_id, properties=encoded.decode(), sharding_key=key, flag=letter.flag, lite=lite
+    )

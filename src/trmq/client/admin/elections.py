@@ -60,7 +60,8 @@ class Elections:
     """`config_of` reads the configuration of the broker at an address."""
 
     def __init__(self, instance: Instance, config_of: Callable[[str], Awaitable[dict[str, str]]]) -> None:
-        self._instance, self._config_of = instance, config_of
+        self._instance = instance
+        self._config_of = config_of
 
     async def epochs(self, address: str) -> EpochEntryCache:
         """The epochs of a broker's log.
@@ -122,8 +123,11 @@ class Elections:
         config = await self._slave(slave)
         if not controller_addresses(config):
             raise ConfigError(f"the broker at {slave} has no controller: in a voting group, the master can hand over (trmq ha transfer)")
-        group, broker_id = (config["brokerClusterName"], config["brokerName"]), int(config["brokerId"])
-        await self._at_controller(controller_addresses(config), lambda controller: controller.designate(*group, broker_id))
+        broker_id = int(config["brokerId"])
+        await self._at_controller(
+            controller_addresses(config),
+            lambda controller: controller.designate(config["brokerClusterName"], config["brokerName"], broker_id),
+        )
         await self._confirm_choice(slave, config)
 
     async def change_voters(self, master: str, peers: str) -> None:
@@ -162,7 +166,8 @@ class Elections:
 
         if not (addresses := [address for _, address in peer_entries(peers) if address]):
             raise ConfigError(f"{peers!r} is not a list of nodes: write it as n0-host:port;n1-host:port")
-        code, fields = RequestCode.TRMQ_CHANGE_CONTROLLERS, ChangeControllers(peers)
+        code = RequestCode.TRMQ_CHANGE_CONTROLLERS
+        fields = ChangeControllers(peers)
         await self._at_controller(addresses, lambda controller: controller.ask(code, fields, timeout=CHANGE_S))
 
     async def controller(self, addresses: Sequence[str], groups: Sequence[str]) -> ControllerReport:
@@ -184,7 +189,8 @@ class Elections:
         told |= await self._nodes([address for address in listed if address not in addresses])
         nodes = dict.fromkeys(listed or addresses, "no answer")
         nodes |= {address: "leader" if told[address].is_leader else "follower" for address in nodes if address in told}
-        code, body = RequestCode.CONTROLLER_GET_SYNC_STATE_DATA, json.dumps(list(groups)).encode()
+        code = RequestCode.CONTROLLER_GET_SYNC_STATE_DATA
+        body = json.dumps(list(groups)).encode()
         try:
             answer = await self._at_controller(addresses, lambda controller: controller.ask(code, None, body))
             infos = decode_body(answer.body, BrokerReplicasInfo).replicas_info_table

@@ -36,7 +36,9 @@ class GroupStates:
     """Of one broker group."""
 
     def __init__(self, groups: BrokerGroups, broker: str, addresses: GroupAddresses) -> None:
-        self._groups, self._broker, self._addresses = groups, broker, addresses
+        self._groups = groups
+        self._broker = broker
+        self._addresses = addresses
 
     async def of_all(self) -> list[GroupState] | None:
         """They list only the queues with a lag. None if the broker, or the user's rights, allow only one group at a time."""
@@ -84,8 +86,10 @@ class GroupStates:
     async def _add_progress(self, state: GroupState, fields: Mapping[str, str]) -> None:
         topics: dict[str, TopicState] = {}
         for queue, stats in sorted(((await self._json(RequestCode.GET_CONSUME_STATS, fields)).get("offsetTable") or {}).items()):
-            end, offset = int(stats["brokerOffset"]), int(stats["consumerOffset"])
-            fetched, last_ms = min(end, max(offset, int(stats.get("pullOffset") or 0))), int(stats.get("lastTimestamp") or 0)
+            end = int(stats["brokerOffset"])
+            offset = int(stats["consumerOffset"])
+            fetched = min(end, max(offset, int(stats.get("pullOffset") or 0)))
+            last_ms = int(stats.get("lastTimestamp") or 0)
             topic = topics.setdefault(queue.topic, TopicState(queue.topic, 0))
             topic.queue_count += 1
             age_ms = UNKNOWN if offset < end else 0
@@ -100,7 +104,8 @@ class GroupStates:
         """If the oldest messages have expired, Apache's delay is the time since 1970."""
         answer = await self._json(RequestCode.QUERY_CONSUME_TIME_SPAN, {"group": group, "topic": topic})
         for span in answer.get("consumeTimeSpanSet") or ():
-            place, delay_ms = span["messageQueue"], int(span.get("delayTime") or 0)
+            place = span["messageQueue"]
+            delay_ms = int(span.get("delayTime") or 0)
             queue = lagging.get(place.queue_id if isinstance(place, MessageQueue) else place["queueId"])
             if queue is not None and 0 < delay_ms < int(span.get("minTimeStamp") or 0):
                 queue.age_ms = delay_ms
@@ -110,7 +115,8 @@ class GroupStates:
         members = {str(one["clientId"]): one for one in answer.get("connectionSet") or ()}
         state.members = [MemberState(name, str(one.get("clientAddr")), str(one.get("language"))) for name, one in sorted(members.items())]
         state.member_count = len(members)
-        state.pops, state.broadcasts = answer.get("consumeType") == "CONSUME_POP", answer.get("messageModel") == "BROADCASTING"
+        state.pops = answer.get("consumeType") == "CONSUME_POP"
+        state.broadcasts = answer.get("messageModel") == "BROADCASTING"
 
     async def _add_what_members_tell(self, state: GroupState) -> None:
         async def running_info(client_id: str) -> dict[str, Any]:

@@ -43,14 +43,17 @@ class Inquiries:
         route: Callable[[str], Awaitable[TopicRoute]],
         cluster: Callable[[], Awaitable[Mapping[str, GroupAddresses]]],
     ) -> None:
-        self._groups, self._route, self._cluster = groups, route, cluster
+        self._groups = groups
+        self._route = route
+        self._cluster = cluster
 
     async def fate(
         self, topic: str, key: str | None, place: tuple[MessageQueue, int] | None, message: Received | None
     ) -> Told[MessageFate]:
         """About the message of `topic` with the UNIQ_KEY `key`. `place` is the queue and offset of its record there or in a system topic,
         or None if the brokers have to find it. `message` is that record, unless it has expired. Raises `RouteNotFound`."""
-        route, told = await self._route(topic), Told[MessageFate]()
+        route = await self._route(topic)
+        told = Told[MessageFate]()
         told.gone.extend(await self._groups.gone(route))
         fields = {"topic": topic} | ({"key": key} if key else {})
         others = dict(route.brokers)
@@ -71,7 +74,8 @@ class Inquiries:
 
     async def waiting(self, topic: str, kind: Kind, limit: int) -> Told[WaitingList]:
         """Raises `RouteNotFound`."""
-        route, told = await self._route(topic), Told[WaitingList]()
+        route = await self._route(topic)
+        told = Told[WaitingList]()
         told.gone.extend(await self._groups.gone(route))
         await self._ask(told, route.brokers, RequestCode.TRMQ_GET_WAITING, {"topic": topic, "kind": kind, "limit": str(limit)}, WaitingList)
         return told

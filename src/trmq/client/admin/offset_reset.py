@@ -33,7 +33,8 @@ class OffsetReset:
     async def run(self, masters: list[str]) -> dict[MessageQueue, int]:
         """Returns the new offsets. A broker moves a group that is online; for an offline group, the offsets are stored from here."""
         moved: dict[MessageQueue, int] = {}
-        offsets, queues = BrokerOffsets(self.instance, self.group), list(self.route.subscribe)
+        offsets = BrokerOffsets(self.instance, self.group)
+        queues = list(self.route.subscribe)
         asked = [(address, -1) for address in masters]
         if not self.force:  # brokers that reset offsets themselves do not look at isForce
             queues = [queue for queue in queues if await self._offset_at(queue) < (await offsets.read(queue) or 0)]

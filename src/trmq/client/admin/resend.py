@@ -66,7 +66,8 @@ async def resend(
     """`without` has the ids of the brokers that are gone for good.
 
     Raises a `TrmqError` if a broker fails meanwhile. Nothing is lost then, and the call can be repeated."""
-    report, instance = Report(), admin._instance
+    report = Report()
+    instance = admin._instance
     master = next((one.address for one in await admin.cluster(own_addresses=True) if (one.broker_name, one.broker_id) == (group, 0)), None)
     if not (sources := await _sources(admin, group, without, report)):
         return report
@@ -85,7 +86,8 @@ async def resend(
 
 async def give_up(admin: Admin, group: str, *, without: Collection[str] = (), dry_run: bool = False) -> Report:
     """Let the tails count no longer, and send nothing. The files stay."""
-    report, counts = Report(), Counter[str]()
+    report = Report()
+    counts = Counter[str]()
     sources = await _sources(admin, group, without, report)
     for address, tail in sources:
         counts[address] += tail.messages
@@ -103,7 +105,8 @@ async def _sources(admin: Admin, group: str, without: Collection[str], report: R
     if not addresses:
         raise ConfigError(f"no broker of a group {group} is registered: `trmq ha status` shows the groups")
     states = (await admin.sites.states(group))[group]  # first, because a broker saves its tail before it rejoins
-    sources, silent = list[Source](), list[str]()
+    sources = list[Source]()
+    silent = list[str]()
     for address in sorted(addresses.union(states)):
         try:
             answer = await admin._instance.ask(address, RequestCode.TRMQ_LIST_TAILS)
@@ -117,7 +120,8 @@ async def _sources(admin: Admin, group: str, without: Collection[str], report: R
     if not any(state.generation for state in states.values()):
         report.problems += silent
     elif (missing := _missing(states.values())).difference(without):
-        awaited, ids = ", ".join(sorted(missing.difference(without))), ",".join(sorted(missing))
+        awaited = ", ".join(sorted(missing.difference(without)))
+        ids = ",".join(sorted(missing))
         remedy = f"repeat this when they follow the master, or with `--without {ids}` if their stores are gone for good"
         report.problems.append(f"brokers that have not rejoined may have more ({awaited}): {remedy}")
     return [] if report.problems else sorted(sources, key=lambda source: (source.tail.start, -source.tail.end))
@@ -163,7 +167,8 @@ class _Run:
 
     async def scan(self, source: Source) -> range:
         """Returns the numbers of its intact records."""
-        reader, first = TailReader(), self.lost.taken
+        reader = TailReader()
+        first = self.lost.taken
         self.lost.begin_tail()
         try:
             for position in source.positions:
@@ -180,7 +185,8 @@ class _Run:
 
     async def send(self, source: Source, number: int, wanted: set[int]) -> None:
         """`number` is that of its first record. The reading ends at the last wanted one, and so before any damage."""
-        reader, positions = TailReader(), iter(source.positions)
+        reader = TailReader()
+        positions = iter(source.positions)
         self.tail_start = source.tail.start
         while wanted:
             async for record, message in paced(await self._read(source, reader, next(positions))):
@@ -206,7 +212,8 @@ class _Run:
 
     async def _send_page(self) -> None:
         """One request at a time keeps the order."""
-        report, body = self.report, b"".join(one.record for one in self.page)
+        report = self.report
+        body = b"".join(one.record for one in self.page)
         fields = {"queueCounts": ",".join(str(one.queue_count) for one in self.page), "dryRun": str(self.dry_run).lower()}
         fields["tailStart"] = str(self.tail_start)
         answer = await self.instance.ask(self.master, RequestCode.TRMQ_RESEND_RECORDS, fields, body, timeout=ANSWER_S)

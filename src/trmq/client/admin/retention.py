@@ -18,7 +18,8 @@ PURGE_S = 15.0
 
 async def purge(instance: Instance, topic: str, masters: Mapping[str, str]) -> int:
     """`masters` has the address of each broker group. An error names the groups that were purged before it."""
-    messages, done = 0, list[str]()
+    messages = 0
+    done = list[str]()
     for name, address in sorted(masters.items()):
         try:
             answer = await instance.ask(address, RequestCode.TRMQ_PURGE_TOPIC, {"topic": topic}, timeout=PURGE_S)

@@ -161,7 +161,8 @@ def plan_force(survey: GroupSurvey, voters: list[str]) -> SwitchPlan:
     if survey.is_forced(voters):
         return SwitchPlan(survey, voters)
     listed = sorted(survey.among(voters), key=lambda state: (_position(state), state.complete_until_ms), reverse=True)
-    best, best_of_all = listed[0], max(survey.states.values(), key=_position)
+    best = listed[0]
+    best_of_all = max(survey.states.values(), key=_position)
     if _position(best_of_all) > _position(best):
         raise ConfigError(f"{best_of_all.member} has a better log than each new voter: add it to the list, or stop it to go on without it")
     if (first := next((state for state in listed if not state.blank), None)) is None:

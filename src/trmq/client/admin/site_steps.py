@@ -24,8 +24,10 @@ from trmq.wire.codes import RequestCode, ResponseCode, is_unknown_request
 from .results import BrokerInfo
 from .site_plan import GroupSurvey, SwitchPlan, plan_force, plan_switch
 
-ASK_S, ASK_SILENT_S = 1.5, 0.3
-"""A lost site sends no resets, and the name servers still list it. Only the first round waits long for it."""
+# A lost site sends no resets, and the name servers still list it. Only the first round waits long for it.
+ASK_S = 1.5
+ASK_SILENT_S = 0.3
+
 AGAIN_S = 0.1
 PATIENCE_S = 5.0
 """A refusal counts after this time. Until then, the brokers may notice the loss of their master, or elect one."""
@@ -39,7 +41,9 @@ class SwitchSteps:
     """`brokers` lists the standbys too, and gives each broker's own address."""
 
     def __init__(self, instance: Instance, brokers: Brokers, generations: Generations) -> None:
-        self._instance, self._brokers, self._generations = instance, brokers, generations
+        self._instance = instance
+        self._brokers = brokers
+        self._generations = generations
 
     async def survey(self, group: str | None) -> dict[str, GroupSurvey]:
         """Of one group, or of all, also of those that are down. Raises `ConfigError` for an unknown group."""
@@ -82,10 +86,12 @@ class SwitchSteps:
 
     async def carry_out(self, plan: SwitchPlan, tell: Callable[[str], None] = lambda progress: None) -> None:
         """Returns when the routes have a master of the new voters. Raises `RemoteRefused`, `ConfigError`, `RequestTimeout`."""
-        survey, voters = await self._begin(plan), plan.voters
+        survey = await self._begin(plan)
+        voters = plan.voters
         log_end = max(state.log_end for state in plan.survey.states.values())
         seen: set[tuple[str, int]] = set()
-        told, deadline = "", math.inf
+        told = ""
+        deadline = math.inf
         while not survey.is_served_by(voters):
             if (master := survey.master) is not None and (other := master.goal or master.voters) != voters:
                 raise ConfigError(f"another switch has chosen {', '.join(other)}: agree on one list, and repeat this")
@@ -104,7 +110,8 @@ class SwitchSteps:
 
     async def _begin(self, plan: SwitchPlan) -> GroupSurvey:
         """Repeat the request until the brokers have the list. Returns a survey from after that."""
-        survey, refused_since = plan.survey, math.inf
+        survey = plan.survey
+        refused_since = math.inf
         if not plan.asks_master and plan.forcing is None:
             return survey
         with trio.move_on_after(STALL_S):

@@ -50,7 +50,8 @@ class BrokerTables:
     """Of the broker at `address`. Each method raises `RemoteRefused`, `ConnectionLost` or `RequestTimeout`."""
 
     def __init__(self, instance: Instance, address: str) -> None:
-        self._instance, self.address = instance, address
+        self._instance = instance
+        self.address = address
 
     async def _ask(self, code: int, fields: Mapping[str, str] | None = None, body: bytes = b"") -> bytes:
         return (await self._instance.ask(self.address, code, fields, body, timeout=TABLE_S)).body
@@ -115,8 +116,15 @@ class BrokerTables:
 
 def topic_fields(config: TopicConfig, changes: Mapping[str, str]) -> dict[str, str]:
     """The header that creates or changes a topic. `changes` has the form that `attribute_changes` returns."""
-    queues = config.read_queue_nums, config.write_queue_nums
-    header = CreateTopic(config.topic_name, AUTO_CREATE_TOPIC, *queues, config.perm, config.topic_filter_type, bool(config.order))
+    header = CreateTopic(
+        topic=config.topic_name,
+        default_topic=AUTO_CREATE_TOPIC,
+        read_queue_nums=config.read_queue_nums,
+        write_queue_nums=config.write_queue_nums,
+        perm=config.perm,
+        topic_filter_type=config.topic_filter_type,
+        order=bool(config.order),
+    )
     header.topic_sys_flag = config.topic_sys_flag
     if changes:
         header.attributes = ",".join(name if name[0] == "-" else f"{name}={value}" for name, value in changes.items())

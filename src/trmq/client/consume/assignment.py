@@ -101,7 +101,8 @@ class Assignment:
             stale_to = before.stale_to
             offset = min(offset, before.commit_offset) if offset <= stale_to else offset
         cache: ProcessQueue[Delivery] = ProcessQueue(queue, offset, self._options.limits, orderly=self._options.orderly)
-        cache.lease, cache.stale_to = lease, stale_to
+        cache.lease = lease
+        cache.stale_to = stale_to
         cache.trail = self._offsets.trail(queue)
         cache.newest_ms = self._instance.host.wall_ms()
         cache.known_by = self._connection(queue)
@@ -350,7 +351,8 @@ class Assignment:
     def lock_lost(self, cache: ProcessQueue[Delivery], nursery: trio.Nursery) -> None:
         """Another member may have gone on with the queue."""
         if not cache.dropped:
-            name, now = cache.queue.broker_name, trio.current_time()
+            name = cache.queue.broker_name
+            now = trio.current_time()
             level = logging.WARNING if now >= self._quiet_until.get(name, now) else logging.DEBUG
             self._quiet_until[name] = now + LOCKS_LOST_TOGETHER
             text = "group %s: the lock of %s was lost, perhaps with others of that broker; such queues are taken again later"
@@ -386,7 +388,8 @@ class Assignment:
     async def _commit_late(self, cache: ProcessQueue[Delivery]) -> bool:
         """Commit the finished messages of a queue whose lock was lost. False: try again, because its master is away or another member
         has the lock."""
-        queue, name = cache.queue, self._instance.home(cache.queue)
+        queue = cache.queue
+        name = self._instance.home(cache.queue)
 
         def is_due() -> bool:
             has_progress = cache.last_finished is not None and cache.last_finished.offset >= cache.confirmed

@@ -70,7 +70,8 @@ class Consumer(Controls, Generic[V]):
         self.options = options
         self.group = options.group
         self.pull_batch = options.pull_batch
-        self.raise_errors, self.opened_in = options.raise_errors, pytest_phase()
+        self.raise_errors = options.raise_errors
+        self.opened_in = pytest_phase()
         self.commits_with_pull = not options.broadcasting and not options.orderly  # see `Assignment.commit`
         self.started_ms = instance.host.wall_ms()
         self.client_stops = False
@@ -84,7 +85,8 @@ class Consumer(Controls, Generic[V]):
         self.stall_warnings = StallWarnings(options.group)
         self.assignment = Assignment(instance, options, offsets, self)
         self.ready = ReadyQueues(self.assignment.may_use)
-        size, seconds = options.duplicate_window, options.duplicate_window_s
+        size = options.duplicate_window
+        seconds = options.duplicate_window_s
         self.dedup = DedupWindow(KeyWindow(size, seconds), self._finish, self._offer_again) if size else None
         self.take_nowait = self.ready.take_nowait if self.dedup is None else partial(self.dedup.take, self.ready)
         if options.decode is not None:
@@ -342,7 +344,8 @@ class Consumer(Controls, Generic[V]):
 
     def _refuse(self, message: Delivery, reason: str) -> None:
         """The application never sees this message. It stays unfinished until its dead letter is stored."""
-        message.failure, message.state = reason, DECIDED
+        message.failure = reason
+        message.state = DECIDED
         self.nacked_count += 1
         if self.dedup is not None:
             self.dedup.not_acked(message)

@@ -81,7 +81,8 @@ def reset_table(command: Command) -> dict[MessageQueue, int]:
 
 def _running_info(consumer: Consumer, command: Command) -> bytes:
     """ConsumerRunningInfo, as `mqadmin consumerStatus` prints it. The rates that Java measures are given as 0.0."""
-    now, wall_ms = trio.current_time(), consumer.instance.host.wall_ms()
+    now = trio.current_time()
+    wall_ms = consumer.instance.host.wall_ms()
     rates = dict.fromkeys(("consumeFailedTPS", "consumeOKTPS", "consumeRT", "pullRT", "pullTPS"), 0.0)
     info = {
         "mqPopTable": {},
@@ -164,11 +165,16 @@ def _consume_directly(consumer: Consumer, command: Command) -> Answer:
 
 async def _hand_out(consumer: Consumer, command: Command, message: Delivery) -> bytes:
     """Give the message to the application, and report its decision."""
-    started, owner, remark = trio.current_time(), _DirectOwner(), None
+    started = trio.current_time()
+    owner = _DirectOwner()
+    remark = None
     cache: ProcessQueue[Delivery] = ProcessQueue(message.queue, message.offset, CacheLimits())
     cache.lease = FOR_EVER
     cache.add([message], message.offset + 1)
-    message.cache, message.owner, message.served_by, message.state = cache, owner, "", OPEN
+    message.cache = cache
+    message.owner = owner
+    message.served_by = ""
+    message.state = OPEN
     consumer.ready.offer_first(cache)
     with trio.move_on_after(DIRECT_TIMEOUT):
         await owner.decided.wait()

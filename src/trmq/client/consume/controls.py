@@ -44,7 +44,8 @@ class Pauses:
         if queues:
             self._named |= dict.fromkeys(queues, paused)
         else:
-            self._others, self._named = paused, {}
+            self._others = paused
+            self._named = {}
 
     def __contains__(self, queue: MessageQueue) -> bool:
         return self._named.get(queue, self._others)
@@ -214,7 +215,8 @@ class Controls:
                 queue = cache.queue
                 if queue not in stored:
                     cache.stale_to = max(cache.stale_to, cache.commit_offset)  # the master may have stored it all the same
-                    cache.sought, cache.committed = None, -1
+                    cache.sought = None
+                    cache.committed = -1
                 if self.assignment.caches.get(queue) is cache and not cache.dropped:
                     kept = self._replace(cache, targets[queue], begun[queue]) if queue in stored else cache
                     if not self.ready.stopped:  # a stopped consumer still commits
@@ -237,7 +239,9 @@ class Controls:
         kept = {each for each in (*_in_work(old), *was_in_work) if each < offset}
         begun = [message for message in old.unfinished() if message.offset in kept]
         new = self.assignment.add(old.queue, offset, old.lease)
-        new.known_by, new.busy, new.trail = old.known_by, old.busy, Trail()
+        new.known_by = old.known_by
+        new.busy = old.busy
+        new.trail = Trail()
         new.stale_to = max(old.stale_to, old.commit_offset)
         new.inherit(begun)
         new.confirmed = new.commit_offset

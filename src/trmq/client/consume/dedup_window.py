@@ -76,7 +76,8 @@ class DedupWindow:
         elif digest in self._waiting:
             self._waiting[digest].append(message)
         else:
-            self._delivered[message], self._waiting[digest] = digest, []
+            self._delivered[message] = digest
+            self._waiting[digest] = []
             return True
         return False
 
@@ -109,7 +110,8 @@ class DedupWindow:
 
     def _tell_time(self) -> None:
         """The entries of each sixteenth of the window's time share one stamp, which is set at the end of that period."""
-        now, period = trio.current_time(), self._window.seconds / 16
+        now = trio.current_time()
+        period = self._window.seconds / 16
         if now >= self._stamped + period:
             self._window.stamp(self._stamped + period)
             self._stamped = now

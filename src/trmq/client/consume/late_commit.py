@@ -20,7 +20,8 @@ async def offset_to_commit(instance: Instance, group: str, offsets: Offsets, cac
 
     None if that offset must not be committed, because the group's offset has moved or the broker's log has changed.
     """
-    queue, last = cache.queue, cache.last_finished
+    queue = cache.queue
+    last = cache.last_finished
     if last is None:
         return None
     stored = await offsets.read(queue)

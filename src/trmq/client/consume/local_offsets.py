@@ -217,7 +217,8 @@ class LocalOffsets:
         self._began = least(progress.began for progress in recent)
         self._trails = oldest_trails(self._table, recent)
         self._noted = least(progress.noted for progress in recent)
-        self._began_ms, self._since_ms = self._host.wall_ms(), last_seen(found).since_ms
+        self._began_ms = self._host.wall_ms()
+        self._since_ms = last_seen(found).since_ms
         self._write(self._number, self._progress())
         for number in free[1:]:
             if number not in gone:

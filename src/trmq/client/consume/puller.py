@@ -107,12 +107,14 @@ class Puller:
                 await trio.sleep(ERROR_DELAY)
 
     async def _pull(self, choice: BrokerChoice) -> None:
-        cache, source = self._cache, self._source
+        cache = self._cache
+        source = self._source
         at_master = choice.broker_id == MASTER
         if at_master and not (self._consumer.assignment.is_ours(cache) or await self._consumer.assignment.check_stored_offset(cache)):
             return
         commit = cache.commit_offset if self._commits and at_master else 0  # only masters take offsets with a pull
-        position, subscription = cache.pull_offset, self._subscription
+        position = cache.pull_offset
+        subscription = self._subscription
         count = 1 if position == self._damaged_at else self._consumer.pull_batch
         fields = pull_fields(self._consumer.group, cache.queue, position, count, HOLD_MS, subscription.kind, subscription.expression) | {
             "maxMsgBytes": str(256 << 10),
@@ -129,7 +131,8 @@ class Puller:
         if isinstance(outcome, Refused):
             await self._refused(choice, outcome, started)
             return
-        cache.max_offset, self._last_refusal = source.max_offset, 0
+        cache.max_offset = source.max_offset
+        self._last_refusal = 0
         match outcome:
             case Found():
                 self._found(outcome, choice)
@@ -169,14 +172,18 @@ class Puller:
             await trio.sleep(ERROR_DELAY)
 
     def _found(self, found: Found[Delivery], choice: BrokerChoice) -> None:
-        cache, messages = self._cache, found.messages
+        cache = self._cache
+        messages = found.messages
         if found.then_damaged:
             self._to_damage(found.next_offset)
         if (last := found.last) is not None:
             cache.trail.add(last.offset, last.phy_offset, last.store_ms)
         owner = self._consumer
         for message in messages:
-            message.cache, message.owner, message.served_by, message.state = cache, owner, choice.address, OPEN
+            message.cache = cache
+            message.owner = owner
+            message.served_by = choice.address
+            message.state = OPEN
         cache.add(messages, found.next_offset)
         if messages:
             cache.newest_ms = messages[-1].store_ms
@@ -184,7 +191,8 @@ class Puller:
 
     def _to_damage(self, offset: int) -> int:
         """Continue at `offset`. The next record is damaged, so the next pull requests it alone."""
-        self._damaged_at, self._damaged_tries = offset, 0
+        self._damaged_at = offset
+        self._damaged_tries = 0
         return offset
 
     def _past_damage(self, damaged: Damaged, choice: BrokerChoice) -> int:

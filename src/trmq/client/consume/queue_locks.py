@@ -29,7 +29,8 @@ from trmq.wire.hand_over import NotTheMaster
 
 logger = logging.getLogger("trmq.client")
 
-RENEWAL, AGAIN = 20.0, 1.0
+RENEWAL = 20.0
+AGAIN = 1.0
 LEASE = QUEUE_LOCK_MS / 2000
 """A member may use a queue for this many seconds after it requested the lock."""
 LATE = 1.0

@@ -11,9 +11,10 @@ import trio
 from trmq.client.values.delivery import Delivery
 from trmq.client.values.process_queue import ProcessQueue
 
-YIELD_EVERY, YIELD_S = 32, 0.01
-"""While the caches are never empty, a checkpoint comes after this many messages or seconds. Handlers may block or never wait, and the
-consumer still has to commit."""
+# While the caches are never empty, a checkpoint comes after this many messages or seconds. Handlers may block or never wait, and the
+# consumer still has to commit.
+YIELD_EVERY = 32
+YIELD_S = 0.01
 
 
 class ReadyQueues:

@@ -83,7 +83,8 @@ class Rebalancer:
         """Rebalance until cancelled. Tasks in `nursery` release the orderly queues."""
         if self._options.orderly:
             nursery.start_soon(LockKeeper(self._assignment.locks, self._assignment).run)
-        pause, wanted = UNSETTLED, self._assignment.rebalance_wanted
+        pause = UNSETTLED
+        wanted = self._assignment.rebalance_wanted
         while not self._frozen:
             wanted.clear()
             settled = True
@@ -148,7 +149,9 @@ class Rebalancer:
         if mine == self._logged.get(topic, ()) or topic.startswith(RETRY_PREFIX):
             return
         self._logged[topic] = mine
-        names = " ".join(f"{queue.broker_name}/{queue.queue_id}" for queue in mine[:NAMED_MAX]) + " ..." * (len(mine) > NAMED_MAX)
+        names = " ".join(f"{queue.broker_name}/{queue.queue_id}" for queue in mine[:NAMED_MAX])
+        if len(mine) > NAMED_MAX:
+            names += " ..."
         logger.info("group %s: %d of %d queues of %s are consumed here: %s", self._options.group, len(mine), count, topic, names or "none")
 
     def _no_route(self, topic: str, error: TrmqError) -> None:
@@ -181,7 +184,8 @@ class Rebalancer:
 
     async def _take_of_one(self, topic: str, queues: Sequence[MessageQueue]) -> bool:
         """Take queues of one broker, and say whether all are ours now. Raises the first `ConnectionLost` or `RequestTimeout`."""
-        assignment, lease = self._assignment, self._assignment.locks.lease()
+        assignment = self._assignment
+        lease = self._assignment.locks.lease()
         free = await assignment.locks.take(queues) if self._options.orderly else set(queues)
         settled = len(free) == len(queues)
 
@@ -213,13 +217,15 @@ class Rebalancer:
 
     async def _commit_new(self, queues: Sequence[MessageQueue]) -> None:
         """Commit the start offsets that this member chose itself."""
-        new, caches = self._assignment.start_offsets.new.intersection(queues), self._assignment.caches
+        new = self._assignment.start_offsets.new.intersection(queues)
+        caches = self._assignment.caches
         self._assignment.start_offsets.new -= new
         await self._assignment.commit([caches[queue] for queue in sorted(new & caches.keys())], confirmed=True)
 
     async def _review(self, topic: str, nursery: trio.Nursery) -> None:
         """Ask the brokers again since when the group consumes the topic. If the group is older than was known, its queues go back."""
-        assignment, starts = self._assignment, self._assignment.start_offsets
+        assignment = self._assignment
+        starts = self._assignment.start_offsets
         since_ms = await starts.refresh_since_ms(topic)
         begun = starts.begun.get(topic, {})
         for queue, (began, for_ms) in list(begun.items()):

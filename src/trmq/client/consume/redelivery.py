@@ -35,8 +35,10 @@ logger = logging.getLogger("trmq.client")
 
 LOCAL_RETRY = 5.0
 ORDERLY_RETRY = 1.0
-ROUTE_S, ROUTE_AGAIN_S = 2.0, 0.1
-"""How long a dead letter with a reason waits for the route of the retry topic, and how often it asks. A leaving consumer waits longer."""
+
+# How long a dead letter with a reason waits for the route of the retry topic, and how often it asks. A leaving consumer waits longer.
+ROUTE_S = 2.0
+ROUTE_AGAIN_S = 0.1
 
 
 class Redelivery:
@@ -77,12 +79,15 @@ class Redelivery:
 
     async def _follow_policy(self, waiting: Delivery, delay_level: int) -> None:
         """The queue is paused, and not busy, while the broker is asked for the policy. So a seek or a rebalance need not wait."""
-        failed_at, retries = trio.current_time(), waiting.reconsume_times - 1
+        failed_at = trio.current_time()
+        retries = waiting.reconsume_times - 1
         delay_ms = await self._policy.delay_ms(waiting.queue, retries)
         cache = waiting.cache
         if self._is_last_try(retries) and not (cache.dropped or cache.closing):
             cache.pending.remove(waiting)
-            cache.paused, cache.busy, waiting.reconsume_times = False, True, retries
+            cache.paused = False
+            cache.busy = True
+            waiting.reconsume_times = retries
             self._tasks.start(waiting.queue.broker_name, self._dead_letter, waiting)
             return
         if delay_level:
@@ -115,7 +120,8 @@ class Redelivery:
     async def refuse(self, message: Delivery) -> None:
         """Make a dead letter with the reason. On Apache's broker, only a copy that the consumer publishes can carry it. So the broker's
         own copy is made only if that one fails, or if the body cannot be sent again."""
-        reason, with_reason = message.failure, [self.republish] if _can_be_sent(message, self._instance.body_bytes_max) else []
+        reason = message.failure
+        with_reason = [self.republish] if _can_be_sent(message, self._instance.body_bytes_max) else []
         if with_reason:
             await self._wait_for_retry_route()
         if not await self._copy(message, -1, *with_reason, self.send_back):
@@ -229,7 +235,8 @@ class Redelivery:
 
 def _next_try(message: Delivery) -> Delivery:
     """The copy for the next delivery. An orderly queue takes it back at once, and pauses."""
-    cache, waiting = message.cache, message.again()
+    cache = message.cache
+    waiting = message.again()
     waiting.reconsume_times += 1
     if cache.orderly:
         cache.paused = True

@@ -150,7 +150,8 @@ async def _work_by_key(consumer: Consumer, handler: Handler, waiting: dict[str, 
 
 def _line_up(line: deque[Delivery], message: Delivery) -> None:
     """Append the message. A message that was put back goes before the later messages of its queue."""
-    at, message.state = len(line), LINED_UP
+    at = len(line)
+    message.state = LINED_UP
     while at and line[at - 1].cache is message.cache and line[at - 1].offset > message.offset:
         at -= 1
     line.insert(at, message)

@@ -31,8 +31,11 @@ from .routes import MASTER, TopicRoute
 logger = logging.getLogger("trmq.client")
 
 T = TypeVar("T")
-HAND_OVER_S, AGAIN_S = 3.0, 0.1
-"""How long a change looks for the next master, and how often. Apache's name server sends no notice."""
+
+# How long a change looks for the next master, and how often. Apache's name server sends no notice.
+HAND_OVER_S = 3.0
+AGAIN_S = 0.1
+
 GroupAddresses = Mapping[int, str]
 """The brokers of one group: broker id -> "ip:port". Empty if they are all down."""
 
@@ -74,7 +77,8 @@ class BrokerGroups:
 
     async def at_master(self, address: str, change: Callable[[str], Awaitable[T]]) -> T:
         """Make a change at a master that `to_change` has found, or at its successor if it hands over. It must be safe to repeat."""
-        name, deadline = self._replicated.get(address), trio.current_time() + HAND_OVER_S
+        name = self._replicated.get(address)
+        deadline = trio.current_time() + HAND_OVER_S
         while True:
             try:
                 return await change(address)
@@ -129,7 +133,8 @@ class BrokerGroups:
         """The broker groups that can answer a question. A warning names the others, once."""
         groups = await self.concerned(cluster)
         found = {name: members for name, members in groups.items() if members}
-        warned, self._down = self._down, sorted(groups.keys() - found.keys())
+        warned = self._down
+        self._down = sorted(groups.keys() - found.keys())
         if found and self._down and self._down != warned:
             logger.warning("the result is partial: %s; wait for it%s", without_master(self._down), retire_hint(self._down))
         return found

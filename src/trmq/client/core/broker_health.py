@@ -47,7 +47,8 @@ from .routes import MASTER, UNLISTED, TopicRoute
 
 logger = logging.getLogger("trmq.client")
 
-QUIET, QUIET_ALONE = 1.0, 3.0
+QUIET = 1.0
+QUIET_ALONE = 3.0
 UNREACHABLE_HINT = "; if it runs, set its brokerIP1 to an address that this machine can reach (in Docker: the host's, with the same port)"
 
 
@@ -186,7 +187,8 @@ class BrokerHealth:
 
     async def _probe(self, address: str, pause: float) -> None:
         """Send heartbeats until the broker answers or is in no route. If a later route names it, it counts as a new broker."""
-        silent, told = 0, False
+        silent = 0
+        told = False
         while True:
             with self._pauses[address]:
                 await trio.sleep(pause)

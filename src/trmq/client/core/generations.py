@@ -25,7 +25,8 @@ class Generations:
 
     def note(self, server: Address, groups: Iterable[BrokerData]) -> list[str]:
         """Returns the groups whose highest generation has risen."""
-        told, risen = self._told.setdefault(server, {}), list[str]()
+        told = self._told.setdefault(server, {})
+        risen = list[str]()
         for group in groups:
             if not group.generation:
                 told.pop(group.broker_name, None)

@@ -104,7 +104,8 @@ class Heartbeats:
         if not self._consumers and not self._producers:
             return
         addresses = self._addresses()
-        left, done = len(addresses), trio.Event()
+        left = len(addresses)
+        done = trio.Event()
 
         async def tell(address: str) -> None:
             nonlocal left
@@ -151,7 +152,12 @@ class Heartbeats:
             async with self._health.turn(address):  # wait for a heartbeat that still names the group
                 with suppress(RemoteRefused):
                     await call(
-                        self._remoting, address, RequestCode.UNREGISTER_CLIENT, {"clientID": self._client_id, field: group}, b"", SOON
+                        self._remoting,
+                        address,
+                        code=RequestCode.UNREGISTER_CLIENT,
+                        fields={"clientID": self._client_id, field: group},
+                        body=b"",
+                        timeout=SOON,
                     )
             self._left.pop(one, None)
 

@@ -74,12 +74,22 @@ class Instance:
         self.consumers: dict[str, RegisteredConsumer] = {}
         self.producers: dict[str, int] = {}
         table = RouteTable(
-            nursery, self.name_servers.route_data, default_topic_queues, self._route_changed, self._master_lost, self._has_topic
+            nursery,
+            ask=self.name_servers.route_data,
+            default_topic_queues=default_topic_queues,
+            changed=self._route_changed,
+            master_lost=self._master_lost,
+            has=self._has_topic,
         )
         self.table: RouteTable = table
         self._routes = table.routes
-        self.route, self.fresh_route, self.refresh, self.refresh_soon = table.route, table.fetch, table.refresh, table.refresh_soon
-        self.watch, self.unwatch, self.forget_route = table.watch, table.unwatch, table.forget
+        self.route = table.route
+        self.fresh_route = table.fetch
+        self.refresh = table.refresh
+        self.refresh_soon = table.refresh_soon
+        self.watch = table.watch
+        self.unwatch = table.unwatch
+        self.forget_route = table.forget
         bodies = heartbeat_bodies(self.client_id, self.consumers, self.producers)
         self.health = BrokerHealth(self.remoting, nursery, bodies, table.knows, self._brokers_changed)
         self.key_homes = KeyHomes(self.health)

@@ -60,7 +60,8 @@ class KeyHomes:
 
     def _share(self, name: str, old: TopicRoute, new: TopicRoute) -> _Share | None:
         """That of a group which has no writable queue any more. None if that is on purpose."""
-        now, elects = trio.current_time(), self._health.elects.get(name, False)
+        now = trio.current_time()
+        elects = self._health.elects.get(name, False)
         queues = [queue for queue in old.publish if queue.broker_name == name]
         # The proxy shows a group without a master as a read-only one. It has ended this client's connection then.
         master = new.address(name)

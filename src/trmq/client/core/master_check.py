@@ -29,12 +29,15 @@ from .parallel import ask_each
 
 logger = logging.getLogger("trmq.relay")
 
-CHECK_S, ASK_S = 2.0, 2.0
+CHECK_S = 2.0
+ASK_S = 2.0
 HUNG_UP_S = 60.0
 FAILURES = 2
 """A master that dies fails one check, and then has a successor."""
-RENEW_S, VALID_MS = 10.0, 90_000
-"""The report of a proxy that has stopped expires."""
+
+# The report of a proxy that has stopped expires.
+RENEW_S = 10.0
+VALID_MS = 90_000
 
 
 class Unreached(msgspec.Struct, frozen=True):
@@ -62,7 +65,8 @@ class MasterCheck:
 
     def __init__(self, host: Host, name_servers: Sequence[str], credentials: Credentials | None = None) -> None:
         self._credentials = credentials
-        self._host, self._addresses = host, [parse_address(one) for one in name_servers]
+        self._host = host
+        self._addresses = [parse_address(one) for one in name_servers]
         self.unreached: dict[str, Unreached] = {}
         self._failures = Counter[str]()
         self._answered: set[str] = set()
@@ -117,6 +121,7 @@ class MasterCheck:
             if group not in self._told_at:
                 logger.warning("this proxy does not reach the master of %s: %s", group, report.error)
             if now >= self._told_at.get(group, -inf) + RENEW_S:
-                self._told_at[group], value = now, msgspec.json.encode(report).decode()
+                value = msgspec.json.encode(report).decode()
+                self._told_at[group] = now
                 with suppress(TrmqError):
                     await self._names.ask_all(RequestCode.PUT_KV_CONFIG, {"namespace": UNREACHED, "key": group, "value": value})

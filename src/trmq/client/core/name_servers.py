@@ -315,7 +315,8 @@ class NameServers:
 
         If all routes are stale, their stale groups get the newest known brokers, or else are left out. If no group remains, this
         raises `ConnectionLost`."""
-        code, fields = RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": topic, "acceptStandardJsonOnly": "true", TELL_NEW_MASTERS: "true"}
+        code = RequestCode.GET_ROUTEINFO_BY_TOPIC
+        fields = {"topic": topic, "acceptStandardJsonOnly": "true", TELL_NEW_MASTERS: "true"}
         try:
             answer = await self.ask(code, fields)
         except RemoteRefused as error:
@@ -358,7 +359,8 @@ class NameServers:
         """Ask for their notices of new masters, and for their generations: the one in use may have missed a forced switch.
 
         Returns those that have not answered."""
-        code, fields = RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": AUTO_CREATE_TOPIC, TELL_NEW_MASTERS: "true"}
+        code = RequestCode.GET_ROUTEINFO_BY_TOPIC
+        fields = {"topic": AUTO_CREATE_TOPIC, TELL_NEW_MASTERS: "true"}
 
         async def one(address: Address) -> None:
             with suppress(RemoteRefused):  # the route is not needed

@@ -62,7 +62,8 @@ async def ask_each(
 async def ask_together(items: Iterable[K], ask: Callable[[K], Awaitable[V]]) -> list[V]:
     """Run `ask(item)` for all items, `TOGETHER` at a time, and return the results in their order. Use it to ask one broker about many
     queues. It stops at the first `TrmqError` and raises it, so a silent broker costs only one wait."""
-    wanted, errors = list(items), list[TrmqError]()
+    wanted = list(items)
+    errors = list[TrmqError]()
     left = enumerate(wanted)
     results: dict[int, V] = {}
 

@@ -29,7 +29,8 @@ FROM_INSIDE = "run this in the brokers' network, with the addresses of the name 
 
 class ProxiedBrokers:
     def __init__(self, remoting: RemotingClient, name_servers: NameServers) -> None:
-        self._remoting, self._name_servers = remoting, name_servers
+        self._remoting = remoting
+        self._name_servers = name_servers
         self.has_proxy = False
         """A proxy has answered in place of a name server."""
         self._connections: dict[str, Connection | None] = {}

@@ -43,7 +43,8 @@ class Roster:
 
     def hidden(self, name: str) -> dict[str, int]:
         """Address -> broker id, of a group's standbys and its brokers of earlier generations. A stale name server lists the latter."""
-        present, found = self.groups[name], dict[str, int]()
+        present = self.groups[name]
+        found = dict[str, int]()
         for group in (one.groups[name] for one in reversed(self._listings) if name in one.groups and one.proxy is None):
             found |= group.trmq_hidden or {}
             if group.generation < present.generation:

@@ -32,8 +32,11 @@ from .routes import UNLISTED, TopicRoute, borrow_route, keep_groups, masterless,
 logger = logging.getLogger("trmq.client")
 
 POLL_NAME_SERVER = client_times.ROUTE_POLL_S
-POLL_MASTERLESS, POLL_MASTERLESS_MAX = 2.0, 10.0
-"""The first and the longest pause between refreshes while a master is missing. The pause doubles each time."""
+
+# The first and the longest pause between refreshes while a master is missing. The pause doubles each time.
+POLL_MASTERLESS = 2.0
+POLL_MASTERLESS_MAX = 10.0
+
 SETTLE = 1.0
 """The shortest pause between two refreshes, in seconds."""
 
@@ -124,7 +127,8 @@ class RouteTable:
     async def _answer(self, question: _RouteQuery, topic: str, create: bool) -> None:
         try:
             while True:
-                fences, borrowed = self._fences, self.borrowed & {topic}
+                fences = self._fences
+                borrowed = self.borrowed & {topic}
                 route = await self._look_up(topic, create or topic in self.borrowed)
                 if fences == self._fences:  # else the route may have brokers that were fenced meanwhile
                     break
@@ -138,7 +142,8 @@ class RouteTable:
             question.answered.set()
 
     async def _look_up(self, topic: str, create: bool) -> TopicRoute:
-        old, now = self.routes.get(topic), trio.current_time()
+        old = self.routes.get(topic)
+        now = trio.current_time()
         try:
             route = read_route(topic, await self._ask(topic))
             known = None if topic in self.borrowed else old
@@ -250,7 +255,8 @@ class RouteTable:
             self.closed = True
 
     async def _refresh_periodically(self) -> None:
-        pause, polled = POLL_MASTERLESS, trio.current_time()
+        pause = POLL_MASTERLESS
+        polled = trio.current_time()
         while True:
             lacking = any(self._masterless.values()) or self._master_lost()
             if self._masters_changed or not lacking:
@@ -260,7 +266,8 @@ class RouteTable:
                 await self._wanted.wait()
             topics = sorted(self._stale)
             if period.cancelled_caught:
-                topics, polled = list(self.routes), trio.current_time()
+                topics = list(self.routes)
+                polled = trio.current_time()
                 pause = min(2 * pause, POLL_MASTERLESS_MAX)
             self._wanted.clear()
             self._stale.clear()

@@ -29,8 +29,10 @@ logger = logging.getLogger("trmq.client")
 
 RETURNED_S = 1.0
 """Seconds that a lost master gets to answer when a queue moves to another member."""
-ABSENT_S, ABSENT = 0.5, 5.0
-"""After a failed check, the next one waits half a second plus five times the duration of the check."""
+
+# After a failed check, the next one waits half a second plus five times the duration of the check.
+ABSENT_S = 0.5
+ABSENT = 5.0
 
 
 NO_TRAILS: Mapping[MessageQueue, Trail] = {}
@@ -136,8 +138,10 @@ class BrokerOffsets:
         return offset if offset >= 0 else None
 
     async def since_ms(self, topic: str) -> int | None:
-        instance, route = self._instance, self._instance.known_route(topic)
-        fields, answers = self._since_fields(topic), self._since_ms.setdefault(topic, {})
+        instance = self._instance
+        route = self._instance.known_route(topic)
+        fields = self._since_fields(topic)
+        answers = self._since_ms.setdefault(topic, {})
 
         async def ask(address: str) -> int | None:
             try:
@@ -166,7 +170,8 @@ class BrokerOffsets:
 
     async def _tell_since(self, topic: str, name: str, ms: int) -> None:
         """A master is told again on a new connection, because it may have crashed."""
-        instance, master = self._instance, self._instance.live_master(topic, name)
+        instance = self._instance
+        master = self._instance.live_master(topic, name)
         if master is None or self._told.get((topic, name)) == (instance.remoting.connected(master), ms):
             return
         try:
@@ -195,7 +200,8 @@ class BrokerOffsets:
 
     def _unlisted(self, queue: MessageQueue) -> str | None:
         """The master's last known address, if the queue's broker group is missing from the route."""
-        route, name = self._instance.known_route(queue.topic), self._instance.home(queue)
+        route = self._instance.known_route(queue.topic)
+        name = self._instance.home(queue)
         if route is not None and name in route.brokers:
             if (master := route.address(name)) is not None:
                 self._masters[name] = master
@@ -208,8 +214,10 @@ class BrokerOffsets:
         A queue must change owners at the master. The master may miss offsets that a slave gets, and a slave's own offsets are older. So a
         master whose process had ended is checked once more. A silent master is not waited for again. Upholds P-DUP-5.
         """
-        instance, name = self._instance, self._instance.home(queue)
-        health, master = instance.health, instance.master(queue.topic, name)
+        instance = self._instance
+        name = self._instance.home(queue)
+        health = instance.health
+        master = instance.master(queue.topic, name)
         if trio.current_time() < self._absent.get(name, 0.0) or (master is not None and not health.may_be_back(master)):
             return None
         began = trio.current_time()
@@ -226,7 +234,8 @@ class BrokerOffsets:
     async def _tell(self, queue: MessageQueue, offset: int, trail: Trail | None) -> None:
         """Commit one-way to a broker that is not lost. Raises `ConnectionLost`; the next commit then repeats the offset."""
         fields = {**self._fields(queue), "commitOffset": str(offset)}
-        health, remoting = self._instance.health, self._instance.remoting
+        health = self._instance.health
+        remoting = self._instance.remoting
         for choice in health.order(self._instance.known_route(queue.topic), self._instance.home(queue)):
             if health.is_lost(choice.address):
                 continue

@@ -148,14 +148,17 @@ class PullSource(Generic[R]):
         response = await self._ask(choice, fields, timeout)
         if response is None:
             return None
-        code, position = response.code, int(fields["queueOffset"])
+        code = response.code
+        position = int(fields["queueOffset"])
         if code != ResponseCode.SUCCESS and code not in NOTHING:
             return Refused(code, response.remark)
         header = response.header(PullMessageResponse)
-        self.wanted, self.max_offset = header.suggest_which_broker_id, header.max_offset
+        self.wanted = header.suggest_which_broker_id
+        self.max_offset = header.max_offset
         if code == ResponseCode.SUCCESS:
             return self._decode(response.body, position, header)
-        told, outside = header.next_begin_offset, code == ResponseCode.PULL_OFFSET_MOVED
+        told = header.next_begin_offset
+        outside = code == ResponseCode.PULL_OFFSET_MOVED
         if outside and choice.broker_id == MASTER:
             return Moved(told, reset=response.remark == OFFSET_RESET)
         may_skip = choice.broker_id == MASTER or (self._subscription.selects and not outside)
@@ -165,7 +168,9 @@ class PullSource(Generic[R]):
         end = header.next_begin_offset
         if end < position:
             raise RemoteProtocolError(f"asked for messages from offset {position} on, the answer ends at {end}")
-        messages, problem = _decode_logical(body, self.queue, self._kind, position, end, header.offset_delta)
+        messages, problem = _decode_logical(
+            data=body, queue=self.queue, kind=self._kind, first=position, end=end, delta=header.offset_delta
+        )
         last = messages[-1] if messages else None
         if problem is not None:
             if last is None:
@@ -242,7 +247,11 @@ def pull_fields(group: str, queue: MessageQueue, offset: int, count: int, hold_m
 
 def plain_pull(queue: MessageQueue, offset: int, count: int) -> dict[str, str]:
     """The header of a pull without a group, a filter or a wait."""
-    return pull_fields(READER_GROUP, queue, offset, count, 0, TAG, "*") | {LAST_READ: "", OFFSET_CHOSEN: "true", OWN_PLACE: "true"}
+    return pull_fields(group=READER_GROUP, queue=queue, offset=offset, count=count, hold_ms=0, kind=TAG, expression="*") | {
+        LAST_READ: "",
+        OFFSET_CHOSEN: "true",
+        OWN_PLACE: "true",
+    }
 
 
 def _decode_logical(
@@ -253,7 +262,8 @@ def _decode_logical(
         return decode_pulled(data, queue, kind, first, end)
     messages, problem = decode_pulled(data, queue, kind, first - delta, end - delta)
     for message in messages:
-        message.queue, message.offset = queue, message.offset + delta
+        message.queue = queue
+        message.offset = message.offset + delta
     return messages, problem
 
 
@@ -261,7 +271,14 @@ async def read_at(instance: Instance, queue: MessageQueue, kind: type[R], offset
     """A single lookup, with no position to keep: the messages from `offset` on, up to the first damaged one. Raises `RemoteRefused` if
     there is none, and other `TrmqError`s."""
     response = await instance.ask_queue(queue, RequestCode.PULL_MESSAGE, plain_pull(queue, offset, count) | {"consumerGroup": group})
-    return _decode_logical(response.body, queue, kind, offset, offset + count, response.header(PullMessageResponse).offset_delta)[0]
+    return _decode_logical(
+        data=response.body,
+        queue=queue,
+        kind=kind,
+        first=offset,
+        end=offset + count,
+        delta=response.header(PullMessageResponse).offset_delta,
+    )[0]
 
 
 async def start_trail(instance: Instance, queue: MessageQueue, offset: int, trail: Trail) -> None:

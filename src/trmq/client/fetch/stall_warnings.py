@@ -17,8 +17,11 @@ from trmq.wire.headers.pull import different_subscriptions
 logger = logging.getLogger("trmq.client")
 
 AGAIN = 600.0
-LASTS, LASTS_A_ROUND = 7.0, 25.0
-"""Seconds for which a reason counts in the health check. Each is longer than the time until the reason is seen again."""
+
+# Seconds for which a reason counts in the health check. Each is longer than the time until the reason is seen again.
+LASTS = 7.0
+LASTS_A_ROUND = 25.0
+
 UNDECIDED = 8.0
 """Warn when a full cache has had no pull and no delivery for this many seconds."""
 HANGING = 900.0
@@ -88,7 +91,8 @@ class StallWarnings:
         waiting = sum(len(cache.pending) for cache in caches if not (cache.paused or cache.suspended))
         taken = max((cache.last_taken for cache in caches), default=0.0)
         if not waiting or taken != self._taken:
-            self._taken, self._taken_by = taken, now
+            self._taken = taken
+            self._taken_by = now
         elif now - self._taken_by >= HANGING:
             self._tell(
                 "busy",

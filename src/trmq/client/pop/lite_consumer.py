@@ -50,7 +50,8 @@ class LiteConsumer(SimpleConsumer):
     _reads_retries = False
 
     def __init__(self, instance: Instance, options: PopOptions, kind: type[Delivery], names: list[str]) -> None:
-        self._first_names, self._wanted = names, Wanted(options.subscriptions[0].topic)
+        self._first_names = names
+        self._wanted = Wanted(options.subscriptions[0].topic)
         self._lite = LiteRequests(instance, options.group, kind, self._wanted)
         super().__init__(instance, options, kind, self._lite)
 
@@ -66,14 +67,16 @@ class LiteConsumer(SimpleConsumer):
         first message, behind the last one, or to an offset. Raises `RemoteRefused`; with `from_where` also if a broker does not answer.
         """
         self.__aiter__()
-        names, option = checked(lite_topics), None
+        names = checked(lite_topics)
+        option = None
         if from_where in POLICIES:
             option = OffsetOption("POLICY", POLICIES[str(from_where)])
         elif isinstance(from_where, int) and from_where >= 0:
             option = OffsetOption("OFFSET", from_where)
         elif from_where is not None:
             raise ConfigError(f"from_where={from_where!r}: give 'first', 'last' or an offset")
-        wanted, new = self._wanted, [name for name in names if name not in self._wanted.names]
+        wanted = self._wanted
+        new = [name for name in names if name not in self._wanted.names]
         wanted.names.update(dict.fromkeys(names, self.instance.host.wall_ms()))  # first, or a complete list could remove them again
         wanted.subscribing.update(names)
         try:
@@ -120,7 +123,8 @@ class LiteConsumer(SimpleConsumer):
         await self._tell_all(self._lite.synchronize)
 
     async def finish(self) -> None:
-        self._wanted.ended, by_group = True, self.instance.feature(Takeovers).by_group
+        by_group = self.instance.feature(Takeovers).by_group
+        self._wanted.ended = True
         if by_group.get(self.group) is self._wanted:
             self.stop()
             del by_group[self.group]

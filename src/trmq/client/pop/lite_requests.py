@@ -115,11 +115,17 @@ class LiteRequests(PopRequests):
         if action.endswith("ADD"):
             entry.trmq_since_ms = [self.wanted.names.get(name, 0) for name in names]
         await self._ask(
-            self.wanted.topic, broker, RequestCode.LITE_SUBSCRIPTION_CTL, None, encode_body(LiteSubscriptions([entry])), API_TIMEOUT
+            self.wanted.topic,
+            broker,
+            code=RequestCode.LITE_SUBSCRIPTION_CTL,
+            fields=None,
+            body=encode_body(LiteSubscriptions([entry])),
+            timeout=API_TIMEOUT,
         )
 
     async def synchronize(self, broker: str) -> None:
-        wanted, address = self.wanted, self.instance.master(self.wanted.topic, broker)
+        wanted = self.wanted
+        address = self.instance.master(self.wanted.topic, broker)
         try:
             connection = None if address is None else await self.instance.remoting.connection(address)
         except TrmqError:
@@ -132,7 +138,8 @@ class LiteRequests(PopRequests):
             async with wanted.listing[broker]:
                 if wanted.ended:
                     return
-                untold, at = wanted.untold, trio.current_time()
+                untold = wanted.untold
+                at = trio.current_time()
                 await self._send(broker, "COMPLETE_ADD", list(wanted.names))
             if untold == wanted.untold:
                 wanted.sent[broker] = connection, at
@@ -140,23 +147,45 @@ class LiteRequests(PopRequests):
 
     async def pop(self, broker: str, asked: PopMessage) -> tuple[list[Delivery], bool]:
         await self.synchronize(broker)
-        times = asked.invisible_time, asked.poll_time, self.instance.host.wall_ms()
-        fields = PopLiteMessage(self._client_id, self.group, asked.topic, asked.max_msg_nums, *times)
-        answer = await self._ask(asked.topic, broker, RequestCode.POP_LITE_MESSAGE, fields, b"", API_TIMEOUT + asked.poll_time / 1000)
+        fields = PopLiteMessage(
+            self._client_id,
+            consumer_group=self.group,
+            topic=asked.topic,
+            max_msg_num=asked.max_msg_nums,
+            invisible_time=asked.invisible_time,
+            poll_time=asked.poll_time,
+            born_time=self.instance.host.wall_ms(),
+        )
+        answer = await self._ask(
+            asked.topic, broker, code=RequestCode.POP_LITE_MESSAGE, fields=fields, body=b"", timeout=API_TIMEOUT + asked.poll_time / 1000
+        )
         return self.read(broker, asked, answer) if answer.code == ResponseCode.SUCCESS else ([], False)
 
     def read(self, broker: str, asked: PopMessage, answer: Command) -> tuple[list[Delivery], bool]:
-        head, found = answer.header(PopMessageResponse), self._sound(bytes(answer.body), broker)
+        head = answer.header(PopMessageResponse)
+        found = self._sound(bytes(answer.body), broker)
         messages = list(found.values())
         set_namespace(messages, self.instance.namespace)
-        counts, starts = (head.order_count_info or "").split(";"), dict[str | None, int]()
+        counts = (head.order_count_info or "").split(";")
+        starts = dict[str | None, int]()
         try:
             for number, message in found.items():
                 count = counts[number] if len(counts) > max(found) else "0"
-                message.offset, message.reconsume_times = int(message.properties[LITE_OFFSET]), int(count.rpartition(" ")[2] or 0)
+                message.offset = int(message.properties[LITE_OFFSET])
+                message.reconsume_times = int(count.rpartition(" ")[2] or 0)
                 start = starts.setdefault(message.lite_topic, message.offset)
-                message.handle = Handle(start, head.pop_time, head.invisible_time, ORDERLY, PLAIN, broker, 0, message.offset)
-                message.state, message.served_by = OPEN, self.instance.master(asked.topic, broker) or ""
+                message.handle = Handle(
+                    start_offset=start,
+                    pop_ms=head.pop_time,
+                    invisible_ms=head.invisible_time,
+                    revive_qid=ORDERLY,
+                    flag=PLAIN,
+                    broker_name=broker,
+                    queue_id=0,
+                    offset=message.offset,
+                )
+                message.served_by = self.instance.master(asked.topic, broker) or ""
+                message.state = OPEN
         except (KeyError, ValueError):
             raise RemoteProtocolError(f"broker {broker} has answered a pop without valid offsets or counts of its lite topics") from None
         return messages, len(messages) == asked.max_msg_nums
@@ -166,16 +195,21 @@ class LiteRequests(PopRequests):
         messages, problem = decode_intact(data, broker, self.kind)
         if problem is None:
             return dict(enumerate(messages))
-        found, stopped, number, at = dict[int, Delivery](), set[str | None](), 0, 0
+        found = dict[int, Delivery]()
+        stopped = set[str | None]()
+        number = 0
+        at = 0
         with suppress(CorruptRecord):
             while at < len(data):
                 record = decode_record(data, at, check_crc=False)
-                name, (one, _) = record.properties.get(LITE_TOPIC), decode_intact(data[at : at + record.size], broker, self.kind)
+                name = record.properties.get(LITE_TOPIC)
+                one, _ = decode_intact(data[at : at + record.size], broker, self.kind)
                 if one and name not in stopped:
                     found[number] = one[0]
                 else:
                     stopped.add(name)
-                number, at = number + 1, at + record.size
+                number += 1
+                at = at + record.size
         if not found:
             raise problem
         logger.warning("group %s has popped a damaged record at broker %s: %s", self.group, broker, problem)
@@ -186,7 +220,14 @@ class LiteRequests(PopRequests):
 
         async def ack_one(number: int) -> None:
             message = messages[number]
-            fields = AckMessage(self.group, self.wanted.topic, 0, str(message.handle), message.offset, message.lite_topic)
+            fields = AckMessage(
+                consumer_group=self.group,
+                topic=self.wanted.topic,
+                queue_id=0,
+                extra_info=str(message.handle),
+                offset=message.offset,
+                lite_topic=message.lite_topic,
+            )
             await self._insist(message, RequestCode.ACK_MESSAGE, fields, b"", timeout)
 
         _, failures = await ask_each(range(len(messages)), ack_one)
@@ -195,6 +236,13 @@ class LiteRequests(PopRequests):
 
     async def change(self, message: Delivery, invisible_ms: int, timeout: float, *, counts: bool = True) -> None:
         """The handle stays. `suspend` applies to all popped messages of the lite topic, so only the first of them may ask for it."""
-        fields = ChangeInvisibleTime(self.group, self.wanted.topic, 0, str(message.handle), message.offset, invisible_ms)
+        fields = ChangeInvisibleTime(
+            consumer_group=self.group,
+            topic=self.wanted.topic,
+            queue_id=0,
+            extra_info=str(message.handle),
+            offset=message.offset,
+            invisible_time=invisible_ms,
+        )
         fields = replace(fields, suspend=not counts and message.offset == message.handle.start_offset, lite_topic=message.lite_topic)
         await self._insist(message, RequestCode.CHANGE_MESSAGE_INVISIBLETIME, fields, b"", timeout)

@@ -33,9 +33,12 @@ from .pop_requests import AGAIN_S, PopRequests
 logger = logging.getLogger("trmq.client")
 
 POLL_MS = 10_000
-KEPT_SHARE, KEPT_S_MAX = 0.1, 1.0
-"""A message may wait here for this part of its invisible time, and for at most so many seconds for each message of a loop's batch.
-Another member may be idle."""
+
+# A message may wait here for this part of its invisible time, and for at most so many seconds for each message of a loop's batch. Another
+# member may be idle.
+KEPT_SHARE = 0.1
+KEPT_S_MAX = 1.0
+
 WRONG = frozenset({ResponseCode.SUBSCRIPTION_PARSE_FAILED, ResponseCode.INVALID_PARAMETER, ResponseCode.REQUEST_CODE_NOT_SUPPORTED})
 """The refusals that waiting cannot end. The application gets them."""
 
@@ -66,8 +69,12 @@ class PopBuffer:
         batch: int,
     ) -> None:
         self.stopped = False
-        self._requests, self._decisions, self._asked, self._adopt = requests, decisions, asked, adopt
-        self._instance, self._kept_s_max = requests.instance, KEPT_S_MAX * batch
+        self._requests = requests
+        self._decisions = decisions
+        self._asked = asked
+        self._adopt = adopt
+        self._instance = requests.instance
+        self._kept_s_max = KEPT_S_MAX * batch
         self._sources: dict[tuple[str, str], _Source] = {}
         self._messages: deque[tuple[float, Delivery]] = deque()
         """Each with the time at which it goes back."""
@@ -75,10 +82,12 @@ class PopBuffer:
         """How many messages each waiting task wants."""
         self._turns = itertools.count(1)
         self._error: TrmqError | None = None
-        self._changed, self._filled = Broadcast(), Signal()
+        self._changed = Broadcast()
+        self._filled = Signal()
 
     def routes_changed(self) -> None:
-        known, self._sources = self._sources, {}
+        known = self._sources
+        self._sources = {}
         for asked, tags in self._asked:
             route = self._instance.known_route(asked.topic)
             for broker in dict.fromkeys(map(route.home, route.subscribe)) if route else ():
@@ -107,7 +116,8 @@ class PopBuffer:
         try:
             while not self._messages and not self.stopped:
                 if self._error is not None:
-                    error, self._error = self._error, None
+                    error = self._error
+                    self._error = None
                     raise error
                 if asked is None or not once:
                     asked = self._start_pops(0 if once else POLL_MS)
@@ -163,13 +173,17 @@ class PopBuffer:
 
     def _failed(self, source: _Source, error: TrmqError) -> None:
         source.has_more = False
-        code, topic = error.code if isinstance(error, RemoteRefused) else None, source.asked.topic
+        code = error.code if isinstance(error, RemoteRefused) else None
+        topic = source.asked.topic
         new = code == ResponseCode.TOPIC_NOT_EXIST and topic in self._instance.table.borrowed  # the consumer has warned of that
         quiet = new or topic == RETRY_PREFIX + self._requests.group
         if code in WRONG and not quiet:
-            self._error, source.problem, source.lasting = error, str(error), True
+            source.problem = str(error)
+            self._error = error
+            source.lasting = True
         elif not isinstance(error, (*NO_ANSWER, NotTheMaster)) and source.problem != str(error):
-            source.problem, source.lasting = str(error), code in REMEDIES and not quiet
+            source.problem = str(error)
+            source.lasting = code in REMEDIES and not quiet
             logger.log(logging.INFO if quiet else logging.WARNING, "%s", self._sentence(source))
         self._changed.notify_all()
 

@@ -40,7 +40,8 @@ class PopDecisions:
     """A decision is tried for `timeout` seconds. If it fails, its message comes again after the invisible time."""
 
     def __init__(self, requests: PopRequests, timeout: float) -> None:
-        self._requests, self._timeout = requests, timeout
+        self._requests = requests
+        self._timeout = timeout
         self._waiting: dict[Lane, _Waiting] = {}
         self._sent = Broadcast()
         self._policy = GroupPolicy(requests.instance, requests.group)
@@ -69,7 +70,8 @@ class PopDecisions:
             await self._sent.wait()
 
     def _of(self, message: Delivery, *, dead: bool = False) -> _Waiting:
-        instance, lane = self._requests.instance, (message.queue.broker_name, dead)
+        instance = self._requests.instance
+        lane = (message.queue.broker_name, dead)
         if instance.remoting.closed:
             logger.warning("%r was decided after its client had closed: it comes again", message)
             return _Waiting()

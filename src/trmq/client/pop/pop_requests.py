@@ -68,7 +68,9 @@ class PopRequests:
 
     async def _insist(self, message: Delivery, code: int, fields: Header | None, body: bytes, timeout: float) -> Command:
         """Repeat a request about `message` for `timeout` seconds. A new master knows the handles too."""
-        topic, broker, deadline = message.queue.topic, message.queue.broker_name, trio.current_time() + timeout
+        topic = message.queue.topic
+        broker = message.queue.broker_name
+        deadline = trio.current_time() + timeout
         while True:
             try:
                 return await self._ask(topic, broker, code, fields, body, min(API_TIMEOUT, deadline - trio.current_time()))
@@ -80,35 +82,52 @@ class PopRequests:
 
     async def pop(self, broker: str, asked: PopMessage) -> tuple[list[Delivery], bool]:
         """The messages, and whether the broker has more. A damaged record stays unacknowledged."""
-        answer = await self._ask(asked.topic, broker, RequestCode.POP_MESSAGE, asked, b"", API_TIMEOUT + asked.poll_time / 1000)
+        answer = await self._ask(
+            asked.topic, broker, code=RequestCode.POP_MESSAGE, fields=asked, body=b"", timeout=API_TIMEOUT + asked.poll_time / 1000
+        )
         return self.read(broker, asked, answer) if answer.code == ResponseCode.SUCCESS else ([], False)
 
     def read(self, broker: str, asked: PopMessage, answer: Command) -> tuple[list[Delivery], bool]:
-        head, messages = answer.header(PopMessageResponse), self._decode(bytes(answer.body), broker, orderly=bool(asked.order))
+        head = answer.header(PopMessageResponse)
+        messages = self._decode(bytes(answer.body), broker, orderly=bool(asked.order))
         set_namespace(messages, self.instance.namespace)
-        starts, counts = entries_of(head.start_offset_info), entries_of(head.order_count_info)
+        starts = entries_of(head.start_offset_info)
+        counts = entries_of(head.order_count_info)
         served_by = self.instance.feature(StandIns).known(asked.topic, broker) or self.instance.master(asked.topic, broker) or ""
         retried = any(flag != PLAIN for flag, _ in starts)
         for message in messages:
-            flag, queue_id = flag_of(message.queue.topic), message.queue.queue_id
+            flag = flag_of(message.queue.topic)
+            queue_id = message.queue.queue_id
             start = starts.get((flag, str(queue_id)), message.offset)
             if message.queue.topic == asked.topic:  # also the group's own retry topic, to which brokers give a retry's flag
-                flag, start = PLAIN, message.offset if len(messages) == 1 and flag != PLAIN else start
-            message.handle = Handle(start, head.pop_time, head.invisible_time, head.revive_qid, flag, broker, queue_id, message.offset)
+                start = message.offset if len(messages) == 1 and flag != PLAIN else start
+                flag = PLAIN
+            message.handle = Handle(
+                start_offset=start,
+                pop_ms=head.pop_time,
+                invisible_ms=head.invisible_time,
+                revive_qid=head.revive_qid,
+                flag=flag,
+                broker_name=broker,
+                queue_id=queue_id,
+                offset=message.offset,
+            )
             if retried and POP_CK in message.properties:  # Apache's broker has replaced the name of its retry topic
                 message.handle = Handle.parse(message.properties[POP_CK])
             if retried:
                 message.queue = MessageQueue(asked.topic, broker, queue_id)
             if counts:
                 message.reconsume_times = counts.get((flag, f"qo{queue_id}%{message.offset}"), message.reconsume_times)
-            message.state, message.served_by = OPEN, served_by
+            message.state = OPEN
+            message.served_by = served_by
         return messages, head.rest_num > 0
 
     def _decode(self, data: bytes, broker: str, *, orderly: bool) -> list[Delivery]:
         """Pass over damaged records, unless order matters. The others would come again with them, until all are dead letters."""
         messages, problem = decode_intact(data, broker, self.kind)
         if problem is not None and not orderly:
-            messages, at = [], 0
+            messages = []
+            at = 0
             while size := int.from_bytes(data[at : at + 4]):
                 messages += decode_intact(data[at : at + size], broker, self.kind)[0]
                 at += size
@@ -135,7 +154,15 @@ class PopRequests:
         """Set the invisible time, and give the message its new handle."""
         old = message.handle
         topic = real_topic(message.queue.topic, self.group, old.flag)
-        asked = ChangeInvisibleTime(self.group, topic, old.queue_id, str(old), old.offset, invisible_ms, None if counts else True)
+        asked = ChangeInvisibleTime(
+            consumer_group=self.group,
+            topic=topic,
+            queue_id=old.queue_id,
+            extra_info=str(old),
+            offset=old.offset,
+            invisible_time=invisible_ms,
+            suspend=None if counts else True,
+        )
         asked.trmq_failure = failure_of(message)
         new = (await self._insist(message, RequestCode.CHANGE_MESSAGE_INVISIBLETIME, asked, b"", timeout)).header(
             ChangeInvisibleTimeResponse
@@ -146,7 +173,8 @@ class PopRequests:
 
     async def dead_letter(self, message: Delivery, timeout: float) -> None:
         asked = ConsumerSendMsgBack(offset=message.phy_offset, group=self.group, delay_level=-1, origin_msg_id=message.message_id)
-        asked.origin_topic, asked.trmq_failure = message.full_topic, failure_of(message)
+        asked.origin_topic = message.full_topic
+        asked.trmq_failure = failure_of(message)
         await self._insist(message, RequestCode.CONSUMER_SEND_MSG_BACK, asked, b"", timeout)
         await self.ack([message], timeout)
 

@@ -39,8 +39,10 @@ from .pop_requests import PopRequests
 
 logger = logging.getLogger("trmq.client")
 
-ROUTE_AGAIN_S, ROUTE_AGAIN_S_MAX = 0.5, 30.0
-"""The first and the longest pause in the search for the retry topic."""
+# The first and the longest pause in the search for the retry topic.
+ROUTE_AGAIN_S = 0.5
+ROUTE_AGAIN_S_MAX = 30.0
+
 ASK_ONCE_S = 1.0
 """How long `receive(timeout=0)` waits for the brokers' answers."""
 RENEWED_S_MIN = 1.0
@@ -106,12 +108,16 @@ class SimpleConsumer:
     _reads_retries = True
 
     def __init__(self, instance: Instance, options: PopOptions, kind: type[Delivery], requests: PopRequests | None = None) -> None:
-        self.instance, self.options, self.group, self.raise_errors = instance, options, options.group, options.raise_errors
+        self.instance = instance
+        self.options = options
+        self.group = options.group
+        self.raise_errors = options.raise_errors
         self._closed = False
         self._requests = requests or PopRequests(instance, options.group, kind)
         self._decisions = PopDecisions(self._requests, max(API_TIMEOUT, options.invisible_ms / 1000))
         self._renewals = PopRenewals(self._requests, options.invisible_ms, options.renew_for)
-        self._retry_topic, self._subscriptions = RETRY_PREFIX + self.group, list(options.subscriptions)
+        self._retry_topic = RETRY_PREFIX + self.group
+        self._subscriptions = list(options.subscriptions)
         if self._reads_retries and all(one.topic != self._retry_topic for one in options.subscriptions):
             self._subscriptions.append(subscribe(self._retry_topic, "*", instance.host.wall_ms()))
         self._buffer = PopBuffer(
@@ -122,10 +128,23 @@ class SimpleConsumer:
     def _pop_of(self, one: Subscription) -> PopMessage:
         options = self.options
         init_mode = FROM_FIRST if options.from_where is FromWhere.FIRST else FROM_LAST
-        asked = PopMessage(self.group, one.topic, -1, MESSAGES_MAX, options.invisible_ms, 0, 0, init_mode, order=options.orderly)
-        asked.exp_type, asked.exp, asked.attempt_id = one.kind, one.expression, self.instance.new_key() if options.orderly else None
+        asked = PopMessage(
+            consumer_group=self.group,
+            topic=one.topic,
+            queue_id=-1,
+            max_msg_nums=MESSAGES_MAX,
+            invisible_time=options.invisible_ms,
+            poll_time=0,
+            born_time=0,
+            init_mode=init_mode,
+            order=options.orderly,
+        )
+        asked.exp_type = one.kind
+        asked.exp = one.expression
+        asked.attempt_id = self.instance.new_key() if options.orderly else None
         if one.topic == self._retry_topic:  # one at a time: Apache's answer does not tell this topic from its pop retry topic
-            asked.init_mode, asked.max_msg_nums = FROM_FIRST, 1
+            asked.init_mode = FROM_FIRST
+            asked.max_msg_nums = 1
         return asked
 
     def _adopt(self, message: Delivery) -> None:
@@ -223,7 +242,8 @@ class SimpleConsumer:
     # --- for the client
 
     async def open(self, nursery: trio.Nursery) -> None:
-        instance, topics = self.instance, [one.topic for one in self.options.subscriptions]
+        instance = self.instance
+        topics = [one.topic for one in self.options.subscriptions]
         await first_routes(instance, topics, self.group)
         self._membership.join()
         for one in self._subscriptions:
@@ -246,7 +266,8 @@ class SimpleConsumer:
 
     async def _find_retries(self) -> None:
         """The first heartbeat of a group creates its retry topic, and the name server learns that later."""
-        instance, pause = self.instance, ROUTE_AGAIN_S
+        instance = self.instance
+        pause = ROUTE_AGAIN_S
         await self._mark_retry_topic()
         while not self._closed:
             with suppress(TrmqError):

@@ -37,7 +37,8 @@ class Positions:
         route = self._instance.known_route(self.topic)
         if route is None or route is self._route:
             return
-        self._route, readable = route, set(route.subscribe)
+        self._route = route
+        readable = set(route.subscribe)
         names = {queue.broker_name for queue in readable}  # a broker that restarts is missing for a moment, and its queues are not gone
         self._new = [queue for queue in route.subscribe if queue not in self.offsets]
         self._gone = {queue for queue in self.offsets if queue not in readable and queue.broker_name in names}

@@ -202,10 +202,8 @@ class Reader:
         >>> trio.run(main)
         1 [b'b']
         """
-        kept, told = (
-            self._own_offsets(),
-            {queue: self._positions.offsets[queue] for queue in self.queues()} if offsets is None else dict(offsets),
-        )
+        kept = self._own_offsets()
+        told = {queue: self._positions.offsets[queue] for queue in self.queues()} if offsets is None else dict(offsets)
         some = by_broker(told, self._instance.home)
 
         async def store(queue: MessageQueue) -> None:
@@ -243,7 +241,8 @@ class Reader:
         while True:
             if not chosen:
                 await self._add_queues(self._positions.added())
-            batch, seeks = Batch(self._positions.offsets, max_records), self._positions.seeks
+            batch = Batch(self._positions.offsets, max_records)
+            seeks = self._positions.seeks
             await BatchFetch(self._puller, self._rotated(chosen or self.queues()), batch, deadline, all=not chosen).run(self._turns)
             if self._positions.seeks != seeks:  # another task has chosen a position meanwhile, which this batch would undo
                 if trio.current_time() >= deadline:

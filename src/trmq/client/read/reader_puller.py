@@ -44,7 +44,8 @@ class ReaderPuller:
         )
         damaged = doubted = False
         while batch.room:
-            started, position = trio.current_time(), batch.position(queue)
+            started = trio.current_time()
+            position = batch.position(queue)
             source.trail = batch.trails.get(queue) or self.positions.trails[queue]
             fields = self._fields(queue, position, 1 if damaged else batch.room, hold_ms)
             fields[LAST_READ] = source.trail.text(1)  # always sent: a broker cannot tell apart the readers of one connection
@@ -74,7 +75,8 @@ class ReaderPuller:
                     continue
                 case Found(messages, told) if messages:
                     return batch.add(queue, messages, told)
-            told, empty = outcome.next_offset, outcome.code if isinstance(outcome, Empty) else None
+            told = outcome.next_offset
+            empty = outcome.code if isinstance(outcome, Empty) else None
             outside = isinstance(outcome, Moved) or empty == ResponseCode.PULL_OFFSET_MOVED
             moved = told != position
             corrected = outside and not doubted  # a reset may name the same position: ask once more
@@ -139,7 +141,8 @@ class ReaderPuller:
     def _fields(self, queue: MessageQueue, position: int, count: int, hold_ms: int) -> dict[str, str]:
         # a broker tracks trail checks and resets per group and connection, so do not use the group of an open consumer
         group = READER_GROUP if self.group in self._instance.consumers else self.group
-        kind, expression = self._subscription.kind, self._subscription.expression
+        kind = self._subscription.kind
+        expression = self._subscription.expression
         return pull_fields(group, queue, position, count, hold_ms, kind, expression) | {OWN_PLACE: "true"}
 
     def suspect(self, broker_name: str) -> None:

@@ -241,7 +241,8 @@ class Backlog:
 
     def _post_all(self, address: str, conn: Connection) -> None:
         """The repeats have fitted into the window before. The other sends go on alone if it has no room for them."""
-        now, window = trio.current_time(), self._instance.windows[self._name]
+        now = trio.current_time()
+        window = self._instance.windows[self._name]
         requests = sorted((request for request in self.waiting if now < request.master_until), key=attrgetter("number"))
         mark = _mark(self._broken, address, conn, self._instance.client_id)
         for request in requests:
@@ -257,7 +258,8 @@ class Backlog:
         self._release()
 
     def _release(self) -> None:
-        waiting, self.waiting = self.waiting, {}
+        waiting = self.waiting
+        self.waiting = {}
         for request in waiting:
             request.changed.set()
 

@@ -41,8 +41,11 @@ Checker = Callable[[Received], Awaitable[bool | None]]
 AT_ONCE = 8
 CHECK_S = 30.0
 """A checker that takes longer is cancelled."""
-WAITING_BYTES_MAX, TASK_BYTES = 64 << 20, 4 << 10
-"""The limit for the checks that wait for a checker, and what each counts beside its message. Further checks get no answer."""
+
+# The limit for the checks that wait for a checker, and what each counts beside its message. Further checks get no answer.
+WAITING_BYTES_MAX = 64 << 20
+TASK_BYTES = 4 << 10
+
 ROUTE_S = 5.0
 DEFAULT_GROUP = "trmq_producer"
 GROUP_CHARS_MAX = 120
@@ -121,7 +124,8 @@ class Checkers:
         return f"{group}_{topic}"[:GROUP_CHARS_MAX] if group == self._default_group else group
 
     def _join(self, entry: _Entry, topic: str) -> None:
-        group, producers = self._group_for(entry.sender.group, topic), self._instance.producers
+        group = self._group_for(entry.sender.group, topic)
+        producers = self._instance.producers
         if entry not in self.by_group.setdefault(group, []):
             self.by_group[group].append(entry)
             entry.sender.topic_groups.append(group)
@@ -148,7 +152,8 @@ class Checkers:
                 del self._running[key]
 
     def _on_check(self, connection: Connection, command: Command) -> None:
-        header, size = command.header(CheckTransactionState), len(command.body) + TASK_BYTES
+        header = command.header(CheckTransactionState)
+        size = len(command.body) + TASK_BYTES
         try:
             (message,) = decode_received(bytes(command.body), header.bname or "", Received)
         except (CorruptRecord, ValueError) as error:
@@ -169,7 +174,8 @@ class Checkers:
     async def _check(
         self, checker: Checker, own: bool, message: Received, header: CheckTransactionState, connection: Connection, size: int
     ) -> None:
-        key, found = message.message_id, None
+        key = message.message_id
+        found = None
         try:
             async with self._turns:
                 with trio.fail_after(CHECK_S):
@@ -181,9 +187,17 @@ class Checkers:
         if found is False and not own:
             logger.warning("transaction %s may be another checker's, so it is not rolled back: give each service its own group=", key)
         elif isinstance(found, bool):
-            place = message.properties[PRODUCER_GROUP], header.tran_state_table_offset, header.commit_log_offset
             outcome = TRANSACTION_COMMIT if found else TRANSACTION_ROLLBACK
-            answer = EndTransaction(*place, outcome, key, message.full_topic, True, header.transaction_id)
+            answer = EndTransaction(
+                producer_group=message.properties[PRODUCER_GROUP],
+                tran_state_table_offset=header.tran_state_table_offset,
+                commit_log_offset=header.commit_log_offset,
+                commit_or_rollback=outcome,
+                msg_id=key,
+                topic=message.full_topic,
+                from_transaction_check=True,
+                transaction_id=header.transaction_id,
+            )
             connection.oneway(RequestCode.END_TRANSACTION, answer)
         elif found is not None:
             logger.error("the checker returned %.80r for transaction %s: return True, False or None", found, key)

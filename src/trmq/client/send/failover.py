@@ -109,7 +109,8 @@ class QueueChooser:
 
     def _preferences(self, avoid: tuple[str, ...], down: Collection[str], now_ms: float) -> tuple[BrokerTest, ...]:
         """The best broker is untried, up and fast. The second best is untried and up. The third best is untried."""
-        faults, bad = self.faults, {*down, *avoid}
+        faults = self.faults
+        bad = {*down, *avoid}
         lenient: tuple[BrokerTest, ...] = (lambda name: name not in bad), (lambda name: name not in avoid)
         return lenient if faults is None else (lambda name: name not in bad and faults.available(name, now_ms), *lenient)
 

@@ -27,8 +27,9 @@ from trmq.wire.codes import ResponseCode
 from .failover import SendTries
 from .sender import Send, Sender
 
-PAUSE_FIRST_S, PAUSE_MAX_S = 0.05, 1.0
-"""The pause between two tries doubles each time. A new or returning master ends it."""
+# The pause between two tries doubles each time. A new or returning master ends it.
+PAUSE_FIRST_S = 0.05
+PAUSE_MAX_S = 1.0
 
 
 @attrs.define(eq=False, slots=False)
@@ -44,9 +45,11 @@ class GroupSender(Sender):
             raise ConfigError(f"retry_in_group={self.stay_s}: give the seconds for which a send stays at its broker group, more than 0")
 
     async def _try(self, send: Send, window: Window | None, target: MessageQueue, address: str, left: float) -> None:
-        unknown_before, send.tries.unknown = send.tries.unknown, False
+        unknown_before = send.tries.unknown
+        send.tries.unknown = False
         await super()._try(send, window, target, address, left)
-        unknown_here, send.tries.unknown = send.tries.unknown, send.tries.unknown or unknown_before
+        unknown_here = send.tries.unknown
+        send.tries.unknown = send.tries.unknown or unknown_before
         if self._is_decided(send) or (send.tries.left and not unknown_here and send.stored is None):
             send.stays_until = inf
             return
@@ -83,7 +86,9 @@ class GroupSender(Sender):
                 once.tries.unknown = send.tries.unknown
                 if (slot := await self._find_slot(once, now)) is not None:
                     await super()._try(once, *slot, min(until - now, self.timeout))
-                send.problem, send.stored, send.tries.unknown = once.problem, once.stored, once.tries.unknown
+                send.problem = once.problem
+                send.stored = once.stored
+                send.tries.unknown = once.tries.unknown
                 send.carried = once.carried
             if self.instance.live_master(queue.topic, queue.broker_name) in (None, address) and not self._is_decided(send):
                 self.instance.refresh_soon(queue.topic)

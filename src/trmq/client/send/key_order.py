@@ -20,7 +20,8 @@ class KeyTurn:
         self._before: trio.Event | None = None
         self._done: trio.Event | None = None
         if key is not None:
-            self._before, self._done = last.get(key), trio.Event()
+            self._before = last.get(key)
+            self._done = trio.Event()
             last[key] = self._done
 
     async def __aenter__(self) -> None:

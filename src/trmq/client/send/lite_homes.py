@@ -132,7 +132,8 @@ class _Parent:
         return sorted(self._listed.union(self.route.read_only(), self._instance.table.masterless(self.route.topic)) - self._with_master())
 
     def _place(self) -> None:
-        route, away = self.route, self._away()
+        route = self.route
+        away = self._away()
         routed = Counter(queue.broker_name for queue in route.publish)
         self._counts |= {name: routed[name] for name in (*routed, *self._with_master())}
         self._uncounted = [name for name in away if name not in self._counts]
@@ -157,7 +158,8 @@ class _Parent:
         return True
 
     async def _read_roster(self) -> None:
-        name_servers, topic = self._instance.name_servers, self.route.topic
+        name_servers = self._instance.name_servers
+        topic = self.route.topic
         in_doubt = self.route.read_only() - self._closed
         roster = await name_servers.roster()
         beside = {name: roster.write_queues(name, topic) for name in roster.groups.keys() - self._with_master()}

@@ -30,14 +30,18 @@ logger = logging.getLogger("trmq.client")
 
 GROUP = "_INNER_TRACE_PRODUCER"
 LINGER_S = 0.5
-BUFFER_CHARS_MAX, BODY_CHARS_MAX = 16 << 20, 128 << 10
-KEYS_MAX, KEY_CHARS_MAX = 1_000, 6_000
-"""The keys of one trace message: a broker of 0.3 takes no more, and they must fit its properties, also at four bytes a character."""
+BUFFER_CHARS_MAX = 16 << 20
+BODY_CHARS_MAX = 128 << 10
+
+# The keys of one trace message: a broker of 0.3 takes no more, and they must fit its properties, also at four bytes a character.
+KEYS_MAX = 1_000
+KEY_CHARS_MAX = 6_000
 
 
 class MessageTrace:
     def __init__(self, instance: Instance, topic: str) -> None:
-        self._instance, self._topic = instance, topic
+        self._instance = instance
+        self._topic = topic
         self._sender = Sender(instance, GROUP)
         self._records: deque[tuple[str, list[str]]] = deque()
         """Each with the keys that find it."""
@@ -49,13 +53,15 @@ class MessageTrace:
 
     def sent(self, group: str, send: Send, address: str, answer: Command, began: float) -> None:
         """A broker has stored a message or a batch."""
-        message, result = send.message, send.stored
+        message = send.message
+        result = send.stored
         if result is None or answer.ext.get(TRACE_ON) == "false" or message.topic == self._topic:
             return
         parts: list[tuple[str | bytes, int]] = [(message.properties, len(message.body))]
         if send.code == RequestCode.SEND_BATCH_MESSAGE:
             parts = [(properties, len(body)) for _, body, properties in decode_batch(message.body)]
-        cost_ms, places = int((trio.current_time() - began) * 1000), iter(result.offset_message_id.split(","))
+        cost_ms = int((trio.current_time() - began) * 1000)
+        places = iter(result.offset_message_id.split(","))
         for text, size in parts:
             properties = decode_properties(text)
             self._add(
@@ -79,14 +85,17 @@ class MessageTrace:
         """The result of `take`, which the application gets now."""
         message = take()
         if message is not None and message.properties.get(TRACE_ON) != "false" and message.queue.topic != self._topic:
-            request_id, now_ms = message.traced = self._instance.new_key(), self._instance.host.wall_ms()
+            request_id = self._instance.new_key()
+            now_ms = self._instance.host.wall_ms()
+            message.traced = request_id, now_ms
             about = {"region": message.properties.get(MSG_REGION), "reconsume_times": message.reconsume_times}
             self._add("SubBefore", message.message_id, message.properties.get(KEYS), group, request_id=request_id, time_ms=now_ms, **about)
         return message
 
     def handled(self, group: str, message: Delivery, *, success: bool) -> None:
         if (traced := getattr(message, "traced", None)) is not None:
-            (request_id, began_ms), now_ms = traced, self._instance.host.wall_ms()
+            request_id, began_ms = traced
+            now_ms = self._instance.host.wall_ms()
             about = {"cost_ms": max(0, now_ms - began_ms), "success": success, "outcome": CONSUMED if success else FAILED}
             self._add("SubAfter", message.message_id, message.properties.get(KEYS), group, request_id=request_id, time_ms=now_ms, **about)
 

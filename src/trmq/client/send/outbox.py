@@ -153,7 +153,8 @@ class Outbox:
         if (alone and has_no_order) or passes_a_limit:
             return await self._sender.send(message, timeout=timeout, queue=queue, selector=selector)
         entry = _Buffered(message, queue, alone=alone, watched=True)
-        entry.selector, entry.timeout = selector, timeout
+        entry.selector = selector
+        entry.timeout = timeout
         self._add(entry, trio.current_time(), hurry=hurry)
         try:
             return await entry.result()
@@ -166,7 +167,8 @@ class Outbox:
         await trio.lowlevel.checkpoint_if_cancelled()
         if len(self._unseen) >= self._limits.buffer_messages:
             self.raise_unseen()
-        entry, now = _Buffered(message, queue, alone=not self._limits.can_batch(message), watched=False), trio.current_time()
+        entry = _Buffered(message, queue, alone=not self._limits.can_batch(message), watched=False)
+        now = trio.current_time()
         self._add(entry, now)
         if entry in self.buffer.outside:
             try:
@@ -247,7 +249,8 @@ class Outbox:
             self._give_up()
 
     async def _carry_out(self, request: Request[_Buffered]) -> None:
-        entries, first = request.entries, request.entries[0]
+        entries = request.entries
+        first = request.entries[0]
         outcomes: Sequence[SendResult | Exception]
         try:
             if first.outcome is not None:
@@ -307,7 +310,8 @@ class Outbox:
     def _give_up(self) -> None:
         """Fail all unfinished messages, and end the tasks."""
         self._closed = True
-        buffer, self.buffer = self.buffer, SendBuffer(self._limits, self._sender.key_queues, self._sender.lite_homes.queues, _Buffered.wake)
+        buffer = self.buffer
+        self.buffer = SendBuffer(self._limits, self._sender.key_queues, self._sender.lite_homes.queues, _Buffered.wake)
         for entry in [*buffer.inside, *buffer.outside]:
             text = f"send to topic {entry.message.topic!r} failed: the producer closed first; call flush(), or raise drain_timeout"
             self._settle(entry, SendFailed(text, entry.message.unique_key, unknown=entry.lane is None and entry in buffer.inside))

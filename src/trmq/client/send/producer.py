@@ -195,7 +195,8 @@ class Producer:
             try:
                 for body in bodies:
                     yield number, body
-                    number += not isinstance(body, NotYet)
+                    if not isinstance(body, NotYet):
+                        number += 1
             except Exception as error:
                 failures[error] = [number]
 

@@ -107,7 +107,8 @@ class PublishRoutes:
 
     def passed_over(self, route: TopicRoute, tried: tuple[str, ...]) -> set[str]:
         """The broker groups that can take no message now. If that leaves none, a full window is better than a lost master."""
-        windows, lost = self._instance.windows, self.lost(route)
+        windows = self._instance.windows
+        lost = self.lost(route)
         unable = lost.union(name for name in route.brokers if windows.waiting and windows[name].full)
         if lost and all(queue.broker_name in unable or queue.broker_name in tried for queue in route.targets):
             return lost
@@ -118,7 +119,8 @@ class PublishRoutes:
 
         Returns False if the failure was not `definite`, if a master can be tried at once, or if no master returned in time.
         """
-        route, health = self._instance.known_route(topic), self._instance.health
+        route = self._instance.known_route(topic)
+        health = self._instance.health
         if route is None:
             return False
         if not health.down.send_waits(route.brokers if wanted is None else (route.home(wanted),), route.address, definite=definite):
@@ -187,7 +189,8 @@ class PublishRoutes:
 
         Otherwise all later messages would depend on that one broker. Java's producer gets the same result by sending to each group.
         """
-        topic, route = made.topic, self._instance.known_route(made.topic)
+        topic = made.topic
+        route = self._instance.known_route(made.topic)
         if route is None or topic in self._created:
             return
         self._created.add(topic)
@@ -198,7 +201,16 @@ class PublishRoutes:
 
     async def _create_at(self, address: str, topic: str, queues: int) -> None:
         """This asks first, because a broker that ignores `IF_ABSENT` would change a topic that it has."""
-        header = CreateTopic(topic, AUTO_CREATE_TOPIC, queues, queues, READ | WRITE, "SINGLE_TAG", order=False, topic_sys_flag=0)
+        header = CreateTopic(
+            topic,
+            default_topic=AUTO_CREATE_TOPIC,
+            read_queue_nums=queues,
+            write_queue_nums=queues,
+            perm=READ | WRITE,
+            topic_filter_type="SINGLE_TAG",
+            order=False,
+            topic_sys_flag=0,
+        )
         try:
             await self._instance.ask(address, RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"})
         except RemoteRefused as error:

@@ -126,7 +126,8 @@ class Requests:
 
     async def announce(self, sender: Sender, route: TopicRoute, *, fixed_queue: bool) -> None:
         """Send a heartbeat if a master of the route may not know this client. Requests that begin together share the first one."""
-        health, announced = self._instance.health, self._announced.setdefault(sender, set())
+        health = self._instance.health
+        announced = self._announced.setdefault(sender, set())
         masters = list(route.masters().values())
         if not announced.issuperset(masters):
             async with self._announcing:
@@ -153,9 +154,21 @@ class Requests:
 
 def _received(header: PushReplyMessage, body: bytes, properties: bytes) -> Received:
     """A pushed reply has no position in a log: its broker name is empty and its offsets are 0."""
-    place = MessageQueue(header.topic, "", header.queue_id), 0, 0
-    born, stored = (header.born_timestamp, _host(header.born_host)), (header.store_timestamp, _host(header.store_host))
-    return Received(*place, body, properties, header.flag, header.sys_flag, *born, *stored, header.reconsume_times or 0, len(body))
+    return Received(
+        queue=MessageQueue(header.topic, "", header.queue_id),
+        offset=0,
+        phy_offset=0,
+        body=body,
+        properties=properties,
+        flag=header.flag,
+        sys_flag=header.sys_flag,
+        born_ms=header.born_timestamp,
+        born_host=_host(header.born_host),
+        store_ms=header.store_timestamp,
+        store_host=_host(header.store_host),
+        reconsume_times=header.reconsume_times or 0,
+        size=len(body),
+    )
 
 
 def _host(text: str) -> bytes:

@@ -32,8 +32,11 @@ from trmq.errors import ConfigError
 from trmq.message import PRIORITY, TRAN_MSG, WAIT, MessageQueue, java_hash
 from trmq.wire.batch import FIXED_SIZE
 
-BATCH_BYTES, BATCH_BYTES_MAX, BATCH_MESSAGES_MAX = 256 << 10, 1 << 20, 1000
-BUFFER_MESSAGES, BUFFER_BYTES = 10_000, 32 << 20
+BATCH_BYTES = 256 << 10
+BATCH_BYTES_MAX = 1 << 20
+BATCH_MESSAGES_MAX = 1000
+BUFFER_MESSAGES = 10_000
+BUFFER_BYTES = 32 << 20
 SLOWED_S = 10.0
 """A lane is as fast as before when no rate limit has refused it for this time."""
 DETOUR = re.compile(f"\x02(TIMER_\\w+|{TRAN_MSG}|{PRIORITY})\x01")
@@ -285,7 +288,8 @@ class SendBuffer(Generic[E]):
         for lane in topic.lanes.values():
             waiting += lane.entries
             self._hurry_to = max(self._hurry_to, lane.hurry_to)
-            lane.entries, lane.size = OrderedDict(), 0
+            lane.entries = OrderedDict()
+            lane.size = 0
         for entry in sorted(waiting, key=lambda entry: entry.number):
             _join_lane(topic, entry)
 
@@ -309,10 +313,12 @@ class SendBuffer(Generic[E]):
 
     def _cut(self, topic: _Topic, lane: _Lane, most: int) -> list[E]:
         """Take the lane's next request out of it. [] if it has to wait for an earlier one."""
-        first, unrouted = next(iter(lane.entries)), lane.place is Unnamed.NO_ROUTE
+        first = next(iter(lane.entries))
+        unrouted = lane.place is Unnamed.NO_ROUTE
         if lane.requests and (unrouted or not (first.alone or lane.place is Unnamed.ANY_QUEUE)):
             return []  # otherwise keys in flight would cut the lane into ever smaller batches
-        waits, room = NO_WAIT not in first.message.properties, self.limits.max_batch_size
+        waits = NO_WAIT not in first.message.properties
+        room = self.limits.max_batch_size
         found: list[E] = []
         for entry in lane.entries:
             room -= entry.size
@@ -331,7 +337,8 @@ class SendBuffer(Generic[E]):
 def _join_lane(topic: _Topic, entry: Entry) -> _Lane:
     place: Place | None = entry.queue
     if place is None:
-        key, lite = entry.message.sharding_key, entry.message.lite
+        key = entry.message.sharding_key
+        lite = entry.message.lite
         queues = topic.homes if lite and topic.homes else topic.queues
         place = Unnamed.ANY_QUEUE if key is None else shard(queues, java_hash(key), lite=lite) if topic.queues else Unnamed.NO_ROUTE
     if (lane := topic.lanes.get(place)) is None:

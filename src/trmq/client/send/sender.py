@@ -63,8 +63,11 @@ _Slot = tuple[Window | None, MessageQueue, str]
 STATUSES = {int(status): status for status in SendStatus}
 SEND_TIMEOUT = client_times.TIMEOUT_S
 CLOSED = "this producer is closed: send inside its `async with`"
-LIMITED_FIRST_S, LIMITED_MAX_S = 0.02, 0.5
-"""The pause after a refusal by a rate limit doubles each time."""
+
+# The pause after a refusal by a rate limit doubles each time.
+LIMITED_FIRST_S = 0.02
+LIMITED_MAX_S = 0.5
+
 LAST_TRY_S = 0.2
 """No such try begins with less time, because a timeout would leave its outcome unknown."""
 KEY_LOOK_S = 0.25
@@ -265,7 +268,8 @@ class Sender:
 
     async def _find_slot(self, send: Send, now: float) -> _Slot | None:
         """Choose the queue and enter its broker's window. None: this try cannot be made."""
-        message, left = send.message, send.deadline - now
+        message = send.message
+        left = send.deadline - now
         try:
             route, target = await self.choose_queue(message, send.queue, send.selector, send.tries.avoid, left)
             if send.fixed_queue and self._must_wait(send, route, target):
@@ -291,7 +295,8 @@ class Sender:
             return False
         if (address := route.address(target.broker_name)) is None:
             return not route.leaders  # a static topic's queue may get a leader in any group
-        name, health = target.broker_name, self.instance.health
+        name = target.broker_name
+        health = self.instance.health
         is_repeat = send.carried is not None and send.carried.unknown and self._repeats_at(name)
         # Dialling a silent master could use up the timeout. One that has never answered is dialled, because that error names the remedy.
         has_left = health.is_lost(address) and name in health.elects
@@ -302,7 +307,9 @@ class Sender:
 
         None: the broker has gone bad meanwhile. After its second wait, a send tries a bad broker all the same.
         """
-        windows, route, size = self.instance.windows, self.instance.known_route(target.topic), len(send.message.body)
+        windows = self.instance.windows
+        route = self.instance.known_route(target.topic)
+        size = len(send.message.body)
         if send.fixed_queue or route is None:
             window = await windows.enter((target.broker_name,), size)
             route = self.instance.known_route(target.topic)
@@ -316,7 +323,8 @@ class Sender:
             tuple(name for name in names if name in route.brokers and name not in bad) or (target.broker_name,), size
         )
         route = self.instance.known_route(target.topic) or route
-        found, queue = route.address(window.name), self.chooser.choose_at(window.name, route.targets)
+        found = route.address(window.name)
+        queue = self.chooser.choose_at(window.name, route.targets)
         if found is None or queue is None or (not send.waited and window.name in self._bad_brokers(route)):
             window.leave(size)
             return None
@@ -324,8 +332,11 @@ class Sender:
 
     async def _try(self, send: Send, window: Window | None, target: MessageQueue, address: str, left: float) -> None:
         """Send the message once, and leave the window."""
-        message, began, batch = send.message, trio.current_time(), send.code == RequestCode.SEND_BATCH_MESSAGE
-        size, dial_s = len(message.body), send.tries.connect_s(left)
+        message = send.message
+        began = trio.current_time()
+        batch = send.code == RequestCode.SEND_BATCH_MESSAGE
+        size = len(message.body)
+        dial_s = send.tries.connect_s(left)
         send.deadline = began + left  # the search for the route and the time in line do not count
         backlog = self.backlogs[target.topic, target.broker_name]
         connection: Connection | None = None
@@ -390,7 +401,8 @@ class Sender:
 
     async def _carry(self, send: Send, request: Carried, began: float) -> None:
         """Go on with a try in its group's backlog. It does not count if it returns early, and has stored nothing."""
-        target, route = request.queue, self.instance.known_route(request.queue.topic)
+        target = request.queue
+        route = self.instance.known_route(request.queue.topic)
         has_other_group = route is not None and route.brokers.keys() != {target.broker_name}
         key_may_move = has_other_group and send.queue is None and not (self.keys_stay or send.message.lite)
         leave_at = trio.current_time() + KEY_LOOK_S if key_may_move or self.routes.is_static(target.topic) else inf

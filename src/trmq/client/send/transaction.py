@@ -51,7 +51,9 @@ class Transaction:
     """
 
     def __init__(self, sender: Sender, result: SendResult, group: str) -> None:
-        self._sender, self._result, self._group = sender, result, group
+        self._sender = sender
+        self._result = result
+        self._group = group
         self._outcome: int | None = None
         self._left_open = self._confirmed = False
 
@@ -96,9 +98,20 @@ class Transaction:
         return self._confirmed
 
     async def _tell(self, outcome: int) -> None:
-        sender, result, key = self._sender, self._result, self.message_id
+        sender = self._sender
+        result = self._result
+        key = self.message_id
         _, phy = decode_message_id(result.offset_message_id)
-        header = EndTransaction(self._group, result.offset, phy, outcome, key, result.queue.topic, False, key)
+        header = EndTransaction(
+            producer_group=self._group,
+            tran_state_table_offset=result.offset,
+            commit_log_offset=phy,
+            commit_or_rollback=outcome,
+            msg_id=key,
+            topic=result.queue.topic,
+            from_transaction_check=False,
+            transaction_id=key,
+        )
         queue = MessageQueue(result.queue.topic, sender.instance.home(result.queue), result.queue.queue_id)
         request = Carried(next_number(), queue, RequestCode.END_TRANSACTION, header, is_send=False)
         request.deadline = request.repeat_until = trio.current_time() + sender.timeout
@@ -122,7 +135,8 @@ def as_half(message: Message, check_after: int | None) -> Message:
 async def begin(
     sender: Sender, half: Message, queue: MessageQueue | None, selector: Selector | None, timeout: float | None
 ) -> AsyncIterator[Transaction]:
-    checkers, key = sender.instance.feature(Checkers), half.unique_key
+    checkers = sender.instance.feature(Checkers)
+    key = half.unique_key
     marks = checkers.marks(sender, half.topic)
     half = attrs.evolve(half, properties=half.properties + encode_properties(marks).decode())
     with sender.in_use(key), checkers.running(key):

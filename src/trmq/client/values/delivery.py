@@ -35,8 +35,11 @@ else:
 logger = logging.getLogger("trmq.client")
 
 _PLUGIN = "trmq.pytest_plugin"
-OPEN, DECIDED, LINED_UP = 0, 1, 2
-"""The states of a delivery. One that is lined up waits in `serve` for an earlier message with its key."""
+
+# The states of a delivery. One that is lined up waits in `serve` for an earlier message with its key.
+OPEN = 0
+DECIDED = 1
+LINED_UP = 2
 
 
 class DeliveryOwner(Protocol):
@@ -104,7 +107,8 @@ class Delivery(Received, Generic[V]):
         if not -1 <= delay_level <= len(DELAY_LEVELS_MS):
             raise ValueError(f"delay_level {delay_level} is outside -1 to {len(DELAY_LEVELS_MS)}")
         if self.state == OPEN:
-            self.failure, self.state = as_reason(str(reason)), DECIDED
+            self.failure = as_reason(str(reason))
+            self.state = DECIDED
             self.owner.nacked(self, delay_level)
 
     async def put_back(self) -> None:
@@ -128,7 +132,8 @@ class Delivery(Received, Generic[V]):
         failed = check or isinstance(error, Exception)
         logged = failed and not self.owner.raise_errors
         if self.state == OPEN:
-            self.failure, self.state = reason_of(error), DECIDED
+            self.failure = reason_of(error)
+            self.state = DECIDED
             if logged:
                 logger.warning("handling %r failed; %s", self, self.owner.after_failure(self), exc_info=error)
             if failed:

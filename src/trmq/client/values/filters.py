@@ -48,7 +48,14 @@ class Subscription:
 
     def to_wire(self) -> SubscriptionData:
         codes = sorted(tags_code(tag) for tag in self.tags)
-        return SubscriptionData(self.topic, self.expression, sorted(self.tags), codes, self.version, self.kind)
+        return SubscriptionData(
+            self.topic,
+            sub_string=self.expression,
+            tags_set=sorted(self.tags),
+            code_set=codes,
+            sub_version=self.version,
+            expression_type=self.kind,
+        )
 
 
 def subscribe(topic: str, expression: str, version: int) -> Subscription:

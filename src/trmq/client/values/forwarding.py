@@ -25,7 +25,8 @@ CONTROL = frozenset(
 )
 RESERVED = frozenset({names.KEYS, names.TAGS, names.WAIT, names.DELAY, names.UNIQ_KEY, names.SHARDING_KEY})
 """Properties that have an argument of their own; a user property may not shadow them."""
-BORN_HOST, TRACE_CONTEXT = "__BORNHOST", "TRACE_CONTEXT"
+BORN_HOST = "__BORNHOST"
+TRACE_CONTEXT = "TRACE_CONTEXT"
 SYSTEM = frozenset(
     {*RESERVED, *CONTROL, *OF_A_RETRY, *names.TIMER_PROPERTIES, names.TIMER_DEL_UNIQKEY, names.LITE_TOPIC, names.PRIORITY}
     | {BORN_HOST, TRACE_CONTEXT, "BORN_TIMESTAMP", "DLQ_ORIGIN_TOPIC", "DLQ_ORIGIN_MESSAGE_ID", "ORIGIN_GROUP"}
@@ -41,9 +42,12 @@ def without_control(properties: Mapping[str, str], topic: str) -> Mapping[str, s
     """
     stamped = not STAMPS.isdisjoint(properties)
     if names.UNIQ_KEY in properties and (stamped or names.WAIT in properties):  # a message of an inner batch has no stamps
-        dropped, by_hand = SYSTEM | CONTROL, names.TIMER_PROPERTIES - {names.TIMER_DELIVER_MS}  # a time in the past is stored as it is
+        # a time in the past is stored as it is
+        dropped = SYSTEM | CONTROL
+        by_hand = names.TIMER_PROPERTIES - {names.TIMER_DELIVER_MS}
     elif stamped:
-        dropped, by_hand = CONTROL | OF_A_RETRY | names.TIMER_PROPERTIES, names.TIMER_PROPERTIES
+        dropped = CONTROL | OF_A_RETRY | names.TIMER_PROPERTIES
+        by_hand = names.TIMER_PROPERTIES
     else:
         return properties
     if names.TIMER_OUT_MS not in properties:  # no broker has used the timer, so the application has added it by hand

@@ -184,7 +184,16 @@ def make_message(
         text += _encode_extra(tag, keys, properties, delay_level, sharding_key)
         if len(text) > SENT_PROPERTIES_BYTES_MAX // 4 and len(text.encode()) > SENT_PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the properties take {len(text.encode())} bytes; at most {SENT_PROPERTIES_BYTES_MAX} are allowed")
-    return Message(topic, data, unique_key, text, lite_topic or sharding_key, flag, delay_level > 0 or timed, bool(lite_topic))
+    return Message(
+        topic,
+        body=data,
+        unique_key=unique_key,
+        properties=text,
+        sharding_key=lite_topic or sharding_key,
+        flag=flag,
+        delayed=delay_level > 0 or timed,
+        lite=bool(lite_topic),
+    )
 
 
 def _utf8(what: str, text: str) -> bytes:
@@ -434,7 +443,8 @@ def decode_pulled(data: bytes, queue: MessageQueue, kind: type[R], first: int, e
 
 
 def _walk(data: bytes, queue_of: MessageQueue | str, kind: type[R]) -> Iterator[R]:
-    at, end = 0, len(data)
+    at = 0
+    end = len(data)
     while at < end:
         if end - at < HEAD_V4.size:
             raise CorruptRecord(f"{end - at} bytes at the end of an answer are too few for a record")
@@ -493,12 +503,27 @@ def _walk(data: bytes, queue_of: MessageQueue | str, kind: type[R]) -> Iterator[
 def _from_stored(message: StoredMessage, queue_of: MessageQueue | str, kind: type[R]) -> Iterator[R]:
     """The messages of a record. They share its size, because flow control adds the sizes up."""
     queue = MessageQueue(message.topic, queue_of, message.queue_id) if isinstance(queue_of, str) else queue_of
-    origin = message.born_ms, encode_host(message.born_host), message.store_ms, encode_host(message.store_host), message.reconsume_times
-    parts, sys_flag = [(message.flag, message.body, encode_properties(message.properties))], message.sys_flag & ~INNER_BATCH
+    parts = [(message.flag, message.body, encode_properties(message.properties))]
+    sys_flag = message.sys_flag & ~INNER_BATCH
     if message.sys_flag & INNER_BATCH and (batch := InnerBatch(message)).count:
-        parts, sys_flag = [batch.part(number) for number in range(len(batch))], message.sys_flag
+        parts = [batch.part(number) for number in range(len(batch))]
+        sys_flag = message.sys_flag
     for offset, (flag, body, properties) in enumerate(parts, message.queue_offset):
-        yield kind(queue, offset, message.phy_offset, body, properties, flag, sys_flag, *origin, message.size // len(parts))
+        yield kind(
+            queue,
+            offset,
+            message.phy_offset,
+            body,
+            properties,
+            flag,
+            sys_flag,
+            message.born_ms,
+            encode_host(message.born_host),
+            message.store_ms,
+            encode_host(message.store_host),
+            message.reconsume_times,
+            message.size // len(parts),
+        )
 
 
 def with_timer(

@@ -64,7 +64,8 @@ def _completing(method: Callable[..., Any]) -> Callable[..., Any] | None:
     positional = sum(each.kind is each.POSITIONAL_OR_KEYWORD for each in parameters)
 
     def call(self: Any, *args: Any, **options: Any) -> Any:
-        namespace, given = self._instance.namespace, list(args)
+        namespace = self._instance.namespace
+        given = list(args)
         for at, name, default in places:
             if at < min(positional, len(given)):
                 given[at] = _completed(namespace, given[at])

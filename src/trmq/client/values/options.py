@@ -98,7 +98,8 @@ class ConsumerOptions:
 
     def after_failure(self, times: int) -> str:
         """Log text: the next step for a message that fails after `times` redeliveries."""
-        limit, dead = self.max_reconsume_times, f"a dead letter, in {DLQ_PREFIX}{self.group}"
+        limit = self.max_reconsume_times
+        dead = f"a dead letter, in {DLQ_PREFIX}{self.group}"
         if self.broadcasting:
             return "a broadcast message is not repeated"
         if limit is not None:

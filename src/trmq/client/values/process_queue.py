@@ -169,7 +169,8 @@ class ProcessQueue(Generic[D]):
     def free(self) -> None:
         """The application no longer handles a message of this orderly queue."""
         self.busy = False
-        wake, self.on_idle = self.on_idle, []
+        wake = self.on_idle
+        self.on_idle = []
         for call in wake:
             call()
 
@@ -183,7 +184,8 @@ class ProcessQueue(Generic[D]):
             return False
         self.size -= message.size
         if self.on_room is not None and not self.full:
-            wake, self.on_room = self.on_room, None
+            wake = self.on_room
+            self.on_room = None
             wake()
         return True
 
@@ -195,7 +197,8 @@ class ProcessQueue(Generic[D]):
         self._unfinished.clear()
         self.size = 0
         if self.on_room is not None:
-            wake, self.on_room = self.on_room, None
+            wake = self.on_room
+            self.on_room = None
             wake()
 
     @property

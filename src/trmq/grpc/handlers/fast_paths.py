@@ -75,22 +75,26 @@ Batches = dict[Connection, dict[int, MessageQueue]]
 
 def take_sends(run: Run) -> None:
     """Forward the plain sends of a run, of any topics, in one batch for each broker. Give the others to the ordinary handler."""
-    requests, at = run.requests, 0
+    requests = run.requests
+    at = 0
     while at < len(requests):
         if (sends := translator().sends(requests[at : at + RUN_MAX])) is None:
             run.serve(*requests[at])
             at += 1
         else:
-            first, at = at, at + sends.count
+            first = at
+            at = at + sends.count
             _forward(run, requests[first:at], sends)
 
 
 def _forward(run: Run, requests: Requests, sends: GrpcSends) -> None:
-    size_max, tries = run.session.shared.config.max_message_size, run.session.unanswered.tries
+    size_max = run.session.shared.config.max_message_size
+    tries = run.session.unanswered.tries
     batches: Batches = {}
     end = 0
     for topic, groups, body_size in sends.parts():
-        first, end = end, end + len(groups)
+        first = end
+        end = end + len(groups)
         # Only the handler marks a send that the client tries again.
         has_retry = bool(tries) and any(SendName(*sends.name(number)) in tries for number in range(first, end))
         if has_retry or body_size > size_max or not _add_part(run, batches, topic, groups, first):
@@ -103,7 +107,8 @@ def _forward(run: Run, requests: Requests, sends: GrpcSends) -> None:
 
 def _add_part(run: Run, batches: Batches, name: str, groups: list[str | None], first: int) -> bool:
     """Choose the queues for consecutive sends to one topic, from number `first` on. False if the ordinary handler must take them all."""
-    topic, session = run.topic(name), run.session
+    topic = run.topic(name)
+    session = run.session
     if topic is None or not topic.writable or topic.uncounted or (FIFO if groups[0] else NORMAL) not in topic.types:
         return False
     turn = topic.turn
@@ -132,8 +137,12 @@ class Sends:
     """
 
     def __init__(self, run: Run, requests: Requests, sends: GrpcSends, queues: dict[int, MessageQueue]) -> None:
-        self._serve, self._requests, self._sends, self._numbers = run.serve, requests, sends, list(queues)
-        self._queues, self._unanswered = queues, run.session.unanswered
+        self._serve = run.serve
+        self._requests = requests
+        self._sends = sends
+        self._numbers = list(queues)
+        self._queues = queues
+        self._unanswered = run.session.unanswered
         self._meter = run.session.shared.meter
         self._channel = requests[0][0].channel
         self._waiting: dict[int, int] = {}  # by opaque
@@ -142,7 +151,8 @@ class Sends:
         queue_ids = [queue.queue_id for queue in self._queues.values()]
         first = conn.requests_then(len(queue_ids), partial(self._sends.frames, self._numbers, queue_ids, HEADER_END), self)
         self._waiting = dict(enumerate(self._numbers, first))
-        conn.decoder.cut_run, conn.take_run = kernel.native.cut_send_answers, _take_answers
+        conn.decoder.cut_run = kernel.native.cut_send_answers
+        conn.take_run = _take_answers
         given_up = self._given_up
         for number in self._numbers:
             self._requests[number][0].on_end = given_up
@@ -192,7 +202,8 @@ def _take_answers(conn: Connection, run: FrameRun) -> None:
     opaques, offsets = run.frames.offsets()
     sends, count = conn.claim(opaques[run.at :], Sends)
     while sends is not None:
-        first, run.at = run.at, run.at + count
+        first = run.at
+        run.at = run.at + count
         sends.stored(opaques[first : run.at], offsets[first : run.at])
         sends, count = conn.claim(opaques[run.at :], Sends) if run.at < len(opaques) else (None, 0)
 
@@ -210,7 +221,8 @@ class Acks:
         self.leases: list[tuple[tuple[str, str, str], Lease]] = []
         """The tracked leases of a push consumer, with their keys. They are locked until the answer, so no renewal changes a receipt."""
         self.pops: list[Pop] = []
-        self._run, self._broker = run, broker
+        self._run = run
+        self._broker = broker
 
     def send(self, conn: Connection) -> None:
         for pop in self.pops:
@@ -239,7 +251,8 @@ class Pop:
     __slots__ = ("acks", "bits", "entry")
 
     def __init__(self, acks: Acks, entry: BatchAck) -> None:
-        self.acks, self.entry = acks, entry
+        self.acks = acks
+        self.entry = entry
         self.bits = 0
         """They go into the entry when the batch is sent."""
         acks.pops.append(self)
@@ -247,7 +260,8 @@ class Pop:
 
 def take_acks(run: Run) -> None:
     """Send the acks of a run as one batch for each broker, and give those that do not fit a batch to the ordinary handler."""
-    read, tracked = translator().ack, run.session.leases.tracked
+    read = translator().ack
+    tracked = run.session.leases.tracked
     batches: dict[Connection, Acks] = {}
     pops: dict[tuple[str, str, PopOfReceipt], Pop | None] = {}
     for call, data in run.requests:
@@ -258,7 +272,8 @@ def take_acks(run: Run) -> None:
                 named = lease.newest.handle[:-1]
             if (key := (group, topic, named)) not in pops:
                 pops[key] = _pop_of(run, batches, group, topic, named, strict=lease is None)
-            pop, is_locked = pops[key], lease is not None and lease.waiters is not None
+            pop = pops[key]
+            is_locked = lease is not None and lease.waiters is not None
             if pop is not None and not is_locked and 0 <= (bit := offset - pop.entry.start_offset) <= SPREAD_MAX:
                 pop.bits |= 1 << bit
                 pop.acks.requests.append((call, data))

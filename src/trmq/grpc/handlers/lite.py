@@ -28,7 +28,8 @@ _ACTIONS: dict[int, Any] = {action: action.name for action in Action}
 def sync_lite_subscription(session: Session, call: Call, topic: Topic, request: pb.SyncLiteSubscriptionRequest) -> Flow[pb.Response]:
     if request.action not in _ACTIONS:
         raise Refused(Code.BAD_REQUEST, f"there is no action {request.action}: give 0 to {len(Action) - 1}")
-    known, now_ms = session.lite_topics or {}, session.shared.instance.host.wall_ms()
+    known = session.lite_topics or {}
+    now_ms = session.shared.instance.host.wall_ms()
     names = map(checked_lite_topic, request.lite_topic_set[: QUOTA + 1])
     named = {name: now_ms if request.action == Action.PARTIAL_ADD else known.get(name, 0) for name in names}
     if max(len(request.lite_topic_set), len(_after(request.action, known, named))) > QUOTA:

@@ -40,7 +40,8 @@ _OUTCOMES: dict[int, int] = {
 
 def send_message(session: Session, call: Call, topic: Topic, request: pb.SendMessageRequest) -> Flow[pb.SendMessageResponse]:
     """The messages are sent one after the other, and those after a failed one fail with it. That keeps their order."""
-    messages, entries = request.messages, []
+    messages = request.messages
+    entries = []
     check_count(len(messages), "messages")
     if len(messages) > 1 and any(message.topic.name != topic.name for message in messages):
         raise Refused(Code.MESSAGE_CORRUPTED, "the messages have different topics: send one request for each")
@@ -61,8 +62,12 @@ def response_of(entries: list[pb.SendResultEntry]) -> pb.SendMessageResponse:
 
 
 def _send(session: Session, call: Call, topic: Topic, message: pb.Message) -> Flow[pb.SendResultEntry]:
-    shared, name, system, body = session.shared, topic.name, message.system_properties, message.body
-    properties, size_max = properties_of(message, system), shared.config.max_message_size
+    shared = session.shared
+    name = topic.name
+    system = message.system_properties
+    body = message.body
+    properties = properties_of(message, system)
+    size_max = shared.config.max_message_size
     if system.body_encoding == pb.Encoding.GZIP:
         body = yield from shared.tasks.wait(partial(shared.instance.host.calculate, partial(unzipped, body, size_max)))
     if not 0 < len(body) <= size_max:
@@ -73,7 +78,8 @@ def _send(session: Session, call: Call, topic: Topic, message: pb.Message) -> Fl
         complaint = f"topic {name} takes no {kind.name} message: send it to a topic with message.type={kind.name}"
         raise Refused(Code.MESSAGE_PROPERTY_CONFLICT_WITH_TYPE, complaint)
     if names.TIMER_DELIVER_MS in properties:
-        delay_ms, delay_max = int(properties[names.TIMER_DELIVER_MS]) - shared.instance.host.wall_ms(), shared.config.max_delay_time_mills
+        delay_ms = int(properties[names.TIMER_DELIVER_MS]) - shared.instance.host.wall_ms()
+        delay_max = shared.config.max_delay_time_mills
         if 0 < delay_max < delay_ms:
             raise Refused(Code.ILLEGAL_DELIVERY_TIME, f"the delay is {delay_ms} ms: give at most {delay_max} (maxDelayTimeMills)")
     if len(encoded := names.encode_properties(properties)) > names.PROPERTIES_BYTES_MAX:
@@ -81,10 +87,21 @@ def _send(session: Session, call: Call, topic: Topic, message: pb.Message) -> Fl
         raise Refused(Code.MESSAGE_PROPERTIES_TOO_LARGE, complaint)
     if kind is TRANSACTION:
         session.answers_checks(name)
-    flag, born_ms = names.TRANSACTION_PREPARED if kind is TRANSACTION else 0, pb.ms_of(system.born_timestamp)
+    flag = names.TRANSACTION_PREPARED if kind is TRANSACTION else 0
+    born_ms = pb.ms_of(system.born_timestamp)
     if not born_ms or not -(1 << 63) <= born_ms < 1 << 63:
         born_ms = shared.instance.host.wall_ms()
-    fields = SendMessageV2(name, name, name, 1, 0, flag, born_ms, 0, encoded.decode())  # its own template: a send creates no topic
+    fields = SendMessageV2(
+        producer_group=name,
+        topic=name,
+        default_topic=name,
+        default_topic_queue_nums=1,
+        queue_id=0,
+        sys_flag=flag,
+        born_timestamp=born_ms,
+        flag=0,
+        properties=encoded.decode(),
+    )  # its own template: a send creates no topic
     if session.limited_sender:
         fields = SendForUser(**asdict(fields), sender=session.limited_sender)
     key = properties.get(names.LITE_TOPIC) or properties.get(names.SHARDING_KEY)
@@ -101,8 +118,10 @@ def _store(
     session: Session, call: Call, topic: Topic, name: SendName, fields: SendMessageV2, body: bytes
 ) -> Flow[tuple[str, SendMessageResponse]]:
     """Send a message until a master answers. Returns its broker group, and the answer."""
-    topics, unanswered = session.shared.topics, session.unanswered
-    first, broker = unanswered.tries.get(name), ""
+    topics = session.shared.topics
+    unanswered = session.unanswered
+    first = unanswered.tries.get(name)
+    broker = ""
     left: FirstTry | None = None
 
     def can_leave(tried: FirstTry) -> bool:
@@ -114,7 +133,8 @@ def _store(
     # The client tries again, and that group still fails. A duplicate at another group is better than a failed send.
     if first is not None and first.call_number != call.number and is_better_elsewhere(first):
         del unanswered.tries[name]
-        left, first = first, None
+        left = first
+        first = None
 
     def given_up(queue: MessageQueue, _: Call) -> None:
         if unanswered.note(name, queue, fields.born_timestamp, call.number).call_number != call.number:
@@ -123,18 +143,23 @@ def _store(
     def attempt() -> Flow[Command]:
         nonlocal first, broker
         if first is None:
-            queue, mark = topics.queue_for(topic, name.key), None
+            queue = topics.queue_for(topic, name.key)
+            mark = None
             if left is not None and queue.broker_name == left.queue.broker_name:
                 others = (each for each in topic.writable if each.broker_name != queue.broker_name)
                 queue = next((each for each in others if topics.has_master(topic, each.broker_name)), left.queue)
                 if queue is left.queue:  # the other groups have failed meanwhile
-                    mark, fields.born_timestamp = UNIQUE_MARK, left.born_ms
+                    mark = UNIQUE_MARK
+                    fields.born_timestamp = left.born_ms
         elif trio.current_time() > first.lost_at + REPEAT_WITHIN_S and is_better_elsewhere(first):
             raise Refused(Code.INTERNAL_SERVER_ERROR, "the broker group that may have stored the message has no master: send it again")
         else:
-            queue, mark = first.queue, UNIQUE_MARK  # each deliberate send has its own message id
+            # each deliberate send has its own message id
+            queue = first.queue
+            mark = UNIQUE_MARK
             fields.born_timestamp = first.born_ms
-        fields.queue_id, broker = queue.queue_id, queue.broker_name
+        fields.queue_id = queue.queue_id
+        broker = queue.broker_name
         call.on_end = partial(given_up, queue)
         try:
             answer = yield from session.links.request(topic.name, broker, RequestCode.SEND_MESSAGE_V2, fields, body, mark)
@@ -161,10 +186,20 @@ def _store(
 
 
 def end_transaction(session: Session, call: Call, topic: Topic, request: pb.EndTransactionRequest) -> Flow[pb.Response]:
-    half, message_id = TransactionId.parse(request.transaction_id), checked_id(request.message_id)
+    half = TransactionId.parse(request.transaction_id)
+    message_id = checked_id(request.message_id)
     if (outcome := _OUTCOMES.get(request.resolution)) is not None:
         from_check = request.source == pb.TransactionSource.SOURCE_SERVER_CHECK
-        fields = EndTransaction(topic.name, half.queue_offset, half.phy_offset, outcome, message_id, topic.name, from_check, message_id)
+        fields = EndTransaction(
+            producer_group=topic.name,
+            tran_state_table_offset=half.queue_offset,
+            commit_log_offset=half.phy_offset,
+            commit_or_rollback=outcome,
+            msg_id=message_id,
+            topic=topic.name,
+            from_transaction_check=from_check,
+            transaction_id=message_id,
+        )
         yield from session.links.request_with_retry(call, topic.name, half.broker, RequestCode.END_TRANSACTION, fields)
     return pb.Response(status=OK)
 

@@ -152,7 +152,8 @@ class Search:
 
     def run(self) -> Flow[tuple[Receive, Command] | None]:
         """Return the first answer that has messages, with the `Receive` that popped them. None if the time ends without any."""
-        topics, topic = self._session.shared.topics, self._topic
+        topics = self._session.shared.topics
+        topic = self._topic
         if (named := self._request.broker) not in topic.brokers:
             # The client's route is stale: the topic is no longer on the broker group that it names.
             named = topics.any_broker(topic)
@@ -281,7 +282,14 @@ class Receive:
         """None for a simple consumer."""
         if plan.request.auto_renew:
             policy = plan.group.group_retry_policy
-            self._push_receive = PushReceive(header.consumer_group, header.topic, plan.broker, attempt_id, call.channel.now, policy)
+            self._push_receive = PushReceive(
+                group=header.consumer_group,
+                topic=header.topic,
+                broker=plan.broker,
+                attempt_id=attempt_id,
+                began=call.channel.now,
+                retry_policy=policy,
+            )
             if (lost := session.leases.begin(self._push_receive, header.queue_id)) is not None and lost.confirmed:
                 # The broker was told that the previous response had arrived, but it only reached a balancer: the client asks again.
                 # The keeper withdraws the confirmation. Otherwise those messages would stay invisible for hours.
@@ -302,8 +310,10 @@ class Receive:
             raise
 
     def _messages(self, answer: Command) -> list[Delivery]:
-        plan, instance = self.plan, self._session.shared.instance
-        group, topic = plan.header.consumer_group, plan.header.topic
+        plan = self.plan
+        instance = self._session.shared.instance
+        group = plan.header.consumer_group
+        topic = plan.header.topic
         reader = LiteRequests(instance, group, Delivery, Wanted(topic)) if plan.is_lite else PopRequests(instance, group, Delivery)
         return reader.read(plan.broker, self.header(0), answer)[0]
 
@@ -324,8 +334,16 @@ class Receive:
         session = self._session
         # A broker has lite subscriptions only in memory. After its restart or a failover, the pop would find nothing without them.
         yield from restore_subscriptions(session, header.topic, self.plan.broker, header.consumer_group)
-        times = header.invisible_time, header.poll_time
-        fields = PopLiteMessage(session.client_id, header.consumer_group, header.topic, header.max_msg_nums, *times, 0, header.trmq_holder)
+        fields = PopLiteMessage(
+            session.client_id,
+            header.consumer_group,
+            header.topic,
+            header.max_msg_nums,
+            header.invisible_time,
+            header.poll_time,
+            0,
+            header.trmq_holder,
+        )
         return (yield from session.links.request(header.topic, self.plan.broker, RequestCode.POP_LITE_MESSAGE, fields))
 
     def lease(self, message: Delivery) -> Lease:
@@ -355,7 +373,8 @@ class Receive:
 
     def deliver_plain(self, answer: Command, now: float) -> bool:
         """The fast path of `deliver`, in the Rust kernel. It delivers all messages of the answer, or returns False and has sent nothing."""
-        plan, request = self.plan, self.plan.request
+        plan = self.plan
+        request = self.plan.request
         # A topic that begins with "%" is a retry or dead-letter topic.
         if not kernel.compiled or plan.is_lite or request.topic[0] == "%" or not 0 < len(answer.body) <= INLINE_BYTES_MAX:
             return False
@@ -376,7 +395,8 @@ class Receive:
         """Write the messages of a pop to the call, and end it. Returns False if none of them is for the client."""
         if not (messages := list(filter(self._admit, self._messages(answer)))):
             return False
-        call, host = self._call, self._session.shared.instance.host
+        call = self._call
+        host = self._session.shared.instance.host
         topic = pb.Resource.FromString(self.plan.request.encoded_resource)
         ready = [FOUND]
         delivered: list[tuple[str, int]] = []
@@ -415,7 +435,9 @@ class Receive:
 
     def _track(self, receive: PushReceive, delivered: list[tuple[str, int]], now: float) -> None:
         """Track a push consumer's leases, so that they are kept or renewed once the response is known to have arrived."""
-        group, topic, tracked = receive.group, receive.topic, self._session.leases.tracked
+        group = receive.group
+        topic = receive.topic
+        tracked = self._session.leases.tracked
         until = now + LEASE_MS / 1000
         for receipt, retries in delivered:
             tracked[key := (group, topic, receipt)] = Lease(group, topic, receipt, receive, until, retries)

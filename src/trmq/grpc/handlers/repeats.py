@@ -35,7 +35,9 @@ def take_receives(run: Run) -> None:
 
 def _pop(run: Run, call: Call, data: bytes) -> bool:
     """False if the ordinary handler must take the call."""
-    session, links, now = run.session, run.session.links, call.channel.now
+    session = run.session
+    links = run.session.links
+    now = call.channel.now
     if not call.open or len(data) > REMEMBERED_BYTES_MAX or len(session.leases.tracked) >= TRACKED_MAX:
         return False
     try:
@@ -45,7 +47,8 @@ def _pop(run: Run, call: Call, data: bytes) -> bool:
         return False
     if plan is None or plan.is_lite or (conn := links.open_to(links.consumer_address(request.topic, plan.broker))) is None:
         return False
-    receive, until = Receive(session, call, plan, attempt_id), polling_end(session, call, request, now)
+    receive = Receive(session, call, plan, attempt_id)
+    until = polling_end(session, call, request, now)
     session.begin_work()
     session.begin_receive(call)
     then = partial(_answered, session, call, receive, until, len(data), run.go_on)
@@ -64,7 +67,8 @@ def _plan(run: Run, request: ReceiveRequest, now: float) -> ReceivePlan | None:
         return None
     if (known := session.shared.groups.get((broker, request.group))) is None or now >= known.fresh_until:
         return None
-    plan, subscription = session.plans.get(key := (request.topic, broker, request.queue_id)), session.subscriptions.get(request.topic)
+    plan = session.plans.get(key := (request.topic, broker, request.queue_id))
+    subscription = session.subscriptions.get(request.topic)
     if plan is None or plan.request is not request or plan.group is not known.config or plan.subscription is not subscription:
         session.limits_attempts[broker] = known.limits_attempts
         plan = plan_of(session, topic, request, broker, known.config)
@@ -85,7 +89,8 @@ def _answered(session: Session, call: Call, receive: Receive, until: float, size
 
 def _deliver(session: Session, call: Call, receive: Receive, answer: Command) -> bool:
     """Deliver all messages if each check of `respond` passes at once. Else nothing is sent."""
-    now, request = trio.current_time(), receive.plan.request
+    now = trio.current_time()
+    request = receive.plan.request
     if not call.open or session.leaving or session.is_idle_at(now) or (user := session.shared.access.known_user(call)) is None:
         return False
     session.got_message_at = now

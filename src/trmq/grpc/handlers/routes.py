@@ -26,7 +26,9 @@ ECHO_BYTES_MAX = 4096
 
 def query_route(session: Session, call: Call, topic: Topic, request: pb.QueryRouteRequest) -> Flow[pb.QueryRouteResponse]:
     topic = yield from session.shared.topics.get(topic.name, fresh=True)
-    endpoints, readable, writable = _endpoints(call, request), set(topic.readable), set(topic.writable)
+    endpoints = _endpoints(call, request)
+    readable = set(topic.readable)
+    writable = set(topic.writable)
     types = [kind for kind in topic.types if knows(session.language, call, kind)]
     queues = [
         pb.MessageQueue(
@@ -47,7 +49,8 @@ def query_assignment(session: Session, call: Call, topic: Topic, request: pb.Que
     """A push consumer works on one response at a time. So in an orderly group it asks each queue alone, and the queues run in parallel."""
     if not topic.readable:
         raise Refused(Code.FORBIDDEN, f"topic {topic.name} has no readable queue: check its perm, and that of its brokers")
-    each, endpoints = (yield from _assigns_each_queue(session, call, topic, request.group.name)), _endpoints(call, request)
+    each = yield from _assigns_each_queue(session, call, topic, request.group.name)
+    endpoints = _endpoints(call, request)
     queues = [
         pb.MessageQueue(
             topic=request.topic, id=id, permission=Permission.READ_WRITE, broker=pb.Broker(name=name, id=0, endpoints=endpoints)

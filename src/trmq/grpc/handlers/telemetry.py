@@ -40,18 +40,21 @@ def take_command(session: Session, call: Call, user: User, command: pb.Telemetry
     if not command.HasField("settings"):
         requests.take_answer(command)
         return
-    settings, session.telemetry = command.settings, call
+    settings = command.settings
+    session.telemetry = call
     session.request_timeout_s = pb.ms_of(settings.request_timeout) / 1000 or session.request_timeout_s
     if settings.HasField("publishing"):
         check_count(len(settings.publishing.topics), "topics", least=0)
-        settings.publishing.max_body_size, settings.publishing.validate_message_type = session.shared.config.max_message_size, True
+        settings.publishing.max_body_size = session.shared.config.max_message_size
+        settings.publishing.validate_message_type = True
         settings.backoff_policy.CopyFrom(_SEND_RETRIES)
         for topic in settings.publishing.topics:
             run(_publish(session, call, user, topic.name))
     elif settings.HasField("subscription"):
         check_count(len(settings.subscription.subscriptions), "subscriptions", least=0)
         _for_consumer(settings, session.language, (yield from _subscribe(session, call, user, settings.subscription)))
-        requests.pushes, requests.orderly = settings.client_type in PUSH_TYPES, settings.subscription.fifo
+        requests.pushes = settings.client_type in PUSH_TYPES
+        requests.orderly = settings.subscription.fifo
     else:
         call.fail(GrpcStatus.INVALID_ARGUMENT, "the settings are neither a producer's nor a consumer's: give publishing or subscription")
     settings.metric.on = False
@@ -82,7 +85,9 @@ def _subscribe(session: Session, call: Call, user: User, subscription: pb.Subscr
 
     A push consumer that does not get `fifo` in its first settings ignores the order. So this retries while no broker answers.
     """
-    shared, group, found = session.shared, subscription.group.name, None
+    shared = session.shared
+    group = subscription.group.name
+    found = None
     for name in session.subscriptions.keys() - {entry.topic.name for entry in subscription.subscriptions}:
         del session.subscriptions[name]
     waiting = deque(subscription.subscriptions if check_group(group) is None else ())
@@ -106,8 +111,10 @@ def _subscribe(session: Session, call: Call, user: User, subscription: pb.Subscr
 def _for_consumer(settings: pb.Settings, language: str, group: SubscriptionGroupConfig) -> None:
     """Fill in the settings that the server decides for a consumer."""
     subscription = settings.subscription
-    subscription.fifo, subscription.receive_batch_size = group.consume_message_orderly, MESSAGES_MAX
-    subscription.lite_subscription_quota, subscription.max_lite_topic_size = QUOTA, NAME_CHARS_MAX
+    subscription.fifo = group.consume_message_orderly
+    subscription.receive_batch_size = MESSAGES_MAX
+    subscription.lite_subscription_quota = QUOTA
+    subscription.max_lite_topic_size = NAME_CHARS_MAX
     if settings.client_type in PUSH_TYPES or not subscription.HasField("long_polling_timeout"):
         subscription.long_polling_timeout.CopyFrom(time_of(PUSH_WAIT_MS))
     delays = [time_of(grpc_delay_ms(group.group_retry_policy, retries)) for retries in range(len(DELAY_LEVELS_MS))]

@@ -72,7 +72,8 @@ class GroupClock:
     """It begins at the time of the wall clock."""
 
     def __init__(self, wall_ms: Callable[[], int], steady_s: Callable[[], float]) -> None:
-        self._wall_ms, self._steady_s = wall_ms, steady_s
+        self._wall_ms = wall_ms
+        self._steady_s = steady_s
         self.corrections = Corrections()
         self.doubt: Step | None = None
         """After a reboot, the time of the outage for which only this machine's wall clock vouches. No wait counts it yet."""
@@ -85,11 +86,13 @@ class GroupClock:
 
     def set(self, now_ms: int) -> None:
         self._drifted_s = self._steady_s()
-        self._ahead_ms, self._reported_skew_ms = now_ms - int(self._drifted_s * 1000), 0
+        self._ahead_ms = now_ms - int(self._drifted_s * 1000)
+        self._reported_skew_ms = 0
 
     def now_ms(self) -> int:
         """The group's time. While the wall clock agrees, it is exactly that clock's time."""
-        wall_ms, steady_s = self._wall_ms(), self._steady_s()
+        wall_ms = self._wall_ms()
+        steady_s = self._steady_s()
         skew_ms = wall_ms - self._ahead_ms - int(steady_s * 1000)
         if -JUMP_MS <= skew_ms <= JUMP_MS:
             if steady_s >= self._drifted_s + 1:

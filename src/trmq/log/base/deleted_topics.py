@@ -16,8 +16,10 @@ from trmq.host import Disk
 from trmq.log.base.config_file import load_json_text
 
 PATH = "trmq/deleted-topics.json"
-PURGED, AGED = "!", "<"
-"""The prefixes of the entries that only hide messages. No topic name contains them."""
+
+# The prefixes of the entries that only hide messages. No topic name contains them.
+PURGED = "!"
+AGED = "<"
 
 
 class DeletedTopicsFile(msgspec.Struct, rename="camel"):

@@ -13,8 +13,12 @@ from trmq.message import TIMER_DEL_UNIQKEY, TIMER_DELAY_MS, TIMER_DELAY_SEC, TIM
 
 KIND_BITS = 2
 KIND_MASK = (1 << KIND_BITS) - 1
-TIMER, RECALL, ROLLED = 0, 1, 2
-"""A rolled timer is the copy of an earlier one, and replaces it."""
+
+# A rolled timer is the copy of an earlier one, and replaces it.
+TIMER = 0
+RECALL = 1
+ROLLED = 2
+
 CODE_MIN = 1 << 31
 DUE_MS_MAX = 1 << 50
 CODE_MAX = DUE_MS_MAX << KIND_BITS | KIND_MASK
@@ -40,7 +44,8 @@ def names_a_date(properties: Mapping[str, str]) -> bool:
 def timer_code(properties: Mapping[str, str], store_ms: int) -> int | None:
     """The code of a record in the timer topic, None if it is no timer."""
     try:
-        out_ms, asked = int(properties[TIMER_OUT_MS]), asked_ms(properties, store_ms)
+        out_ms = int(properties[TIMER_OUT_MS])
+        asked = asked_ms(properties, store_ms)
     except (KeyError, ValueError):
         return None
     latest = out_ms + SLOT_MS_MAX  # a rolled copy may have the whole delay, which then ends too late

@@ -139,13 +139,15 @@ class LogCheck:
 
     def _segment(self, file: File, path: str, base: int) -> Iterator[Seen | int]:
         """Yield records and, from time to time, a position. The last position is the end of the records, or -1 for a full segment."""
-        position, size = 0, file.size
+        position = 0
+        size = file.size
         self._checksums.segment(base)
         view = memoryview(b"")
         start = reported = 0
         while position < size:
             if position - start + _RECORD_MAX > len(view) and start + len(view) < size:
-                start, view = position, file.read_at(position, _WINDOW)
+                start = position
+                view = file.read_at(position, _WINDOW)
             seen = self._parse(view, position - start, base + position, path, position)
             if seen is None:
                 length, magic = _PAIR.unpack_from(view, position - start) if len(view) - (position - start) >= 8 else (0, 0)
@@ -167,7 +169,9 @@ class LogCheck:
         if len(view) - at < HEAD_V4.size:
             return None
         fields = HEAD_V4.unpack_from(view, at)
-        size, magic, sys_flag = fields[0], fields[1], fields[7]
+        size = fields[0]
+        magic = fields[1]
+        sys_flag = fields[7]
         if (magic != MAGIC_V1 and magic != MAGIC_V2) or size > len(view) - at or size < FIXED_SIZE:
             return None
         head = HEAD_V4
@@ -193,7 +197,16 @@ class LogCheck:
             problem = f"the record at log offset {phy} says it is at {fields[6]}"
             self._report.add("error", "physical-offset", path, position, problem, REPAIR)
         topic = bytes(view[topic_at : topic_at + topic_size])
-        return Seen(phy, size, topic, fields[3], fields[5], sys_flag, fields[10], bytes(view[properties_at : at + size]))
+        return Seen(
+            phy,
+            size,
+            topic,
+            queue_id=fields[3],
+            queue_offset=fields[5],
+            sys_flag=sys_flag,
+            store_ms=fields[10],
+            properties=bytes(view[properties_at : at + size]),
+        )
 
     def _judge_end(self, number: int, position: int) -> bool:
         """Report an unfinished record, or good records after a bad one, at `position` of a segment. Returns True if the log ends here."""

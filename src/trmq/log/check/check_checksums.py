@@ -24,12 +24,14 @@ class ChecksumCheck:
     def segment(self, base: int) -> None:
         """Begin the segment at `base`."""
         self._groups = GroupCursor(read_groups(self._disk, base) if self._trusted else ())
-        self._group, self._taken = (), 0
+        self._group = ()
+        self._taken = 0
 
     def record(self, phy: int, record: memoryview, report: CheckReport, path: str, position: int, remedy: str) -> None:
         if self._taken == len(self._group):
             group = self._groups.at(phy)
-            self._group, self._taken = () if group is None else group[2], 0
+            self._group = () if group is None else group[2]
+            self._taken = 0
         if self._taken == len(self._group):
             return  # a power cut may take a checksum away
         self._taken += 1

@@ -51,7 +51,8 @@ class QueueFiles:
             at = (unit - start) * UNIT_SIZE
             raw = bytes(self._handles.get(self.path(unit)).read_at(at, n * UNIT_SIZE)) if start in self.starts else b""
             parts.append(raw.ljust(n * UNIT_SIZE, b"\0"))
-            unit, count = unit + n, count - n
+            unit = unit + n
+            count = count - n
         return b"".join(parts)
 
     def end(self) -> int:
@@ -157,7 +158,8 @@ class QueueCheck:
 
     def _compare(self, queue: _Queue) -> None:
         """Compare the gathered units with the files, all at once; one by one only if they differ."""
-        expected, first = bytes(queue.expected), queue.first
+        expected = bytes(queue.expected)
+        first = queue.first
         queue.expected.clear()
         queue.first = queue.next
         found = queue.files.read(first, len(expected) // UNIT_SIZE) if expected else b""

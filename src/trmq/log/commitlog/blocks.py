@@ -64,7 +64,8 @@ class Blocks:
     def records(self, starts: Sequence[int], sizes: Sequence[int], total: int, log_end: int, *, merged: bool = True) -> list[memoryview]:
         """The records at these log offsets, in order, with `total` bytes together. With `merged`, neighbours may share one slice. Raises
         `CorruptRecord` for an offset where no record can be."""
-        first, count = starts[0], len(starts)
+        first = starts[0]
+        count = len(starts)
         span = starts[-1] + sizes[-1] - first
         if self.recent is not None and count < MANY:
             recent = [memoryview(one) for start, size in zip(starts, sizes, strict=True) if (one := self.recent.get(start, size))]
@@ -93,7 +94,8 @@ class Blocks:
             at = start - block_start
             if at + size > block_size and in_blocks:
                 block_start, block = self._block(start, log_end)
-                at, block_size = start - block_start, len(block)
+                at = start - block_start
+                block_size = len(block)
             view = block[at:stop] if at >= 0 and (stop := at + size) <= block_size else self._read(start, size)
             if view is None:
                 raise CorruptRecord(f"a queue unit points to {size} bytes at {start} but the log ends at {log_end}; run `trmq store check`")

@@ -122,7 +122,8 @@ class ChecksumFile:
         """Finish the blocked write. On a full disk its records get no checksums. Raises `WouldBlock` while the write is running."""
         if self.blocked is None:
             return
-        blocked, size = self.blocked.write, self.blocked.size
+        blocked = self.blocked.write
+        size = self.blocked.size
         if not blocked.done:
             raise blocked
         self.blocked = None
@@ -246,7 +247,8 @@ def group_before(disk: Disk, segment: Segment, phy: int) -> Group:
 def _position_before(disk: Disk, segment: Segment, phy: int) -> int:
     """The position of a group that starts shortly before `phy`, or 0. It bisects the file, which may hold millions of groups."""
     path = f"{FOLDER}/{segment_name(segment.base)}"
-    low, high = 0, disk.size_of(path) if disk.exists(path) else 0
+    low = 0
+    high = disk.size_of(path) if disk.exists(path) else 0
     if high > _SEARCH_BYTES:
         with closing(disk.open_read(path)) as file, suppress(Unreadable):
             while high - low > _SEARCH_BYTES:

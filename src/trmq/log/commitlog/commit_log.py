@@ -182,7 +182,8 @@ class CommitLog:
         After `WouldBlock`, wait and call again to get the result of the same group. The next group can be gathered meanwhile."""
         if self.blocked is not None:
             return self._settle()
-        end, segment = self.next_phy, self._segment
+        end = self.next_phy
+        segment = self._segment
         if end == self.max_phy:
             return end
         assert segment is not None
@@ -215,7 +216,9 @@ class CommitLog:
 
     def _write(self, segment: Segment) -> None:
         """Write a group that lies in one segment. A record's checksum is written before the record."""
-        start, checks, checksums = self._start, self.checks, self.checksums
+        start = self._start
+        checks = self.checks
+        checksums = self.checksums
         writes: list[Write] = []
         if checks:
             self._begin_checks()
@@ -268,7 +271,8 @@ class CommitLog:
     def _hold(self, blocked: WouldBlock, segment: Segment) -> None:
         """The operating system delays this group's write. Begin to gather the next group."""
         self.blocked = blocked
-        self._blocked_end, self._blocked_segment = self.next_phy, segment
+        self._blocked_end = self.next_phy
+        self._blocked_segment = segment
         self.parts = []
         self.checks = []
         self._start = self.next_phy
@@ -279,7 +283,8 @@ class CommitLog:
         assert self.blocked is not None
         if not self.blocked.done:
             raise self.blocked
-        error, self.blocked = self.blocked.error, None
+        error = self.blocked.error
+        self.blocked = None
         self._blocked_segment.dirty = True  # a sync may have run meanwhile
         if isinstance(error, DiskFull):
             self._refuse(error)
@@ -324,11 +329,13 @@ class CommitLog:
     def take_stale_checks(self) -> tuple[list[File], list[File]]:
         """The truncated checksum files, which need a sync before new records count as durable. The files of the second list are no longer
         in use: close them after the sync."""
-        left, self._stale_checks = self._stale_checks, []
+        left = self._stale_checks
+        self._stale_checks = []
         checksums = self.checksums
         if checksums is None or not checksums.stale:
             return [], left
-        checksums.stale, checksums.lent = False, True
+        checksums.stale = False
+        checksums.lent = True
         return [checksums.file], left
 
     def rollback(self) -> None:
@@ -415,7 +422,8 @@ class CommitLog:
             self.max_phy = min(self.max_phy, last.base)
             self.new_names = True
             return True
-        end, self.max_phy = self.max_phy, max(at, self.max_phy - ZEROED_AT_ONCE)
+        end = self.max_phy
+        self.max_phy = max(at, self.max_phy - ZEROED_AT_ONCE)
         self._zero_partial_write(end)
         return self.max_phy > at
 
@@ -428,7 +436,8 @@ class CommitLog:
         self.segments[-1].begun_ms = None
         if self.checksums is not None:
             self._leave(self.checksums)
-        self.checksums, self._checks_begun = None, False
+        self.checksums = None
+        self._checks_begun = False
         self.start_at(at, kept.position if self.segment_at(at) else None)
         if self.segment_at(at):
             self._checksums_of(self.segments[-1], kept.position).keep(kept)

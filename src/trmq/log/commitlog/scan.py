@@ -83,8 +83,10 @@ def parse_record(view: memoryview, at: int, room: int, phy: int, *, check_body: 
 
 def _parse_any(view: memoryview, at: int, room: int, phy: int, *, check_body: bool) -> Scanned | str:
     """The general path of `parse_record`: any record layout, and all error texts."""
-    head, fields = HEAD_V4, HEAD_V4.unpack_from(view, at)
-    size, magic = fields[0], fields[1]
+    head = HEAD_V4
+    fields = HEAD_V4.unpack_from(view, at)
+    size = fields[0]
+    magic = fields[1]
     if magic not in (MAGIC_V1, MAGIC_V2):
         return f"magic {magic:#010x} is not that of a message"
     if size < FIXED_SIZE or size + BLANK_SIZE_MIN > room:
@@ -186,8 +188,10 @@ class Scan:
 
     def _segment(self, segment: Segment, at: int) -> Generator[Scanned | ScannedRun, None, int | None]:
         """The records of one segment from `at`; returns the next segment's base, or None if the log ends here."""
-        view, low = memoryview(b""), at
-        copied, data = view, b""
+        view = memoryview(b"")
+        low = at
+        copied = view
+        data = b""
         checks: Sequence[int] = ()
         taken = 0
         while True:
@@ -196,7 +200,8 @@ class Scan:
             if room == 0:
                 return segment.end
             if len(view) - (at - low) < FIXED_SIZE:
-                view, low = segment.file.read_at(at - segment.base, min(WINDOW, room)), at
+                view = segment.file.read_at(at - segment.base, min(WINDOW, room))
+                low = at
             if len(view) - (at - low) < BLANK.size:
                 self.reason = "fewer than 8 bytes are left and no blank closes the segment"
                 return None
@@ -206,16 +211,20 @@ class Scan:
             if magic == 0 and size == 0:
                 return None
             if at - low + size > len(view) and size <= room:
-                view, low = segment.file.read_at(at - segment.base, min(max(WINDOW, size), room)), at
+                view = segment.file.read_at(at - segment.base, min(max(WINDOW, size), room))
+                low = at
             if taken == len(checks) and (group := self._groups.at(at)) is not None:
                 self.group_position, _, checks = group
-                self.group_start, taken = at, 0
+                self.group_start = at
+                taken = 0
                 self.group_kept = []
             if self._borders is not None:
                 if copied is not view:
-                    copied, data = view, bytes(view)
+                    copied = view
+                    data = bytes(view)
                 if (run := self._run(data, low, segment, checks[taken : taken + RUN_RECORDS])) is not None:
-                    at, taken = self.end, min(len(checks), taken + run.records)
+                    at = self.end
+                    taken = min(len(checks), taken + run.records)
                     yield run
                     continue
             found = parse_record(view, at - low, room, at, check_body=self._check_body)
@@ -237,7 +246,8 @@ class Scan:
 
     def _run(self, data: bytes, low: int, segment: Segment, checks: Sequence[int]) -> ScannedRun | None:
         """Take the next records if they match `checks`. Without any, take those before the next group. `data` begins at `low`."""
-        at, stop = self.end, segment.end if checks else self._groups.next_start
+        at = self.end
+        stop = segment.end if checks else self._groups.next_start
         stop = min([stop, *(border for border in self._borders or () if border > at)])
         checked_from = segment.end if self._check_body else 0
         found = walker().gather(data, low, segment.end - BLANK_SIZE_MIN, checked_from, at, stop, len(checks) or RUN_RECORDS)

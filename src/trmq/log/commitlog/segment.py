@@ -108,7 +108,8 @@ def load_segments(disk: Disk, folder: str, segment_size: int, proven: int | None
     segments: list[Segment] = []
     changed: list[str] = []
     for name in names:
-        segment, last = Segment(disk, folder, int(name), segment_size), name == names[-1]
+        segment = Segment(disk, folder, int(name), segment_size)
+        last = name == names[-1]
         if not (_continues(disk, segments, segment, proven, write_limit) and _repair_size(disk, segment, proven, last=last)):
             disk.remove(segment.path)
             changed.append(segment.path)
@@ -124,7 +125,8 @@ def _continues(disk: Disk, before: list[Segment], segment: Segment, proven: int 
     """False if a power cut took the name of the file before `segment`. Then nothing in it was acknowledged as durable."""
     if not before:
         return _may_be_first(segment, proven)
-    previous, path = before[-1], segment.path
+    previous = before[-1]
+    path = segment.path
     if segment.base == previous.end:
         return True
     if proven is not None and previous.end >= proven and (not write_limit or segment.base < write_limit or _holds_nothing(disk, path)):
@@ -147,7 +149,8 @@ def _may_be_first(segment: Segment, proven: int | None) -> bool:
 
 def _repair_size(disk: Disk, segment: Segment, proven: int | None, *, last: bool) -> bool:
     """Give its full size to a file that a power cut left short. False for an empty last file of another size."""
-    size, unproven = disk.size_of(segment.path), proven is not None and segment.base >= proven
+    size = disk.size_of(segment.path)
+    unproven = proven is not None and segment.base >= proven
     if size == segment.size:
         return True
     if last and (size == 0 or ((unproven or proven is None) and _holds_nothing(disk, segment.path))):
@@ -175,7 +178,8 @@ def _holds_nothing(disk: Disk, path: str) -> bool:
 
 def last_nonzero(file: File, start: int, end: int) -> int | None:
     """The position after the last non-zero byte in [start, end), or None. Holes are skipped, because most of a segment may be one."""
-    found, end = None, min(end, file.size)
+    found = None
+    end = min(end, file.size)
     at = file.next_data(start)
     while at < end:
         high = min(at + len(_ZEROS), end)
@@ -205,7 +209,8 @@ def zero_again(file: File, start: int, end: int) -> None:
     except DiskFull:
         pass
     for at in range(start - start % PAGE, end, PAGE):
-        low, high = max(at, start), min(at + PAGE, end)
+        low = max(at, start)
+        high = min(at + PAGE, end)
         with suppress(DiskFull):
             file.write_at(low, bytes(high - low))
 

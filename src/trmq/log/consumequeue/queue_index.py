@@ -231,11 +231,13 @@ class QueueIndex:
         return files
 
     def _write_until(self, end: int) -> None:
-        at, self._tried_end = self._base, max(self._tried_end, end)
+        at = self._base
+        self._tried_end = max(self._tried_end, end)
         if self._fill_from is not None and (at < end or self._fill_alone):
             file = self._open_to_write(self._fill_from)
             file.write_at(self._fill_from % self._per_file * UNIT_SIZE, DUMMY * (at - self._fill_from))
-            self._fill_from, self._fill_alone = None, False
+            self._fill_from = None
+            self._fill_alone = False
         if self._cut_due and self._rest_unknown and at // self._per_file * self._per_file in self._starts:
             self._open_to_write(at)
         while at < end:
@@ -245,7 +247,8 @@ class QueueIndex:
             file.write_at((at - start) * UNIT_SIZE, self._tail[(at - self._base) * UNIT_SIZE : (stop - self._base) * UNIT_SIZE])
             at = stop
         del self._tail[: (end - self._base) * UNIT_SIZE]
-        self._base, self._cut_due = end, False
+        self._base = end
+        self._cut_due = False
 
     def _open_to_write(self, at: int) -> File:
         """The file of unit `at`. It is created if missing, cleared from `at` on, and noted as unsynced."""
@@ -286,7 +289,8 @@ class QueueIndex:
             self.end_phy = self._before_tail[1]
         else:
             self.end_phy = last[0] + last[1] if (last := self.unit(end - 1)) else phy
-        self.min_offset, self.max_offset = min(self.min_offset, end), end
+        self.min_offset = min(self.min_offset, end)
+        self.max_offset = end
         del self._tail[max(0, end - self._base) * UNIT_SIZE :]
         if end < max(self._base, self._tried_end):
             self._base = self._tried_end = min(end, self._base)
@@ -307,7 +311,8 @@ class QueueIndex:
         its numbering and its last file."""
         if min_phy > self.corrected_phy:
             self.stored_from = first_true(self.stored_from, self.max_offset, lambda i: not expired(self, i, min_phy))
-            self.min_offset, self.corrected_phy = max(self.min_offset, self.stored_from), min_phy
+            self.min_offset = max(self.min_offset, self.stored_from)
+            self.corrected_phy = min_phy
             while len(self._starts) > 1 and self._starts[1] <= self.stored_from:
                 self._remove_file(self._starts[0])
         if self.new_folders:
@@ -377,7 +382,8 @@ class QueueIndex:
             self._base = end = self._find_end(clean, counter or UnitCounter(self._disk))
         else:  # search in memory: a start may have to do this for 100,000 queues
             end = first + len(few) // UNIT_SIZE
-            self._base, self._tail = first, few
+            self._base = first
+            self._tail = few
         self.max_offset = end
         self.stored_from = first
         self.stored_from = self.min_offset = first_true(first, min(end, first + self._per_file), lambda i: self.units(i, 1) != DUMMY)
@@ -389,7 +395,8 @@ class QueueIndex:
         if below is not None:
             self.truncate(below, followed=True)
         if few is not None:  # they are in the file
-            self._base, self._tail = self.max_offset, bytearray()
+            self._base = self.max_offset
+            self._tail = bytearray()
 
     def resume(self, end: int, min_phy: int, below: int) -> bool:
         """A fast `recover` with one read, for a short queue that should have `end` units between log offsets `min_phy` and `below`. Returns
@@ -397,7 +404,8 @@ class QueueIndex:
         if not 0 < end <= min(self._per_file, CHUNK_UNITS):
             return False
         data = self._disk.head(f"{self.folder}/{0:020d}", (end + 1) * UNIT_SIZE)
-        data, following = data[: end * UNIT_SIZE], data[end * UNIT_SIZE :]
+        following = data[end * UNIT_SIZE :]
+        data = data[: end * UNIT_SIZE]
         if valid_prefix(data) != end or data.startswith(DUMMY):
             return False
         if valid_prefix(following) and int.from_bytes(following[:8], "big") < below:
@@ -434,7 +442,8 @@ class QueueIndex:
         names = [name for name in self._disk.names(self.folder) if len(name) == 20 and name.isdecimal()]
         starts: list[int] = []
         for name in names:
-            position, path = int(name), f"{self.folder}/{name}"
+            position = int(name)
+            path = f"{self.folder}/{name}"
             size = self._disk.size_of(path)
             # a crash may leave a shorter file, half truncated or half created: the scan ends in it
             if position % self._file_size or size > self._file_size:
@@ -498,7 +507,8 @@ def expired(queue: QueueIndex, offset: int, min_phy: int) -> bool:
         raw = bytes(queue.units(first, offset + 1 - first))
         if valid_prefix(raw) > offset - first:
             return int.from_bytes(raw[-UNIT_SIZE:][:8], "big") < min_phy
-        offset, step = offset + step, 2 * step
+        offset = offset + step
+        step = 2 * step
     return queue.end_phy <= min_phy
 
 

@@ -16,7 +16,8 @@ from trmq.common.remedies import NEW_COPY
 from trmq.errors import StoreMismatch
 from trmq.host import Disk
 
-FOLDER, PREFIX = "trmq", "queue-starts-"
+FOLDER = "trmq"
+PREFIX = "queue-starts-"
 Starts = dict[tuple[str, int], int]
 
 

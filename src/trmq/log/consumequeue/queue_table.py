@@ -109,7 +109,8 @@ class QueueIndexSet:
 
     def ends_by_topic(self) -> dict[str, dict[int, int]]:
         """Topic -> queue id -> max offset, without a read. After a crash, an unopened queue has `UNKNOWN_END`."""
-        found, expected = defaultdict[str, dict[int, int]](dict), self._expected
+        found = defaultdict[str, dict[int, int]](dict)
+        expected = self._expected
         for key in self._closed:
             found[key[0]][key[1]] = expected[key][1] if key in expected else UNKNOWN_END
         for (topic, queue_id), queue in self._open.items():

@@ -41,7 +41,8 @@ class QueueWriter:
             names.difference_update([name for name in names if f"{name}/".startswith(f"{folder}/")])
 
     def write_back(self, below: int | None, batch: int, stop: Callable[[], bool]) -> Iterator[ToSync]:
-        todo, at = list(self._queues), 0
+        todo = list(self._queues)
+        at = 0
         while (at < len(todo) or self._sync_due) and not stop():
             for queue in todo[at : at + batch]:
                 yield from self._write_queue(queue, below)
@@ -80,7 +81,8 @@ class QueueWriter:
 
     def _sync_step(self, paths: list[str], folders: set[str]) -> Iterator[ToSync]:
         files = {path: self._unsynced.pop(path) for path in paths}
-        removals, self.removals = self.removals, set()
+        removals = self.removals
+        self.removals = set()
         self._folders -= folders
         try:
             yield ToSync(list(files.values()), sorted(folders | removals))

@@ -40,10 +40,12 @@ def queue_bytes(
         starts = [first + (2 * number + 1) * count // (2 * runs) - RUN_UNITS // 2 for number in range(runs)]
     else:
         starts = list(range(first, first + count, RUN_UNITS))
-    sampled_units, sampled_bytes = 0, 0.0
+    sampled_units = 0
+    sampled_bytes = 0.0
     for start in starts:
         units, size, was_costly = yield from read_in_steps(disk, partial(_run, index, start))
-        sampled_units, sampled_bytes = sampled_units + units, sampled_bytes + size
+        sampled_units = sampled_units + units
+        sampled_bytes = sampled_bytes + size
         if was_costly:
             yield None
     return QueueBytes(round(sampled_bytes * count / sampled_units if is_estimate and sampled_units else sampled_bytes), is_estimate)

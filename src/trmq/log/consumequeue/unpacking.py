@@ -24,8 +24,10 @@ from trmq.message import INNER_BATCH, TAGS, decode_properties, tags_code
 MESSAGE_COST = 16
 KEPT_MAX = 4
 """A large batch takes many pulls. The last ones stay decoded, so that each pull does not check all their bytes again."""
-DECODED_A_STEP, BYTES_A_MESSAGE = 2 << 20, 256
-"""A step that makes many pulls ends after this much `Unpacker.decoded`. Finding a message in a batch costs as much as that many bytes."""
+
+# A step that makes many pulls ends after this much `Unpacker.decoded`. Finding a message in a batch costs as much as that many bytes.
+DECODED_A_STEP = 2 << 20
+BYTES_A_MESSAGE = 256
 
 
 class Unpacker:
@@ -42,8 +44,12 @@ class Unpacker:
     ) -> Pull:
         """Collect the messages of `units`, which begin at queue offset `first`, by the rules of `StoreReader.pull`."""
         found: list[memoryview] = []
-        offset, end = first, first + len(units) // UNIT_SIZE
-        count, total, cost, last_phy = 0, 0, 0, -1
+        offset = first
+        end = first + len(units) // UNIT_SIZE
+        count = 0
+        total = 0
+        cost = 0
+        last_phy = -1
         while offset < end and count < max_messages and cost < FILTER_COST_MAX:
             phy, size, code = UNIT.unpack_from(units, (offset - first) * UNIT_SIZE)
             try:
@@ -63,12 +69,24 @@ class Unpacker:
                     cost += (MESSAGE_COST + wanted.cost) * (1 + (len(record) >> 10))
                 if wanted is None or selects(wanted, record, None if code == INNER_TAGS else code):
                     found.append(record)
-                    count, total = count + messages, total + len(record)
-            offset, last_phy = offset + messages, phy
+                    count = count + messages
+                    total = total + len(record)
+            offset = offset + messages
+            last_phy = phy
         status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
         if not found and last_phy < self._log.min_phy:
             status = PullStatus.MESSAGE_WAS_REMOVING
-        return Pull(status, offset, index.min_offset, index.max_offset, found, total, count, last_phy, cost / FILTER_COST_MAX)
+        return Pull(
+            status,
+            next_offset=offset,
+            min_offset=index.min_offset,
+            max_offset=index.max_offset,
+            slices=found,
+            size=total,
+            count=count,
+            last_phy=last_phy,
+            effort=cost / FILTER_COST_MAX,
+        )
 
     def _read(
         self, index: QueueIndex, offset: int, phy: int, size: int, code: int, wanted: Filter | None, *, whole: bool

@@ -224,7 +224,8 @@ class Checkpoints:
             await self._blocked.over()
         if self._unsure:
             await self._sync_newest()
-        slot, file = self._free_slot(), self._file()
+        slot = self._free_slot()
+        file = self._file()
         self._sequence += 1
         file.write_at(_SLOT_POSITIONS[slot], marks.encode(self._sequence))
         self.marks = marks

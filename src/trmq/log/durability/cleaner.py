@@ -52,7 +52,8 @@ class Cleaner:
         self._durability = durability
         self._store = durability.store
         self._cleaning = trio.Lock()
-        self._clock_file, self._clock = clock_file, clock_file.clock
+        self._clock_file = clock_file
+        self._clock = clock_file.clock
         self._noted_s = -inf
 
     async def run(self) -> None:
@@ -71,7 +72,8 @@ class Cleaner:
 
     async def clear_removed(self) -> None:
         """Remove the files of deleted topics, with pauses, because there may be thousands."""
-        disk, indexes = self._host.disk, self._store.indexes
+        disk = self._host.disk
+        indexes = self._store.indexes
         waiting = [f"{place}/{name}" for place in indexes.bins for name in disk.names(place)]
         if waiting:
             for folder in (indexes.folder, *filter(disk.exists, indexes.bins)):  # a topic that a power cut brings back has all its files
@@ -116,18 +118,22 @@ class Cleaner:
             self.policy.on_pressure()
         if not (at_once or due or level is not Pressure.NONE):
             return 0
-        truncations, forced = self._durability.truncations, at_once or level is Pressure.FORCE
-        ages, planned_by = await self.segment_ages(now_ms), self._store.config
+        truncations = self._durability.truncations
+        forced = at_once or level is Pressure.FORCE
+        ages = await self.segment_ages(now_ms)
+        planned_by = self._store.config
         expired = await self._not_held(deletable(planned_by, ages, Pressure.EXPIRED))
         spare = 0 if forced and not (expired and self.policy.can_refuse_force) else min(expired, await self._unneeded())
         count = deletable(planned_by, ages, Pressure.FORCE) if forced else spare
         if count:  # a full disk may need only one segment
-            size, wanted = self._store.log.segment_size, count if at_once else min(count, max(expired, 1))
+            size = self._store.log.segment_size
+            wanted = count if at_once else min(count, max(expired, 1))
             kept = await self.policy.kept_from(self._store.min_phy + wanted * size)
             count = max(0, min(count, (kept - self._store.min_phy) // size))
         if count and self._store.min_phy + count * self._store.log.segment_size > self._durability.durable_flushed:
             await self._durability.marks.save()  # else recovery would conclude that the log's first file was lost
-        gone, start = 0, self._store.min_phy
+        gone = 0
+        start = self._store.min_phy
         while gone < count and (gone < expired or at_once or self._pressure().level is Pressure.FORCE):
             if gone >= spare and not at_once and not await self._still_forced():
                 break
@@ -172,7 +178,8 @@ class Cleaner:
 
     async def _remove_oldest(self, is_still_spare: Callable[[], bool]) -> bool:
         """Remove the first segment, unless its queue offsets find no room. `is_still_spare` is asked in the step that removes it."""
-        log, disk = self._store.log, self._host.disk
+        log = self._store.log
+        disk = self._host.disk
         try:
             await self._save_oldest_units()
         except DiskFull:  # without the segment, only the queue files know the next queue offsets
@@ -189,7 +196,9 @@ class Cleaner:
     async def _save_oldest_units(self) -> None:
         """On a full disk the segment's checksums make room for `queue_starts`. A record below the durable mark needs no checksum.
         Raises `DiskFull`."""
-        durability, oldest, disk = self._durability, self._store.log.segments[0], self._host.disk
+        durability = self._durability
+        oldest = self._store.log.segments[0]
+        disk = self._host.disk
         try:
             await durability.save_queues(oldest.end)
         except DiskFull:
@@ -200,7 +209,8 @@ class Cleaner:
 
     async def _unsaved_starts(self, end: int) -> Starts:
         """The first offset from log offset `end` on, of each queue whose files may lack units."""
-        store, starts = self._store, Starts()
+        store = self._store
+        starts = Starts()
 
         def note(key: tuple[str, int]) -> None:
             if (queue := store.queue(*key)) is not None:
@@ -228,7 +238,8 @@ class Cleaner:
         return found
 
     def _pressure(self) -> DiskVerdict:
-        disk, folder = self._host.disk, self._store.config.commit_log_path
+        disk = self._host.disk
+        folder = self._store.config.commit_log_path
         return pressure(self._store.config, disk.usage(folder), disk.space(folder)[0])
 
     def _too_much_unindexed(self) -> str | None:

@@ -37,7 +37,9 @@ class Saved(msgspec.Struct, omit_defaults=True):
 
 class ClockFile:
     def __init__(self, host: Host, store: Store) -> None:
-        self._host, self._store, self._writing = host, store, trio.Lock()
+        self._host = host
+        self._store = store
+        self._writing = trio.Lock()
         uptime_ms = host.uptime_ms  # unlike Trio's clock, it goes on while the machine sleeps
         self.clock = GroupClock(host.wall_ms, lambda: uptime_ms() / 1000)
         self._saved = Saved()
@@ -52,9 +54,14 @@ class ClockFile:
 
     def resume(self, corrections: Corrections) -> None:
         """Set the clock before the first append. The log may have later `corrections` than the file."""
-        host, store, clock, saved = self._host, self._store, self.clock, self._saved
-        clock.corrections, clock.doubt = corrections, None
-        last_ms, now_ms = clock.corrected(store.max_phy - 1, store.last_store_ms), host.wall_ms()
+        host = self._host
+        store = self._store
+        clock = self.clock
+        saved = self._saved
+        clock.corrections = corrections
+        clock.doubt = None
+        last_ms = clock.corrected(store.max_phy - 1, store.last_store_ms)
+        now_ms = host.wall_ms()
         if self.was_found:
             saved_ms = saved.now_ms + corrections.total_ms - saved.corrections.total_ms
             now_ms = max(now_ms, saved_ms, last_ms)
@@ -72,7 +79,8 @@ class ClockFile:
 
     async def save(self) -> None:
         """Raises `DiskFull`, `DiskFailed`."""
-        host, clock = self._host, self.clock
+        host = self._host
+        clock = self.clock
         async with self._writing:
             saved = Saved(clock.now_ms(), host.boot_id, host.uptime_ms(), clock.doubt, clock.corrections, clock.stops)
             await persist(host.disk, PATH, msgspec.json.encode(saved))

@@ -96,7 +96,8 @@ class Durability:
         """Collect everything written so far. `sync` and `end_flush` must follow."""
         log = self.store.log
         position = self.marks.position()
-        names, log.new_names = log.new_names, False
+        names = log.new_names
+        log.new_names = False
         stale, retired = log.take_stale_checks()
         return FlushGroup(log.max_phy, position, stale + retired + [segment.file for segment in log.take_dirty()], retired, names)
 
@@ -264,7 +265,9 @@ class Truncation:
 
     async def _remove_tail(self, queues: list[tuple[str, int]]) -> None:
         store = self._store
-        store.confirm, store.follows = min(store.confirm, self._at), True  # no append and no dispatch meanwhile
+        # no append and no dispatch meanwhile
+        store.confirm = min(store.confirm, self._at)
+        store.follows = True
         try:
             damage = await self._truncate_indexes(queues)
             await self._truncate_log()
@@ -280,7 +283,8 @@ class Truncation:
 
     async def _truncate_indexes(self, queues: list[tuple[str, int]]) -> str | None:
         """An unreadable index cannot be truncated. Then all indexes are removed, and the result says why."""
-        store, pause = self._store, self._scheduling.pause
+        store = self._store
+        pause = self._scheduling.pause
         try:
             await truncate_queues(store, self._at, queues, pause)
             if store.index is not None:

@@ -24,8 +24,10 @@ class FlushSchedule:
     """
 
     def __init__(self, durability: Durability, on_written: Callable[[int], None], hurry: Callable[[], None]) -> None:
-        self._store, self._marks = durability.store, durability.marks
-        self._on_written, self._hurry = on_written, hurry
+        self._store = durability.store
+        self._marks = durability.marks
+        self._on_written = on_written
+        self._hurry = hurry
         self._store.on_commit = self.committed
 
     @property
@@ -53,7 +55,8 @@ class WriteBackSchedule:
     """
 
     def __init__(self, durability: Durability, clock: Callable[[], float]) -> None:
-        self._durability, self._clock = durability, clock
+        self._durability = durability
+        self._clock = clock
         self._pause_s = 0.0
         self._since = durability.indexed  # new log counts from here, so undispatched records cause no second write-back at once
         self._began = 0.0, 0
@@ -63,7 +66,8 @@ class WriteBackSchedule:
 
         After a truncation the driver begins again."""
         yield self._durability.indexed + 1, inf
-        store, now = self._durability.store, self._clock()
+        store = self._durability.store
+        now = self._clock()
         since = min(self._since, store.flushed)
         yield since + store.config.write_back_bytes_max, now + self._pause_s
         yield since + store.config.write_back_bytes, now + store.config.write_back_interval_s

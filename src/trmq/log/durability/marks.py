@@ -32,7 +32,8 @@ class MarkKeeper:
 
     def position(self) -> Position:
         """The end of the records whose checksums are written. A slave writes checksums when it dispatches."""
-        store, log = self._store, self._store.log
+        store = self._store
+        log = self._store.log
         unfollowed_end = store.confirm if store.follows else log.max_phy
         end = unfollowed_end if store.follower is None else store.follower.write_checksums()
         segment = log.segment_at(end)
@@ -43,7 +44,8 @@ class MarkKeeper:
     def note_flushed(self, position: Position) -> None:
         """Slaves may keep dispatch behind the flush all the time. So a flushed position is kept until dispatch has reached it."""
         if self._store.confirm >= self._flushed[0]:
-            self._dispatched, self._flushed = self._flushed, position
+            self._dispatched = self._flushed
+            self._flushed = position
 
     def write_back_target(self) -> Position:
         """The last position that is both flushed and dispatched."""
@@ -76,11 +78,13 @@ class MarkKeeper:
     async def save_indexed(self, position: Position, *, clean: bool = False) -> None:
         """Record in both checkpoints that the indexes are durable below `position`."""
         self.indexed = position
-        old, ms = self.checkpoints.apache, self._store.stored_before_ms(position[0])
+        old = self.checkpoints.apache
+        ms = self._store.stored_before_ms(position[0])
         await self.save(ApacheMarks(ms, ms, ms, old.master_flushed, old.confirm) if ms else old, clean=clean)
 
     def _current(self, write_limit: int, *, clean: bool = False, synced: int = 0) -> Marks:
-        store, checkpoints = self._store, self.checkpoints
+        store = self._store
+        checkpoints = self.checkpoints
         crc = checkpoints.apache.crc
         return Marks(
             clean=clean,

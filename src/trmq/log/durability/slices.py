@@ -67,7 +67,9 @@ class Slices:
             count += _records(record)
             if count >= SLICE_RECORDS or record.phy >= end:
                 yield part
-                part, end, count = [], record.phy + SLICE_BYTES, 0
+                part = []
+                end = record.phy + SLICE_BYTES
+                count = 0
         if part:
             yield part
 

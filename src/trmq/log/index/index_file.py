@@ -109,11 +109,18 @@ class IndexFile:
         slots cannot be read: then nothing was added."""
         if isinstance(entries, bytes):
             return self._put_packed(entries)
-        index, before = self.count, len(self._pending)
+        index = self.count
+        before = len(self._pending)
         if index == 1:
             _, self.begin_phy, self.begin_ms = entries[0]
-        begin_ms, last_ms, seconds = self.begin_ms, -1, 0
-        slots, values, states, pending, used = self.slots, self._slots.values, self._slots.states, self._pending, 0
+        begin_ms = self.begin_ms
+        last_ms = -1
+        seconds = 0
+        slots = self.slots
+        values = self._slots.values
+        states = self._slots.states
+        pending = self._pending
+        used = 0
         for key_hash, phy, store_ms in entries:
             if store_ms != last_ms:
                 # Apache measures a file's first entry from the end of the previous file; here it gets 0
@@ -164,9 +171,11 @@ class IndexFile:
         Raises `CorruptIndex` if a link does not lead to a lower index."""
         if self.count <= 1 or end_ms < self.begin_ms or begin_ms >= self.end_ms + 1000:
             return
-        generation, last = -1, 1 << 63
+        generation = -1
+        last = 1 << 63
         while generation != self._generation:  # a truncation breaks the chain, so the walk starts again
-            generation, below = self._generation, last
+            generation = self._generation
+            below = last
             for found in self._walk(key_hash, begin_ms, end_ms):
                 if not isinstance(found, int):
                     yield found
@@ -177,7 +186,8 @@ class IndexFile:
 
     def _walk(self, key_hash: int, begin_ms: int, end_ms: int) -> Iterator[int | NotInMemory | None]:
         slot = key_hash % self.slots
-        index, walked = self._slots.get(slot), 0
+        index = self._slots.get(slot)
+        walked = 0
         while index is None:
             try:
                 index = self._slot_on_disk(slot)
@@ -282,7 +292,8 @@ class IndexFile:
         if count == self.count:
             return
         self._generation += 1
-        limit, self.count = self.count, count
+        limit = self.count
+        self.count = count
         if count > 1:
             _, self.end_phy, seconds, _ = self.entry(count - 1)
             self.end_ms = min(self.end_ms, self.begin_ms + seconds * 1000 + 999)
@@ -302,11 +313,14 @@ class IndexFile:
         count, heads = self._heads_without_tail(phy)
         _, self.end_phy, seconds, _ = self.entry(count - 1)
         self.end_ms = min(self.end_ms, self.begin_ms + seconds * 1000 + 999)
-        self.count, self._left = count, False
+        self.count = count
+        self._left = False
         self._generation += 1
         for slot, head in heads.items():
-            self._slots.values[slot], self._slots.states[slot >> 10] = head, DIRTY
-            self.slots_used -= not head
+            self._slots.values[slot] = head
+            self._slots.states[slot >> 10] = DIRTY
+            if not head:
+                self.slots_used -= 1
         del self._pending[max(0, count - self._written) * ENTRY_SIZE :]
         if count < self._written:
             self._written = count
@@ -318,7 +332,8 @@ class IndexFile:
         count = self.count
         heads: dict[int, int] = {}
         while count > max(2, self.count - WALK_MAX) and (entry := self.entry(count - 1)).phy >= phy:
-            count, slot = count - 1, entry[0] % self.slots
+            count -= 1
+            slot = entry[0] % self.slots
             self._load_page(slot >> 10)
             if heads.get(slot, self._slots.values[slot]) != count or not 0 <= entry[3] < count:
                 raise CorruptIndex(f"{self.path}: entry {count} is not the head of its chain; {REMEDY}")
@@ -350,7 +365,8 @@ class IndexFile:
                     page[at] = resolved
                     changed.add(number)
                     self._slots.keep(number, page)
-                    used -= not resolved
+                    if not resolved:
+                        used -= 1
             used += count_used(raw)
         self._near = 0, b""
         return changed, used
@@ -399,7 +415,9 @@ class IndexFile:
 
     def _write_back(self, generation: int) -> Generator[File | None, None, None]:
         yield from self.write_repair()
-        count, header, numbers = self.count, self._header(), self._slots.dirty()
+        count = self.count
+        header = self._header()
+        numbers = self._slots.dirty()
         pages: dict[int, bytes] = {}
         try:
             for at in range(0, len(numbers), WRITE_PAGES):
@@ -422,7 +440,8 @@ class IndexFile:
 
     def _write_entries(self) -> Iterator[File | None]:
         """Write the pending entries, with pauses, then yield the file."""
-        size, piece = len(self._pending), WRITE_PAGES * PAGE_SLOTS * 4
+        size = len(self._pending)
+        piece = WRITE_PAGES * PAGE_SLOTS * 4
         for at in range(0, size, piece):
             if at:
                 yield None

@@ -147,17 +147,23 @@ class KeyIndex:
 
     def put_more(self) -> bool:
         """Put some of the waiting keys. Returns whether more are left."""
-        some, weight, waiting = self._gathered, self._gathered_keys, self.waiting
-        self._gathered, self._gathered_keys = [], 0
+        some = self._gathered
+        weight = self._gathered_keys
+        waiting = self.waiting
+        self._gathered = []
+        self._gathered_keys = 0
         if waiting or weight > KEYS_A_STEP:
             waiting += some
-            some, left = [], KEYS_A_STEP
+            some = []
+            left = KEYS_A_STEP
             while waiting and left > 0:
                 some.append(waiting.popleft())
                 left -= _weight(some[-1])
             self.keys_waiting += weight - (KEYS_A_STEP - left)
         if some:
-            memory_only, self._disk.memory_only = self._disk.memory_only, False  # a query may get here, and a put must not stop half way
+            # a query may get here, and a put must not stop half way
+            memory_only = self._disk.memory_only
+            self._disk.memory_only = False
             try:
                 self._put_all(some)
             finally:
@@ -189,7 +195,8 @@ class KeyIndex:
                 self.put(*record)
 
     def _put_packed(self, keys: bytes) -> None:
-        first, last = PACKED_KEY.unpack_from(keys), PACKED_KEY.unpack_from(keys, len(keys) - PACKED_KEY.size)
+        first = PACKED_KEY.unpack_from(keys)
+        last = PACKED_KEY.unpack_from(keys, len(keys) - PACKED_KEY.size)
         if self._takes(len(keys) // PACKED_KEY.size, first[1], kernel.native.earliest_ms(keys)):
             self._put(keys)
             self._end = last[1]
@@ -380,7 +387,8 @@ class KeyIndex:
                 break  # it was truncated or has expired meanwhile
 
     def _step(self, files: list[File]) -> Iterator[ToSync]:
-        changed, self._names_changed = self._names_changed, False
+        changed = self._names_changed
+        self._names_changed = False
         done = False
         try:
             yield ToSync(files, sorted({self.folder, self.folder.rpartition("/")[0]}) if changed else [])

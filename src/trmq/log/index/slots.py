@@ -19,8 +19,12 @@ if TYPE_CHECKING:
     from trmq._kernel import SlotValues
 
 PAGE_SLOTS = 1024
-ABSENT, CLEAN, DIRTY = 0, 1, 2
-"""The states of a page: only in the file, loaded, or changed and not yet copied for a write. The kernel knows these numbers."""
+
+# The states of a page: only in the file, loaded, or changed and not yet copied for a write. The kernel knows these numbers.
+ABSENT = 0
+CLEAN = 1
+DIRTY = 2
+
 _IS_SET = b"\0" + b"\1" * 255
 
 
@@ -32,7 +36,8 @@ def slots_from(raw: bytes, floor: int) -> list[int]:
     least = max(1, floor).to_bytes(4)
     near = int.from_bytes(raw[first::4].translate(bytes(least[first]) + b"\1" * (256 - least[first])))
     marks = (near | _any_bits(raw, first)).to_bytes(len(raw) // 4).translate(_IS_SET)
-    found, at = [], -1
+    found = []
+    at = -1
     while (at := marks.find(1, at + 1)) >= 0:
         if raw[4 * at : 4 * at + 4] >= least:
             found.append(at)
@@ -110,7 +115,8 @@ class Slots:
         return slots_to_disk(self._copy(number)) if isinstance(values, memoryview) else values.page_for_disk(number)
 
     def _copy(self, number: int) -> array[int]:
-        page, values = array("i"), self.values
+        page = array("i")
+        values = self.values
         page.frombytes(_view(values, number).cast("B") if isinstance(values, memoryview) else values.page(number))
         return page
 

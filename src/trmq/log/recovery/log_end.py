@@ -28,7 +28,8 @@ class LogEnd:
 
     def make_final(self, scan: Scan, rewrite_from: int | None) -> None:
         """End the log where `scan` ended. `rewrite_from` is None after a clean stop."""
-        log, position = self.log, None
+        log = self.log
+        position = None
         log.open.durable = 0  # segments that are opened from here on wait for a sync
         if rewrite_from is not None and log.segments:
             self.drop_after(scan.end)

@@ -124,7 +124,8 @@ class Recovery(Slices):
         return (yield from self._unclean())
 
     def _load_log(self) -> None:
-        disk, config = self.disk, self.config
+        disk = self.disk
+        config = self.config
         for name in disk.names("trmq"):
             if name.startswith("spare-segment"):  # earlier versions made segments ahead of time
                 disk.remove(f"trmq/{name}")
@@ -142,7 +143,8 @@ class Recovery(Slices):
         self.log_end = LogEnd(self.log, self.marks, foreign=self.foreign)
 
     def _check_segment_size(self) -> None:
-        disk, config = self.disk, self.config
+        disk = self.disk
+        config = self.config
         there = self.marks.flushed or disk.names(config.commit_log_path)  # an empty store may change its size, as a new slave must
         if there and self.marks.segment_size not in (0, config.segment_size):
             raise StoreMismatch(
@@ -163,7 +165,8 @@ class Recovery(Slices):
         else:
             whole = self.marks.clean if self.ends is None else self.ends.file_size == size
         if not whole and size < wanted and (apart := distance(self.disk, QUEUE_FOLDER)) % wanted:
-            size, whole = apart if apart % size else size, True
+            size = apart if apart % size else size
+            whole = True
         if size > wanted or whole:
             raise StoreMismatch(
                 f"{path} has {size} bytes but mappedFileSizeConsumeQueue is {wanted}; set mappedFileSizeConsumeQueue={size}, the size this "
@@ -172,7 +175,8 @@ class Recovery(Slices):
 
     def _known_ends(self) -> Ends:
         """The queue ends of the last stop. Empty unless it was a clean stop of trmq."""
-        ends, marks = self.ends, self.marks
+        ends = self.ends
+        marks = self.marks
         if ends is None or not marks.clean or (ends.incarnation, ends.flushed) != (marks.incarnation, marks.flushed):
             return {}
         return ends.ends
@@ -279,7 +283,8 @@ class Recovery(Slices):
         return ends
 
     def _begin_scan(self, start: int, queues_from: int, index_from: int) -> Scan:
-        log, marks = self.log, self.marks
+        log = self.log
+        marks = self.marks
         if self.foreign:
             self.log_end.forget_checksums(start)
             self.indexes.truncate(queues_from)
@@ -317,7 +322,8 @@ class Recovery(Slices):
     def _restore_ends(self, lost: set[tuple[str, int]]) -> None:
         """Check that rebuilt queues reach their old ends. A queue whose messages have all expired keeps its numbering."""
         for key in sorted(lost):
-            queue, high = self.indexes.get_or_create(*key), self._known_ends()[key][1]
+            queue = self.indexes.get_or_create(*key)
+            high = self._known_ends()[key][1]
             if queue.max_offset >= high:
                 continue
             if queue.min_offset == queue.max_offset:
@@ -330,7 +336,8 @@ class Recovery(Slices):
 
     def _start_points(self) -> tuple[int, int]:
         """The record boundaries from which queue units and index entries must be rebuilt."""
-        log, marks = self.log, self.marks
+        log = self.log
+        marks = self.marks
         if not self.foreign:
             queues = log.min_phy if marks.has_queues and not self.indexes.keys() else marks.queues
             index = self._index_start() if self._index_gone else marks.index
@@ -369,7 +376,8 @@ class Recovery(Slices):
         """Put the units of ordinary records one by one, until the queue ends with one of them. The others then follow at once."""
         for number, (phy, size, tags) in enumerate(UNIT.iter_unpack(units), 1):
             self._put_unit(Scanned(phy, size, topic, queue_id, first + number - 1, 0, 0, b"", 0), tags, queues_from)
-            queue, rest = self.queues.get((topic, queue_id)), units[number * UNIT_SIZE :]
+            queue = self.queues.get((topic, queue_id))
+            rest = units[number * UNIT_SIZE :]
             if rest and queue is not None and (queue.max_offset, queue.end_phy) == (first + number, phy + size):
                 queue.extend(first + number, phy + size, end, rest)
                 return
@@ -396,7 +404,8 @@ class Recovery(Slices):
 
     def _may_end(self, scan: Scan) -> None:
         """Raises `CorruptRecord` if durable records follow the point at which the scan stopped."""
-        log, end = self.log, scan.end
+        log = self.log
+        end = scan.end
         segment = log.segment_at(end) or log.segments[-1]
         where = f"{segment.path}: damaged at byte {end - segment.base} (log offset {end}): {scan.reason or 'no record'}"
         remedy = f"so nothing is cut away; run `trmq store check`; {NEW_COPY}"
@@ -407,7 +416,8 @@ class Recovery(Slices):
 
     def _rebuild(self, end: int) -> Generator[Step, None, None]:
         """Build the broken queues again from the first record kept."""
-        again, self.broken = self.broken, set()
+        again = self.broken
+        self.broken = set()
         self.rebuilds(self.marks.index)
         scan = Scan(self.log, self.log.min_phy, check_body=False)
         for records in self.sliced(takewhile(lambda record: record.phy < end, scan)):
@@ -431,7 +441,8 @@ class Recovery(Slices):
             raise CorruptRecord(f"the log itself skips queue offsets: {error}; run `trmq store check`; {NEW_COPY}") from None
 
     def _finish(self, how: str, start: int, scan: Scan, rewrite_from: int | None) -> Recovered:
-        log, end = self.log, scan.end
+        log = self.log
+        end = scan.end
         self.log_end.make_final(scan, rewrite_from)
         store = Store(self.disk, self.config, self.now_ms, log, self.indexes, self.index)
         store.last_store_ms = scan.last_store_ms or self.marks.last_store_ms

@@ -42,8 +42,10 @@ class Lag:
     """The first group whose ages the last scrape could not read. The next one begins there."""
 
     def points(self) -> Points:
-        known, reader = (yield from known_topics(self._offsets, self._topics)), self._new_reader()
-        first, self._first = self._first, ""
+        known = yield from known_topics(self._offsets, self._topics)
+        reader = self._new_reader()
+        first = self._first
+        self._first = ""
         turns: dict[tuple[int, bool], list[str]] = {}
         for name in [*known, *(name for name in self._clients.consumers if name not in known)]:
             if (rank := self._rank(name, known.get(name, []))) is not None:
@@ -67,7 +69,8 @@ class Lag:
 
 def _of_group(state: GroupState) -> Points:
     is_system = is_system_group(state.group) or state.group.startswith(ONE_OFF_PREFIX)
-    topics, retries = {topic.topic: topic for topic in state.topics}, retry_topic(state.group)
+    topics = {topic.topic: topic for topic in state.topics}
+    retries = retry_topic(state.group)
     if state.waiting_retries:
         topics.setdefault(retries, TopicState(retries, 0))
     for name, topic in topics.items():
@@ -79,7 +82,8 @@ def _of_group(state: GroupState) -> Points:
 
 
 def _of_topic(topic: TopicState, labels: tuple[str, ...], waiting_retries: int) -> Points:
-    in_flight, ready = sum(queue.in_flight for queue in topic.queues), sum(queue.ready for queue in topic.queues)
+    in_flight = sum(queue.in_flight for queue in topic.queues)
+    ready = sum(queue.ready for queue in topic.queues)
     yield LAG, labels, in_flight + ready + waiting_retries
     yield IN_FLIGHT, labels, in_flight
     yield READY, labels, ready

@@ -119,7 +119,8 @@ def replication_points(
         return
     sites = None if failover is None or failover.sites is None else failover.sites.state()
     # Both sites vote during a switch, and the alert would expect that number for a day.
-    policy, voters = replication.policy, [] if sites is None else sites.goal or sites.voters
+    policy = replication.policy
+    voters = [] if sites is None else sites.goal or sites.voters
     yield IN_SYNC, (), policy.in_sync()
     yield EXPECTED, (), len(voters) or max(policy.size(), config.holders_needed * policy.sync, 1 + len(policy.registered))
     slaves = sorted(replication.slaves(), key=lambda slave: -slave.acked)  # of Apache's slaves at one address, the slowest counts

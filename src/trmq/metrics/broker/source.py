@@ -32,9 +32,12 @@ class BrokerSource:
     """Make it before the broker runs."""
 
     def __init__(self, broker: BrokerState) -> None:
-        self._broker, config = broker, broker.config
+        self._broker = broker
+        config = broker.config
         self._meter = broker.stats.requests = RequestMeter(trio.lowlevel.current_clock().current_time)
-        self._forecast, self._lag, self._round = DiskForecast(), lag_of(broker), 0
+        self._forecast = DiskForecast()
+        self._lag = lag_of(broker)
+        self._round = 0
         self.labels = {
             "cluster": config.broker_cluster_name,
             "node_type": "broker",
@@ -56,7 +59,8 @@ class BrokerSource:
         if not (serving := broker.rounds.serving):
             return
         if serving != self._round:  # the log may have been truncated
-            self._round, self._lag = serving, lag_of(broker)
+            self._lag = lag_of(broker)
+            self._round = serving
         with suppress(DiskFailed):  # the broker stops, and says why
             for item in self._of_the_round():
                 yield item

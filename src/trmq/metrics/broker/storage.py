@@ -18,7 +18,8 @@ from trmq.log.base.index_files import UNUSABLE
 from trmq.metrics.family import Family, Points
 from trmq.remoting import Wait
 
-STORAGE, LOCAL = "storage_type storage_medium", ("local", "disk")
+STORAGE = "storage_type storage_medium"
+LOCAL = ("local", "disk")
 SIZE = Family("gauge", "rocketmq_storage_size_bytes", "Used space of the log's disk", STORAGE)
 UNFLUSHED = Family("gauge", "rocketmq_storage_flush_behind_bytes", "The part of the log that is not on the disk", STORAGE)
 UNDISPATCHED = Family("gauge", "rocketmq_storage_dispatch_behind_bytes", "The part of the log that consumers cannot read yet", STORAGE)
@@ -60,7 +61,8 @@ def storage_points(
     store: Store, log_start: LogStart, replication: Replication, retention: TopicRetention, forecast: DiskForecast
 ) -> Points:
     config = store.config
-    (total, free), usage = store.disk.space(config.commit_log_path), store.disk.usage(config.commit_log_path)
+    total, free = store.disk.space(config.commit_log_path)
+    usage = store.disk.usage(config.commit_log_path)
     limit = min(config.disk_warn_ratio, config.disk_force_ratio if config.clean_forcibly else 1)
     size = free / (1 - usage) if usage < 1 else total  # without the blocks that are reserved for root
     of_log = (store.max_phy - store.min_phy) / max(1, size)

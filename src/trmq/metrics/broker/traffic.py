@@ -19,7 +19,9 @@ from trmq.wire.names import is_system_group, is_system_topic
 
 from .storage import LOCAL, STORAGE
 
-IN, OUT, STORED = "topic message_type is_system", "topic consumer_group is_system", f"topic {STORAGE}"
+IN = "topic message_type is_system"
+OUT = "topic consumer_group is_system"
+STORED = f"topic {STORAGE}"
 MESSAGES_IN = Family("counter", "rocketmq_messages_in_total", "Stored messages", IN)
 BYTES_IN = Family("counter", "rocketmq_throughput_in_total", "Bytes of stored messages", IN)
 SIZES = Family("histogram", "rocketmq_message_size", "Bytes of a message; those stored together count with their mean", IN)
@@ -67,7 +69,8 @@ def traffic_points(topics: TopicTable, counts: BrokerStats) -> Points:
     yield CORRECTIONS, (), counts.offset_corrections
     for topic, by_size in counts.topic_sizes.copy().items():
         sizes = Histogram(stats.SIZE_BOUNDS)
-        sizes.counts, sizes.sum = list(by_size), counts.topic_bytes.get(topic, 0)
+        sizes.counts = list(by_size)
+        sizes.sum = counts.topic_bytes.get(topic, 0)
         config = topics.get(topic)
         kind = WAITING_TYPES.get(topic) or ("NORMAL" if config is None else config.attributes.get("message.type", "NORMAL"))
         labels = topic, "normal" if kind in ("UNSPECIFIED", "MIXED") else kind.lower(), WORD[is_system_topic(topic)]

@@ -205,7 +205,8 @@ class Failover:
         """For a winner that does not serve yet: whether its promotion has advanced since the last call. Then it is busy, and does not hang.
 
         After a kill of all brokers, each may have much of its log to read. The next winner would begin that work anew."""
-        before, self._work_seen = self._work_seen, self.work_done()
+        before = self._work_seen
+        self._work_seen = self.work_done()
         return self._work_seen != before
 
     def is_current(self, epoch: int) -> bool:

@@ -23,8 +23,11 @@ from trmq.runtime.durable_file import read_file, replace_file
 from trmq.runtime.signals import Signal
 
 PATH = "trmq/committed.json"
-MARK_S, SAVE_S = 0.25, 10.0
-"""The pauses between two marks and between two saves, while the log grows."""
+
+# The pauses between two marks and between two saves, while the log grows.
+MARK_S = 0.25
+SAVE_S = 10.0
+
 MARKS_MAX = 64
 
 
@@ -39,7 +42,9 @@ class CommittedMarks:
     """Lives as long as the store is open. `committed` gives the end of the committed log, as far as this broker knows it."""
 
     def __init__(self, store: Store, epoch_at: Callable[[int], int], committed: Callable[[], int]) -> None:
-        self._store, self._epoch_at, self._committed = store, epoch_at, committed
+        self._store = store
+        self._epoch_at = epoch_at
+        self._committed = committed
         self._recent: deque[Mark] = deque(maxlen=MARKS_MAX)
         self._marked = Signal()
         self._saved: Mark | None = None
@@ -47,7 +52,8 @@ class CommittedMarks:
             self._saved = msgspec.json.decode(read_file(store.disk, PATH) or b"", type=Mark)
 
     def newest(self) -> Mark | None:
-        committed, store = self._committed(), self._store
+        committed = self._committed()
+        store = self._store
         for mark in (*(mark for mark in reversed(self._recent) if mark.phy < committed), self._saved):
             if mark is not None and store.min_phy <= mark.phy < store.max_phy and self._epoch_at(mark.phy) == mark.epoch:
                 return mark
@@ -64,7 +70,8 @@ class CommittedMarks:
         while True:
             await service.written.reach(end + 1)
             last = log.max_phy - 1
-            phy, end = max(end, last - last % log.segment_size), log.max_phy
+            phy = max(end, last - last % log.segment_size)
+            end = log.max_phy
             if end % log.segment_size:  # otherwise a slave may have got only the filler of a segment
                 self._recent.append(Mark(self._epoch_at(phy), phy))
                 self._marked.set()

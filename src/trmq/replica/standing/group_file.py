@@ -46,7 +46,8 @@ class GroupFile:
     """Lives as long as the store is open. Raises `StoreMismatch` if the file is damaged."""
 
     def __init__(self, store: Store) -> None:
-        self._store, self._writing = store, trio.Lock()
+        self._store = store
+        self._writing = trio.Lock()
         self._handed_over = False
         try:
             content = read_file(store.disk, PATH)
@@ -85,7 +86,8 @@ class GroupFile:
 
     def compare(self, start: int, *, will_skip: bool = False) -> None:
         """A master says that the group's log begins at `start`. `will_skip`: an empty log is about to begin later."""
-        known, store = self.known, self._store
+        known = self.known
+        store = self._store
         if not store.max_phy:
             self.known = replace(known, compared=True, lacks_from=start if will_skip else None, knows_all_queues=False)
         elif known.lacks_from is not None or not known.compared:
@@ -118,7 +120,8 @@ class GroupFile:
     @property
     def lost_by_promotion(self) -> str:
         """Words for what a manual group loses or may lose if this slave becomes its master."""
-        store, lacks = self._store, list[str]()
+        store = self._store
+        lacks = list[str]()
         if (behind := self.known.master_end - store.max_phy) > 0:
             lacks.append(f"at least the last {behind} bytes of its master's log")
         if self.known.lacks_tables:

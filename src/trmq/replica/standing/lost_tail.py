@@ -51,7 +51,8 @@ class LostTail:
 
     def note(self, damaged_at: int, epoch: int, end: int) -> None:
         now = FormerEnd(epoch, end)
-        self.former, self.damaged_at = max(now, self.former or now), damaged_at
+        self.former = max(now, self.former or now)
+        self.damaged_at = damaged_at
 
     async def save(self) -> None:
         """Raises `DiskFull`."""

@@ -30,8 +30,11 @@ FIRST_STEP_BYTES = 16 * 1024
 the memory, and no budget counts that."""
 LONG_BYTES = 1 << 20
 """Each pass over a longer text is a step of its own."""
-PART_BYTES, CUTS_MAX = 16 * 1024, 32
-"""The bytes of a map that one step reads, and the number of later positions that are tried as the end of an entry."""
+
+# The bytes of a map that one step reads, and the number of later positions that are tried as the end of an entry.
+PART_BYTES = 16 * 1024
+CUTS_MAX = 32
+
 _AFTER_OBJECT = re.compile(rb"}\s*+,")
 MEMBERS_MAX = 200
 """Entries of a map that are encoded at once, about 0.2 ms."""
@@ -122,7 +125,8 @@ def map_in_steps(text: msgspec.Raw, kind: Any, part_bytes_max: int = 1 << 62) ->
     """Decode a map with values of `kind`, in steps if they are objects. Raises `ValueError` for other content, and `RemoteProtocolError` if
     one step would read more than `part_bytes_max`."""
     found: dict[str, Any] = {}
-    head, rest = b"", memoryview(text)
+    head = b""
+    rest = memoryview(text)
     while rest:
         if len(text) > STEP_BYTES:
             yield
@@ -152,7 +156,8 @@ def encode_body(value: Any, *, quoted_keys: bool = False) -> bytes:
 
 def encode_in_steps(value: Any, *, quoted_keys: bool = False) -> Steps[bytes]:
     """Encode a body in steps, because it may contain a large table."""
-    pieces, size = [], 0
+    pieces = []
+    size = 0
     for piece in body_pieces(value, quoted_keys=quoted_keys):
         pieces.append(piece)
         size += len(piece)
@@ -181,7 +186,8 @@ def body_pieces(value: Any, *, quoted_keys: bool = False) -> Iterator[bytes]:
                 mark = b","
         yield b"{}" if mark == b"{" else b"}"
     elif type(value) is dict and _is_large(value):
-        mark, names = b"{", list(value)
+        mark = b"{"
+        names = list(value)
         for first in range(0, len(names), MEMBERS_MAX):
             part = {name: value[name] for name in names[first : first + MEMBERS_MAX] if name in value}
             for name in [name for name, member in part.items() if _is_large(member)]:

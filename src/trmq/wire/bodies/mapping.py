@@ -14,7 +14,8 @@ from trmq.wire.headers.base import Int32, Int64
 
 from .base import Body
 
-GLOBAL_SCOPE, LOGICAL = "__global__", "__syslo__"
+GLOBAL_SCOPE = "__global__"
+LOGICAL = "__syslo__"
 
 
 class Part(Struct, frozen=True, rename="camel"):

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from .base import EnumName, Header, Int32, Int64
 
-FROM_FIRST, FROM_LAST = 0, 1
-"""Values of `init_mode`: where a group begins that has no offset yet."""
+# Values of `init_mode`: where a group begins that has no offset yet.
+FROM_FIRST = 0
+FROM_LAST = 1
 
 
 class PopMessage(Header):

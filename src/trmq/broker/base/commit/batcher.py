@@ -82,7 +82,9 @@ class WriteBatcher:
             except DiskFull as error:
                 return self._refuse(batch, error)
             except WouldBlock as blocked:
-                self._blocked, self._blocked_at, self._group = blocked, trio.current_time(), [batch]
+                self._blocked = blocked
+                self._blocked_at = trio.current_time()
+                self._group = [batch]
             else:
                 return self._committed(batch)
         else:
@@ -160,16 +162,22 @@ class WriteBatcher:
     def _write(self) -> tuple[list[PendingBatch | Outcome], DiskFull | None]:
         """Commit the gathered batches, or finish the blocked group. Returns the group to answer, and its error."""
         if not self._group:
-            self._group, self._gathered = self._gathered, []
+            self._group = self._gathered
+            self._gathered = []
         try:
             self._commit()
         except WouldBlock as blocked:
-            self._blocked, self._blocked_at = blocked, trio.current_time()
+            self._blocked = blocked
+            self._blocked_at = trio.current_time()
             return [], None
         except DiskFull as error:
-            group, self._group, self._gathered = self._group + self._gathered, [], []  # later offsets depend on the failed records
+            # later offsets depend on the failed records
+            group = self._group + self._gathered
+            self._group = []
+            self._gathered = []
             return group, error
-        group, self._group = self._group, []
+        group = self._group
+        self._group = []
         return group, None
 
     def _answer(self, group: list[PendingBatch | Outcome], error: DiskFull | None) -> None:

@@ -101,9 +101,11 @@ class RunAnswer(Stored, gc=False, eq=False):
 
     def singly(self) -> Iterable[Stored]:
         """An answer has the opaque and the header form of its request, so it stands for that."""
-        frames, at = self.answer or b"", 0
+        frames = self.answer or b""
+        at = 0
         for request, end in zip(FrameDecoder().feed(frames), self.ends, strict=bool(frames)):
-            start, at = at, at + 4 + int.from_bytes(frames[at : at + 4])
+            start = at
+            at = at + 4 + int.from_bytes(frames[at : at + 4])
             yield _OneOfRun(request, frames[start:at], end)
 
 
@@ -153,7 +155,8 @@ class PendingBatch(msgspec.Struct, eq=False):
 
     def frames(self, flushed: int, held: int) -> list[bytes]:
         """The answers for a log that is flushed up to `flushed`, and that the quorum holds up to `held`."""
-        frames, end = [], max([one.end for one in self.answers])
+        frames = []
+        end = max([one.end for one in self.answers])
         for one in self.singly() if end > held or end > flushed or self.no_slave else self.answers:
             if one.end > held:
                 frame = one.late(ResponseCode.FLUSH_SLAVE_TIMEOUT)
@@ -187,14 +190,16 @@ class AckBoard(Generic[T]):
         """Raise the mark, and take out the items that it has reached. It never falls: a slave that left still wrote what it reported."""
         if mark > self.mark:
             self.mark = mark
-        entries, ready = self.entries, []
+        entries = self.entries
+        ready = []
         while entries and entries[0][0] <= mark:
             ready.append(entries.popleft()[2])
         return ready
 
     def expire(self, now: float) -> list[T]:
         """Take out the items whose deadline has passed."""
-        entries, late = self.entries, []
+        entries = self.entries
+        late = []
         while entries and entries[0][1] <= now:
             late.append(entries.popleft()[2])
         return late
@@ -234,7 +239,9 @@ class PendingAcks:
     def add(self, batch: PendingBatch) -> list[bytes]:
         """Take a committed batch. Returns the answers that need not wait. The others are posted later."""
         waits = self._sync_flush or batch.quorum.size > 1
-        ready, waiting, done = [], [], []
+        ready = []
+        waiting = []
+        done = []
         for one in batch.answers:
             if one.answer is None:
                 done.append(one)
@@ -260,7 +267,8 @@ class PendingAcks:
             if self._replicas.connected:
                 self._track(batch.quorum, end)
             else:
-                batch.quorum, batch.no_slave = MASTER_ONLY, True
+                batch.quorum = MASTER_ONLY
+                batch.no_slave = True
         if end > self._flush.mark:
             self._park(self._flush, batch, self._config.sync_flush_timeout)
             self._request_flush(end)

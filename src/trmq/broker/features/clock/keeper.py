@@ -30,13 +30,16 @@ logger = logging.getLogger("trmq.broker")
 
 QUEUE = 2
 """Of the timer topic. Its last record has the `Corrections`. Apache's brokers and earlier releases copy it, and do not read it."""
-COMPARE_S, COMPARE_SOON_S = 30.0, 2.0
+COMPARE_S = 30.0
+COMPARE_SOON_S = 2.0
 LOOK_ALONE_S = 5.0
 """Nothing announces the end of a machine's sleep or pause. So a single broker looks at its clocks this often."""
 CORRECT_EVERY_S = 1.0
 """At most, although a wall clock that stands still asks for more."""
-LONG_OUTAGE_MS, DOUBT_ALONE_S = 1_800_000, 120.0
-"""A single broker doubts only a long outage, until a time server has set the clock of its machine, or has had the time to."""
+
+# A single broker doubts only a long outage, until a time server has set the clock of its machine, or has had the time to.
+LONG_OUTAGE_MS = 1_800_000
+DOUBT_ALONE_S = 120.0
 
 
 class ClockKeeper(Feature):
@@ -45,12 +48,16 @@ class ClockKeeper(Feature):
 
     def __init__(self, own_address: Callable[[], str], on_change: Callable[[], None], broker: BrokerServices) -> None:
         super().__init__(broker)
-        self._store, self._file = broker.store, broker.store_service.clock_file
+        self._store = broker.store
+        self._file = broker.store_service.clock_file
         self._clock = self._file.clock
-        self._own_address, self._on_change = own_address, on_change
+        self._own_address = own_address
+        self._on_change = on_change
         self._replication: Replication | None = None
-        self._lead, self._follow = Signal(), Signal()
-        self._doubt_until, self._is_unsaved = inf, False
+        self._lead = Signal()
+        self._follow = Signal()
+        self._doubt_until = inf
+        self._is_unsaved = False
         self._copies_from: int | None = None
         """Where the log ended when this broker became a slave."""
         self._logged = self._read_log()
@@ -83,7 +90,8 @@ class ClockKeeper(Feature):
         self._follow.set()
 
     def reading(self) -> Reading:
-        clock, wall_ms = self._clock, self.broker.store_service.host.wall_ms()
+        clock = self._clock
+        wall_ms = self.broker.store_service.host.wall_ms()
         group_ms = None if clock.doubt else clock.now_ms()
         return Reading(self.broker.config.broker_name, self._own_address(), wall_ms, group_ms, clock.corrections, clock.stops)
 
@@ -128,7 +136,9 @@ class ClockKeeper(Feature):
             return False
         if not skew.agrees:
             clock.set(clock.now_ms() + skew.low_ms)
-        clock.corrections, clock.doubt, clock.stops = corrections, None, stops
+        clock.corrections = corrections
+        clock.doubt = None
+        clock.stops = stops
         return True
 
     async def _save(self) -> None:
@@ -143,7 +153,8 @@ class ClockKeeper(Feature):
         if self.broker.is_slave:
             self._copies_from = self._store.max_phy if self._copies_from is None else self._copies_from
             return
-        clock, store = self._clock, self._store
+        clock = self._clock
+        store = self._store
         self._logged = self._read_log()
         if self._logged.count >= max(1, clock.corrections.count):  # the former master's last correction may be news
             if not clock.doubt:
@@ -152,9 +163,11 @@ class ClockKeeper(Feature):
         self._fit_to_log()
         if clock.doubt and self._copies_from not in (None, store.max_phy):  # it has copied records, and has not heard their clock
             last_ms = store.last_store_ms + sum_after(clock.corrections.steps, store.max_phy - 1)
-            former, clock.doubt = clock.doubt, Step(store.max_phy, max(0, clock.now_ms() - last_ms))
+            former = clock.doubt
+            clock.doubt = Step(store.max_phy, max(0, clock.now_ms() - last_ms))
             clock.stops += (Step(former.phy, -min(former.ms, clock.doubt.ms)), clock.doubt)
-        clock.stops, self._copies_from = fitted(clock.stops, store.min_phy, store.max_phy), None
+        clock.stops = fitted(clock.stops, store.min_phy, store.max_phy)
+        self._copies_from = None
         if clock.doubt:
             self._begin_doubt(clock.doubt.ms)
 
@@ -162,19 +175,23 @@ class ClockKeeper(Feature):
         """In a group only a second clock confirms an outage, unless it is so short that a wrong clock does little harm."""
         is_long = outage_ms >= (LONG_OUTAGE_MS if self._is_single else COMPARE_S * 1000)
         if not self._is_single:
-            self._doubt_until, until = inf if is_long else trio.current_time() + COMPARE_S, "when another broker of the group answers"
+            self._doubt_until = inf if is_long else trio.current_time() + COMPARE_S
+            until = "when another broker of the group answers"
         elif self._file.was_found and (self._clock.skew_ms() or (is_long and not self._is_vouched_for)):
             # With a skew, a time server has shown that the clock at the boot was wrong. `_settle` takes that outage back.
-            self._doubt_until, until = trio.current_time() + DOUBT_ALONE_S, f"in {DOUBT_ALONE_S:.0f} s, unless the clock is set by then"
+            self._doubt_until = trio.current_time() + DOUBT_ALONE_S
+            until = f"in {DOUBT_ALONE_S:.0f} s, unless the clock is set by then"
         else:
-            self._clock.doubt, self._is_unsaved = None, True
+            self._clock.doubt = None
+            self._is_unsaved = True
             return
         if is_long:
             logger.warning("this machine's clock says that %d s have passed: waiting messages will count them %s", outage_ms // 1000, until)
 
     def _fit_to_log(self, *new: Step) -> None:
         """A slave may have heard of a correction beyond the end of its log."""
-        clock, store = self._clock, self._store
+        clock = self._clock
+        store = self._store
         clock.corrections = replace(clock.corrections, steps=fitted([*clock.corrections.steps, *new], store.min_phy, store.log.next_phy))
 
     def refused(self) -> None:
@@ -213,7 +230,8 @@ class ClockKeeper(Feature):
 
     def _settle(self, peers: Sequence[Peer]) -> None:
         """End the doubt, if another clock or the time allows it."""
-        clock, own_ms = self._clock, self._clock.skew_ms()
+        clock = self._clock
+        own_ms = self._clock.skew_ms()
         doubt = clock.doubt
         assert doubt is not None
         was_set = self._is_single and own_ms != 0 and own_ms >= -doubt.ms
@@ -231,7 +249,8 @@ class ClockKeeper(Feature):
 
     def _move(self, step_ms: int, *, since: int) -> None:
         """The clock was wrong for the records from log offset `since` on. `_write` must follow before any other append."""
-        clock, former = self._clock, self._clock.corrections
+        clock = self._clock
+        former = self._clock.corrections
         clock.set(clock.now_ms() + step_ms)
         total_ms = former.total_ms + (0 if since else step_ms)
         alone = self._is_single and not since and counts_pauses(former, step_ms)
@@ -239,7 +258,8 @@ class ClockKeeper(Feature):
         self._fit_to_log(Step(since, -step_ms), Step(self._store.log.next_phy, step_ms))
 
     async def _write(self) -> None:
-        corrections, store = self._clock.corrections, self._store
+        corrections = self._clock.corrections
+        store = self._store
         if corrections.steps != fitted(self._logged.steps, store.min_phy, store.log.next_phy) and corrections != self._logged:
             with beyond_the_disk_limit(store):
                 store.look_at_clock()

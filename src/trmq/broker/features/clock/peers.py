@@ -103,7 +103,8 @@ async def ask_peers(client: RemotingClient, addresses: Iterable[str], clock: Gro
             conn = await client.connection(address, timeout=ASK_S)
             asked_at = trio.current_time()
             answer = await conn.request(RequestCode.GET_BROKER_RUNTIME_INFO, {CLOCK_FIELD: "true"}, timeout=ASK_S)
-            now_ms, took_s = clock.now_ms(), trio.current_time() - asked_at
+            now_ms = clock.now_ms()
+            took_s = trio.current_time() - asked_at
             if answer.code == ResponseCode.SUCCESS and len(answer.body) <= ABOUT_BYTES_MAX and took_s <= ASK_S:
                 table = (await finished(decode_in_steps(answer.body, KVTable))).table
                 zero = Skew(-now_ms, ceil(took_s * 1000) - now_ms)  # of a clock that has answered 0

@@ -17,7 +17,9 @@ def pull(
     """The snapshot's messages from `offset` on, out of one chunk. None if it has none between `offset` and the queue's first unit."""
     chunk = first_true(seal.first_chunk, seal.end_chunk, lambda chunk: snapshots.last(chunk).offset >= offset)
     found: list[memoryview] = []
-    start, total, cost = offset, 0, 0
+    start = offset
+    total = 0
+    cost = 0
     for record in snapshots.records(chunk) if chunk < seal.end_chunk else ():
         if (own := offset_of(record)) < offset:
             continue
@@ -36,7 +38,17 @@ def pull(
     if offset == start:
         return None
     status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
-    return Pull(status, offset, 0, index.max_offset, found, total, len(found), seal.phy, cost / FILTER_COST_MAX)
+    return Pull(
+        status,
+        next_offset=offset,
+        min_offset=0,
+        max_offset=index.max_offset,
+        slices=found,
+        size=total,
+        count=len(found),
+        last_phy=seal.phy,
+        effort=cost / FILTER_COST_MAX,
+    )
 
 
 def first_since(snapshots: Snapshots, seal: Seal, ms: int) -> int:

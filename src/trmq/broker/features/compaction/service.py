@@ -49,11 +49,13 @@ class Compaction(Feature):
 
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
-        self._store, self._topics = broker.store, broker.topics
+        self._store = broker.store
+        self._topics = broker.topics
         self.snapshots = Snapshots(broker.store, broker.deleted)
         self.used = False
         """Whether the log may have a snapshot. If not, all topics are read in the ordinary way."""
-        self._dispatched, self._renew = Signal(), Signal()
+        self._dispatched = Signal()
+        self._renew = Signal()
         self._wanted = 0
         self._held_since: tuple[int, float] | None = None  # a needed log offset, and since when (Trio time) retention waits for it
         self._quiet_until = -inf
@@ -80,7 +82,8 @@ class Compaction(Feature):
 
     def before_request(self, topic: str) -> None:
         """Raises `WouldBlock` while many seals are unread, as at a new slave. A read would take them all in within one step."""
-        pace, has_read = Pace(), False
+        pace = Pace()
+        has_read = False
         try:
             with suppress(*FAILURES):  # a read that needs the seal reports it
                 while is_compacted(self._topics.get(topic)) and (has_read := self.snapshots.read_seal()):
@@ -109,11 +112,14 @@ class Compaction(Feature):
 
     def offset_by_time(self, topic: str, queue_id: int, ms: int, boundary: Boundary = "LOWER") -> int:
         """`Store.offset_by_time`, with the messages that only a snapshot has."""
-        found, since = self._snapshot_of(topic, queue_id), ms + (boundary == "UPPER")
+        found = self._snapshot_of(topic, queue_id)
+        since = ms + 1 if boundary == "UPPER" else ms
         if found is None or self._store.offset_by_time(topic, queue_id, since) > found[1].min_offset:
             return self._store.offset_by_time(topic, queue_id, ms, boundary)
         offset = min(reading.first_since(self.snapshots, found[0], since), found[1].min_offset)
-        return max(0, offset - (boundary == "UPPER"))
+        if boundary == "UPPER":
+            offset -= 1
+        return max(0, offset)
 
     def _snapshot_of(self, topic: str, queue_id: int, offset: int = -1) -> tuple[Seal, QueueIndex] | None:
         """None also if the queue itself serves `offset`. So a damaged seal fails only the reads that may need a snapshot."""
@@ -139,7 +145,8 @@ class Compaction(Feature):
         """A topic of which this broker has neither the first messages nor their snapshot."""
 
         def lacks(topic: str, queue_id: int) -> bool:
-            index, snapshot = self._index(topic, queue_id), self.snapshots.get(topic, queue_id)
+            index = self._index(topic, queue_id)
+            snapshot = self.snapshots.get(topic, queue_id)
             return index is not None and index.min_offset > (0 if snapshot is None else snapshot.seal.end)
 
         await self.read_seals()
@@ -171,7 +178,8 @@ class Compaction(Feature):
         return listed | self.snapshots.topics()
 
     async def _needs(self) -> dict[tuple[str, int], int]:
-        names, pace = self._names(), Pace()
+        names = self._names()
+        pace = Pace()
         needs: dict[tuple[str, int], int] = {}
         for topic, ids in self._store.indexes.of_topics(names).items() if names else ():
             async for queue_id in paced(ids, pace):
@@ -186,7 +194,8 @@ class Compaction(Feature):
             return 0
 
     def _needed_from(self, topic: str, queue_id: int) -> int:
-        index, snapshot = self._index(topic, queue_id), self.snapshots.get(topic, queue_id)
+        index = self._index(topic, queue_id)
+        snapshot = self.snapshots.get(topic, queue_id)
         if snapshot is not None and snapshot.end_phy > self._store.flushed:
             return 0
         needed, offset = (self._store.max_phy, 0) if snapshot is None else (snapshot.seal.phy, snapshot.seal.end)
@@ -217,7 +226,8 @@ class Compaction(Feature):
             await self._renew.wait()
             try:
                 while self._wanted and await self._seals_count():
-                    wanted, self._wanted = self._wanted, 0
+                    wanted = self._wanted
+                    self._wanted = 0
                     if not all([await self._write(*key) for key, needed in (await self._needs()).items() if needed < wanted]):
                         await trio.sleep(RETRY_S)
             finally:

@@ -22,7 +22,8 @@ from trmq.errors import CorruptRecord
 from trmq.log import Queue, Store
 from trmq.message import COMPACTED_TOPIC
 
-CHUNKS, SEALS = 0, 1
+CHUNKS = 0
+SEALS = 1
 DIGITS = 19
 OFFSET_AT = 20
 """Where a record has its queue offset."""
@@ -86,7 +87,10 @@ class Snapshots:
         """Take in the next seal. Returns False if there is none."""
         seals = self.store.find_queue(COMPACTED_TOPIC, SEALS)
         if seals is not self._seals or self._restarted():  # a truncation replaces the queue
-            self._seals, self._next, self._read_to, self._newest = seals, 0, 0, {}
+            self._seals = seals
+            self._next = 0
+            self._read_to = 0
+            self._newest = {}
         if seals is None or (offset := max(self._next, seals.index.min_offset)) >= seals.index.max_offset:
             return False
         unit = unit_at(seals.index, offset)
@@ -95,7 +99,8 @@ class Snapshots:
             if not self._deleted.covers(seal.topic, unit.phy):
                 self._continue_queue(seal)
                 self._newest[seal.topic, seal.queue_id] = Snapshot(seal, unit.phy + unit.size)
-        self._next, self._read_to = offset + 1, unit.phy + unit.size
+        self._next = offset + 1
+        self._read_to = unit.phy + unit.size
         return True
 
     def _restarted(self) -> bool:
@@ -137,7 +142,8 @@ class Snapshots:
 
     def unsealed_from(self) -> int:
         """A new slave may have chunks and no seal yet: then the log offset of its first chunk, else the log's end."""
-        chunks, end = self.store.queue(COMPACTED_TOPIC, CHUNKS), self.store.max_phy
+        chunks = self.store.queue(COMPACTED_TOPIC, CHUNKS)
+        end = self.store.max_phy
         if self.topics() or chunks is None or chunks.end_phy <= max(self._read_to, self.store.min_phy):
             return end
         topic = decode_record(next(self.records(chunks.max_offset - 1)), check_crc=False).topic

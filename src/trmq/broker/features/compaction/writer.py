@@ -79,8 +79,11 @@ class SnapshotWriter:
     """`dispatched` is set when records reach `COMPACTED_TOPIC`."""
 
     def __init__(self, broker: BrokerServices, snapshots: Snapshots, queue: Queue, dispatched: Signal) -> None:
-        self._snapshots, self._store, self._queue = snapshots, snapshots.store, queue
-        self._broker, self._dispatched = broker, dispatched
+        self._snapshots = snapshots
+        self._store = snapshots.store
+        self._queue = queue
+        self._broker = broker
+        self._dispatched = dispatched
         self._newest: dict[bytes, int] = {}  # by ascending offset
         self._chunk_max = min(CHUNK_BYTES, self._store.log.segment_size // 8)
         self._first: Put | None = None
@@ -88,7 +91,8 @@ class SnapshotWriter:
 
     async def write(self, former: Seal | None) -> None:
         """Raises `DiskFull`, `CorruptRecord`, `MessageIllegal`, one of `UNUSABLE`, or `OffsetOutOfRange` if the topic is deleted."""
-        index, covered = self._queue.index, 0 if former is None else former.end
+        index = self._queue.index
+        covered = 0 if former is None else former.end
         start = max(covered, index.min_offset)
         if start > covered:
             sentence = "compaction queue %d of topic %s lacks the offsets %d to %d: this broker's log began after them"
@@ -118,7 +122,8 @@ class SnapshotWriter:
             nonlocal chunk, size
             if chunk and size + len(record) > self._chunk_max:
                 await take(chunk)
-                chunk, size = [], 0
+                chunk = []
+                size = 0
             chunk.append(memoryview(bytes(record)))  # a view would keep all that was read with it
             size += len(record)
 
@@ -127,7 +132,8 @@ class SnapshotWriter:
             for record in await loaded(self._store.disk, partial(self._snapshots.records, number)):
                 if not self._newest or _key(record) not in self._newest:
                     await add(record)
-        offsets, done = list(self._newest.values()), 0
+        offsets = list(self._newest.values())
+        done = 0
         while done < len(offsets):
             for record in await self._read(offsets[done : done + UNITS_A_STEP]):
                 await add(_checked(record, offsets[done]))
@@ -150,7 +156,8 @@ class SnapshotWriter:
 
         def read() -> list[memoryview]:
             self._check_topic()
-            records, size = [], 0
+            records = []
+            size = 0
             for at in offsets:
                 unit = unit_at(self._queue.index, at)
                 records.append(self._snapshots.record(unit.phy, unit.size))
@@ -167,7 +174,8 @@ class SnapshotWriter:
 
     async def _append_chunk(self, chunk: list[memoryview]) -> None:
         put = await self._append(CHUNKS, b"".join(chunk), Last(offset_of(chunk[-1]), time_of(chunk[-1])).properties())
-        self._first, self._chunks = self._first or put, self._chunks + 1
+        self._first = self._first or put
+        self._chunks += 1
         while put.phy_offset + put.size - self._store.dispatched > BYTES_AHEAD:
             await self._dispatched.wait()
 

@@ -51,7 +51,8 @@ class Duplicates:
         """Fit the window to the log. A start reads the whole window first, so that no promotion has to wait for that.
 
         A voter with a long log leaves that to `run`, because its group may need its vote and its copy now."""
-        end, was_full = self._service.store.max_phy, len(self.window) == self.window.size
+        end = self._service.store.max_phy
+        was_full = len(self.window) == self.window.size
         while self.window.take_back(end):
             await trio.lowlevel.checkpoint()
         self._read_to = end if self._appends else min(self._read_to, end)
@@ -63,7 +64,8 @@ class Duplicates:
             self.is_filling = end - self._service.store.min_phy > SHORT_LOG_BYTES
         if master or not (self._started or self.is_filling):
             await self._read()
-        self._appends, self._started = master, True
+        self._appends = master
+        self._started = True
 
     def misplaced(self, hashed: int, expected: int, phy: int | None) -> None:
         """A send has added its entry before the append. But its record went to `phy`, in the next segment, or was refused."""

@@ -39,7 +39,8 @@ HANDLER_WAIT_S = 1.0
 """The index goes back this much further than a repeat can be old, because that may wait for its handler."""
 IDLE_S = client_times.SEND_TIMEOUT_MAX_S
 """The index is freed after a whole period of this length without use."""
-DECODED_A_STEP, BYTES_A_STEP = 400, 1 << 20
+DECODED_A_STEP = 400
+BYTES_A_STEP = 1 << 20
 _HEAD = struct.Struct(">I24xq4xq")
 """Size, log offset and born time."""
 
@@ -77,14 +78,16 @@ class FirstCopies:
     """One per round, because the log is truncated only between two."""
 
     def __init__(self, store: Store, start_soon: Callable[[Callable[[], Awaitable[None]]], None], send_timeout_s: float) -> None:
-        self._store, self._start_soon = store, start_soon
+        self._store = store
+        self._start_soon = start_soon
         self.kept_s = client_times.repeat_within_s(send_timeout_s) + HANDLER_WAIT_S
         self._was_used = False  # in this period of `IDLE_S`
         self._blocks: dict[int, Block] = {}  # by number, in order
         self._low = self._high = 0  # the heads between these offsets have been read
         self._age = Age()  # of the record at `_low`, when the reading began
         self._used_at = -self.kept_s
-        self._is_reading, self._has_read = False, Broadcast()
+        self._is_reading = False
+        self._has_read = Broadcast()
 
     # --- the heads
 
@@ -97,7 +100,8 @@ class FirstCopies:
         end = self._store.log.max_phy
         if not self._is_reading and (not self._high or trio.current_time() - self._used_at >= self.kept_s):
             self._forget_heads()
-        self._used_at, self._was_used = trio.current_time(), True
+        self._used_at = trio.current_time()
+        self._was_used = True
         while self._high < end or not self.reaches(start):
             if self._is_reading:
                 await self._has_read.wait()
@@ -123,7 +127,8 @@ class FirstCopies:
         while self._was_used or self._is_reading:
             self._was_used = False
             await trio.sleep(IDLE_S)
-        blocks, self._blocks = self._blocks, {}
+        blocks = self._blocks
+        self._blocks = {}
         self._forget_heads()
         while blocks:
             blocks.popitem()
@@ -152,7 +157,8 @@ class FirstCopies:
         if (view := log.read(low, min(high + FIXED_SIZE, end) - low)) is None:
             return None
         block = self._block(low)
-        undecoded, first_ms = block.undecoded, None
+        undecoded = block.undecoded
+        first_ms = None
         for _, phy, born_ms in filter(None, heads(view, low, high, end, _HEAD)):
             undecoded[born_ms].append(phy)
             if first_ms is None:
@@ -162,7 +168,8 @@ class FirstCopies:
 
     def _block(self, phy: int) -> Block:
         """The block that is about to change. A new one takes the place of an old one, so no step frees many."""
-        number, now = phy // BLOCK_BYTES, trio.current_time()
+        number = phy // BLOCK_BYTES
+        now = trio.current_time()
         self._was_used = True
         if not self._blocks:
             self._start_soon(self._free_when_idle)

@@ -18,8 +18,9 @@ from trmq.log.base.index_files import UNUSABLE
 from trmq.log.base.results import FRONT_SIZE, record_front
 from trmq.message import StoredMessage
 
-MAGIC_AT, MAGIC_START = 4, MAGIC_V1.to_bytes(4)[:3]
-"""Both versions of a record have these three bytes."""
+# Both versions of a record have these three bytes.
+MAGIC_AT = 4
+MAGIC_START = MAGIC_V1.to_bytes(4)[:3]
 
 
 def heads(data: bytes | memoryview, base: int, high: int, end: int, layout: struct.Struct) -> Iterator[tuple[int, ...] | None]:
@@ -30,8 +31,10 @@ def heads(data: bytes | memoryview, base: int, high: int, end: int, layout: stru
     # A record has the magic number, and its own offset 21 bytes later. The first five bytes of that are equal for 16 MiB.
     prefixes = (re.escape(number.to_bytes(5)) for number in range(base >> 24, ((high - 1) >> 24) + 1))
     search = re.compile(re.escape(MAGIC_START) + b".{21}(?:%b)" % b"|".join(prefixes), re.DOTALL).search
-    unpack, room = layout.unpack_from, end - base
-    at, stop = 0, min(high - base, len(data) - FIXED_SIZE + 1)
+    unpack = layout.unpack_from
+    room = end - base
+    at = 0
+    stop = min(high - base, len(data) - FIXED_SIZE + 1)
     while at < stop and (found := search(data, at + MAGIC_AT)) is not None:
         last = at = found.start() - MAGIC_AT
         while at < stop:

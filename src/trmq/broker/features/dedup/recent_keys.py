@@ -48,7 +48,8 @@ key_hash = hash
 _HEAD = struct.Struct(">I24xqi16xq20xI")
 """Size, log offset, sysFlag, store time and body size. The last two are right only if both hosts are IPv4."""
 assert _HEAD.size == HEAD_SIZE
-V1_AT, V1_BYTE = MAGIC_AT + 3, MAGIC_V1 & 0xFF
+V1_AT = MAGIC_AT + 3
+V1_BYTE = MAGIC_V1 & 0xFF
 
 
 class Piece(NamedTuple):
@@ -69,7 +70,8 @@ class RecentKeys:
 
     def __init__(self, window: KeyWindow) -> None:
         self._window = window
-        self._hashes, self._offsets = array("q"), array("q")
+        self._hashes = array("q")
+        self._offsets = array("q")
         self._age = Age()
         self.full = False
 
@@ -91,7 +93,8 @@ class RecentKeys:
 
     def enter(self) -> Steps[None]:
         """Add the entries to the window, the oldest first."""
-        add, entries = self._window.add, zip(reversed(self._hashes), reversed(self._offsets), strict=True)
+        add = self._window.add
+        entries = zip(reversed(self._hashes), reversed(self._offsets), strict=True)
         for _ in range(0, len(self._hashes), 2 * RECORDS_A_STEP):
             for hashed, phy in islice(entries, 2 * RECORDS_A_STEP):
                 if not add(hashed, phy):
@@ -103,7 +106,9 @@ class RecentKeys:
 async def read_keys(store: Store, window: KeyWindow, start: int, end: int, on_piece: Callable[[int], None]) -> None:
     """Add the keys of the records in [start, end) to `window`, as far as they belong into it. Damaged records are left out.
     `on_piece` gets the log offset of each piece that was read."""
-    log, found, size = store.log, RecentKeys(window), PIECE_BYTES
+    log = store.log
+    found = RecentKeys(window)
+    size = PIECE_BYTES
     while end > max(start, log.min_phy) and not found.full:
         await trio.lowlevel.checkpoint()
         lowest = max(start, end - 1 - (end - 1) % log.segment_size)
@@ -115,7 +120,8 @@ async def read_keys(store: Store, window: KeyWindow, start: int, end: int, on_pi
             size *= 2  # the piece lies within one record, or within the blank at a segment's end
             continue
         await finished(found.take(piece))
-        end, size = piece.offsets[0] if piece.offsets else low, PIECE_BYTES
+        end = piece.offsets[0] if piece.offsets else low
+        size = PIECE_BYTES
     await finished(found.enter())
 
 
@@ -167,7 +173,8 @@ def _keys(data: bytes, base: int) -> Steps[Piece]:
         if not at < topic_at < (end := at + size):
             continue
         cut = topic_at + data[topic_at - 1]
-        topic, properties = text[topic_at:cut], text[cut + 2 : end]
+        topic = text[topic_at:cut]
+        properties = text[cut + 2 : end]
         unique = property_of(properties, UNIQ_KEY)
         is_usual = data[at + V1_AT] == V1_BYTE and not sys_flag & TRANSACTION_MASK
         if REAL_TOPIC in properties:

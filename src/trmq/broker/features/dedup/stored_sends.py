@@ -49,7 +49,8 @@ from trmq.wire.same_message import is_record_of_send, sent_to
 
 from .log_end import record_at
 
-PARTS_A_STEP, BYTES_A_STEP = 50, 64 << 10
+PARTS_A_STEP = 50
+BYTES_A_STEP = 64 << 10
 BESIDE_BODY_MAX = record_size(0, RETRY_TOPIC_BYTES_MAX, PROPERTIES_BYTES_MAX, HOST_V6_SIZE, HOST_V6_SIZE)
 """A record with more bytes beside the request's body is not read. Otherwise each small request could cost a read of 4 MB."""
 
@@ -148,7 +149,8 @@ class StoredSends:
 
     def answer(self, command: Command, copies: Copies, *, is_batch: bool, waits: bool) -> SendAnswer:
         """The answer to a send of which all messages are stored."""
-        first, ids = copies.first, ",".join(copies.ids)
+        first = copies.first
+        ids = ",".join(copies.ids)
         assert first is not None
         assert copies.missing is None
         if first.topic == HALF_TOPIC:

@@ -50,7 +50,8 @@ class Level:
 
     def fit(self, store: Store) -> None:
         """Look the queue up again and bring `offset` into its range. Raises one of `UNUSABLE`."""
-        self.usable, self.index = False, None
+        self.usable = False
+        self.index = None
         queue = self.index = store.queue(SCHEDULE_TOPIC, self.queue_id)
         self.lowered |= self.offset > self.end
         self.offset = 0 if queue is None else min(max(self.offset, queue.min_offset), queue.max_offset)

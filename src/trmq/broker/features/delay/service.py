@@ -50,15 +50,23 @@ LEVEL_BITS = 16
 class DelayService(Feature):
     """Delayed delivery of one broker. Call `load` before `start`."""
 
-    topic, properties, waiting = SCHEDULE_TOPIC, frozenset({DELAY}), "delayed messages"
+    topic = SCHEDULE_TOPIC
+    properties = frozenset({DELAY})
+    waiting = "delayed messages"
 
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
         service = self._service = broker.store_service
-        self._store, self._levels_ms = broker.store, broker.store.config.delay_levels_ms
+        self._store = broker.store
+        self._levels_ms = broker.store.config.delay_levels_ms
         self._real_topics = RealTopics(broker.topics, broker.deleted, broker.put_as_it_is)
-        save, save_after_s = lambda: broker.metadata.mark(PATH), lambda: broker.config.flush_delay_offset_interval / 1000
-        self.worker = DelayWorker(self.handle, service, broker.commit, save, save_after_s)
+        self.worker = DelayWorker(
+            self.handle,
+            service,
+            broker.commit,
+            save=lambda: broker.metadata.mark(PATH),
+            save_after_s=lambda: broker.config.flush_delay_offset_interval / 1000,
+        )
         self.worker.levels.update((queue_id, Level(queue_id + 1, delay)) for queue_id, delay in enumerate(self._levels_ms))
         self.version = DataVersion(counter=0, state_version=0, timestamp=service.host.wall_ms())
 
@@ -82,8 +90,11 @@ class DelayService(Feature):
         self._store.look_at_clock()
         kept = {name: value for name, value in request.properties.items() if name not in TIMERS}
         moved = request.via(SCHEDULE_TOPIC, level - 1, kept | {DELAY: str(level)})
-        sizes = len(request.body), len(request.topic.encode()), len(encode_properties(moved.properties))
-        self._store.log.must_fit(record_size(*sizes, HOST_V6_SIZE, HOST_V6_SIZE))
+        self._store.log.must_fit(
+            record_size(
+                len(request.body), len(request.topic.encode()), len(encode_properties(moved.properties)), HOST_V6_SIZE, HOST_V6_SIZE
+            )
+        )
         return moved
 
     def _asked_level(self, request: PutRequest) -> int:

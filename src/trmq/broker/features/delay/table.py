@@ -31,7 +31,9 @@ PROGRESS: Key = DelayEntry, ""
 class DelayTable(Table):
     """A slave copies it with `ProgressCopy`, which waits for the log."""
 
-    path, kinds, copied_by = PATH, (DelayEntry,), RequestCode.GET_ALL_DELAY_OFFSET
+    path = PATH
+    kinds = (DelayEntry,)
+    copied_by = RequestCode.GET_ALL_DELAY_OFFSET
     is_progress = True
 
     def __init__(self, service: Callable[[], DelayService]) -> None:

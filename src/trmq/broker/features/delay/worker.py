@@ -65,11 +65,14 @@ class DelayWorker:
         self.skipped = Skipped()
         self.on_moved: Callable[[], None] | None = None
         self._deliver = deliver
-        self._service, self._store = service, service.store
+        self._service = service
+        self._store = service.store
         self._commit = commit
-        self._save, self._save_after_s = save, save_after_s
+        self._save = save
+        self._save_after_s = save_after_s
         self._idle: set[int] = set()  # ids of the queues that were found empty
-        self._arrival, self._moved = Signal(), Signal()
+        self._arrival = Signal()
+        self._moved = Signal()
         self._first = 0  # position of the level with which the next round begins
         self._blocked: WouldBlock | None = None  # a message that is due waits for the disk, or for room behind a blocked write
 
@@ -140,7 +143,8 @@ class DelayWorker:
             await self._service.flushed.reach(self._store.max_phy)
         if appended and self._store.keys_behind:
             await self._service.keys_indexed()
-        blocked, self._blocked = self._blocked, None
+        blocked = self._blocked
+        self._blocked = None
         if blocked is not None:
             await blocked.over()
 
@@ -148,7 +152,8 @@ class DelayWorker:
 
     def _wait_until(self, level: Level, unit: QueueUnit) -> float | None:
         """None if the message is due, else the Trio time at which to ask again. Its queue waits with it."""
-        wait_s, now = self._wait_s(unit), trio.current_time()
+        wait_s = self._wait_s(unit)
+        now = trio.current_time()
         if wait_s <= 0:
             return None
         if unit.offset != level.offset:
@@ -189,7 +194,8 @@ class DelayWorker:
 
     def _append_batches(self) -> tuple[float, dict[Level, int]]:
         """Returns the Trio time of the next round, and the queue offset after each level's batch."""
-        wake_at, until = inf, trio.current_time() + ROUND_S
+        wake_at = inf
+        until = trio.current_time() + ROUND_S
         levels = list(self.levels.values())
         ends: dict[Level, int] = {}
         for level in levels[self._first :] + levels[: self._first]:
@@ -216,7 +222,9 @@ class DelayWorker:
         return trio.current_time()
 
     def _fill(self, level: Level, ends: dict[Level, int]) -> float:
-        queue, room, until = level.index, BATCH_BYTES, trio.current_time() + ROUND_S
+        queue = level.index
+        room = BATCH_BYTES
+        until = trio.current_time() + ROUND_S
         for offset in range(level.offset, level.offset + BATCH_MAX):
             if queue is None or offset >= queue.max_offset:
                 self._idle.add(level.queue_id)
@@ -247,7 +255,8 @@ class DelayWorker:
 
     async def _retry(self, queue_id: int, offset: int, skipped_s: float) -> None:
         """Handle a skipped message, if it is due. Raises `DiskFull`, `WouldBlock`, or one of `UNUSABLE`."""
-        store, level = self._store, self.levels[queue_id]
+        store = self._store
+        level = self.levels[queue_id]
         if not level.usable:
             return
         if level.index is not None and offset >= level.index.min_offset:  # else it has expired

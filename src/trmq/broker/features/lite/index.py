@@ -84,7 +84,9 @@ class _Search:
 
     def __init__(self, store: Store, key: Key) -> None:
         self.found: Entry | Damage | None = None
-        self._store, self._key, self._is_position = store, key, not key[1].startswith("L#")
+        self._store = store
+        self._key = key
+        self._is_position = not key[1].startswith("L#")
 
     def steps(self) -> Generator[Wait | None, None, None]:
         """Yields None for a pause, or what it must wait for."""
@@ -95,7 +97,8 @@ class _Search:
             self.found = Damage(text, trio.current_time())
 
     def _steps(self) -> Generator[Wait | None, None, None]:
-        store, disk = self._store, self._store.disk
+        store = self._store
+        disk = self._store.disk
         assert store.index is not None
         candidates = store.index.candidates(*self._key, 0, 1 << 62)
         collisions = 0
@@ -120,7 +123,8 @@ class _Search:
 
     def _read(self, phy: int) -> Entry | None:
         """None for another key with the same hash."""
-        view, (topic, key) = self._store.stored(phy), self._key
+        view = self._store.stored(phy)
+        topic, key = self._key
         if view is None:
             if phy < self._store.min_phy:
                 return None
@@ -140,7 +144,10 @@ class LiteIndex:
 
     def __init__(self, store: Store, deleted: DeletedTopics, position_topic: str, kept_since: Callable[[str, int], int]) -> None:
         self.unsettled: deque[Unsettled] = deque()
-        self._store, self._deleted, self._position_topic, self._kept_since = store, deleted, position_topic, kept_since
+        self._store = store
+        self._deleted = deleted
+        self._position_topic = position_topic
+        self._kept_since = kept_since
         self._newest: dict[Key, Entry] = {}  # of the unsettled records
         self._cache: OrderedDict[Key, Entry | Damage | None] = OrderedDict()  # of the dispatched records
         self._searches: dict[Key, _Search] = {}  # that go on in a task; a newer record with the key ends one
@@ -164,7 +171,9 @@ class LiteIndex:
 
     def first(self, topic: str, name: str, head: Entry, start: int = 0, ms: int = 0) -> int:
         """The first offset from `start` on whose message is still in the log, and was stored at or after `ms`. The end if there is none."""
-        low, high, middle = start, head.offset + 1, start
+        low = start
+        high = head.offset + 1
+        middle = start
         while low < high:
             found = self.message(topic, name, head, middle)
             low, high = (middle + 1, high) if found is None or found.store_ms < ms else (low, middle)
@@ -235,10 +244,23 @@ class LiteIndex:
 
     def move(self, group: str, topic: str, name: str, offset: int, acked: tuple[int, ...] = ()) -> int:
         """Append a position, and return the record's end in the log. Raises `WouldBlock` or `DiskFull`."""
-        store, key = self._store, f"{group}${topic}${name}"
+        store = self._store
+        key = f"{group}${topic}${name}"
         properties = {KEYS: key, ACKED: " ".join(map(str, acked))} if acked else {KEYS: key}
-        content = b"%d" % offset, encode_properties(properties), 0, 0, store.last_store_ms, store.config.store_host
-        put = store.append(self._position_topic, POSITION_QUEUE, *content, 0, 0, (key,), again=True)
+        put = store.append(
+            topic=self._position_topic,
+            queue_id=POSITION_QUEUE,
+            body=b"%d" % offset,
+            properties=encode_properties(properties),
+            flag=0,
+            sys_flag=0,
+            born_ms=store.last_store_ms,
+            born_host=store.config.store_host,
+            reconsume_times=0,
+            tags_code=0,
+            keys=(key,),
+            again=True,
+        )
         entry = Entry(offset, put.phy_offset, put.size, store.last_store_ms, acked=acked)
         self._add(Unsettled(((self._position_topic, key),), entry, moved=(group, topic, name)))
         return put.phy_offset + put.size

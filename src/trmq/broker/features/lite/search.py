@@ -27,8 +27,11 @@ logger = logging.getLogger("trmq.broker")
 
 LOOKS_MAX = 64
 """Lite topics of one search."""
-READ_RECORDS, READ_BYTES = 64, 256 << 10
-"""One read in a queue of the parent topic."""
+
+# One read in a queue of the parent topic.
+READ_RECORDS = 64
+READ_BYTES = 256 << 10
+
 LEASES_MAX = 200_000
 """Of all groups. A group gets no more when it has as many as are free, so it always leaves room for the others."""
 
@@ -37,7 +40,8 @@ def read_names(lite: LiteTopics, topic: str, queue_id: int, offset: int) -> tupl
     """Queue offset and lite topic of some messages from `offset` on, and the offset after them. Raises `WouldBlock`."""
     store = lite.store
     pull = read_nowait(store.disk, partial(store.pull, topic, queue_id, offset, READ_RECORDS, READ_BYTES))
-    found, at = [], pull.next_offset - pull.count
+    found = []
+    at = pull.next_offset - pull.count
     try:
         for record in chain.from_iterable(map(decode_records, pull.slices)):
             if LITE_SINCE in record.properties:
@@ -85,7 +89,8 @@ class LiteSearch:
                 try:
                     finished = self._look(one.group, one.topic, name)
                 except CorruptRecord as error:  # it must not hold up the other lite topics
-                    damage, finished = error, False
+                    damage = error
+                    finished = False
                     self.lite.wake_later(one.group, one.topic, name)
                 del one.ready[name]
                 if finished and sweep is not None:
@@ -99,11 +104,14 @@ class LiteSearch:
 
     def _look(self, group: str, topic: str, name: str) -> bool:
         """Take the lite topic's next messages. Returns True if the group has finished all of them."""
-        lite, index, place = self.lite, self.lite.index, loan_place(group, topic, name)
+        lite = self.lite
+        index = self.lite.index
+        place = loan_place(group, topic, name)
         if (head := index.head(topic, name)) is None:
             lite.loans.drop(place)
             return True
-        position, room = index.position(group, topic, name, head) or 0, self.count_max - len(self.records)
+        position = index.position(group, topic, name, head) or 0
+        room = self.count_max - len(self.records)
         loan = lite.loan(place, head, position)
         if loan is not None and loan.locked:
             return False
@@ -114,7 +122,8 @@ class LiteSearch:
             acked = index.acked(group, topic, name, head)
             start = first_unfinished(index.first(topic, name, head, position), acked)
             loan = Progress(place, start, head.since)
-            loan.committed, wanted = position, [at for at in range(start, min(start + room, head.offset + 1)) if at not in acked]
+            loan.committed = position
+            wanted = [at for at in range(start, min(start + room, head.offset + 1)) if at not in acked]
         else:
             wanted = loan.first_due(room, orderly=True)
         for offset, record in self._read(topic, name, head, wanted):
@@ -149,7 +158,8 @@ class LiteSearch:
     def _read_on(self, one: Subscriber, sweep: Sweep) -> None:
         queue_id = next(iter(sweep.unread))
         sweep.unread.move_to_end(queue_id)
-        stored, cursor = self.lite.broker.offsets.query(one.group, one.topic, queue_id) or 0, sweep.cursors.get(queue_id)
+        stored = self.lite.broker.offsets.query(one.group, one.topic, queue_id) or 0
+        cursor = sweep.cursors.get(queue_id)
         if cursor is None or cursor.committed != stored:  # a tool has moved the group
             cursor = sweep.cursors[queue_id] = Cursor(stored, stored)
         found, following = read_names(self.lite, one.topic, queue_id, cursor.next)
@@ -162,7 +172,8 @@ class LiteSearch:
 
     def _commit(self, one: Subscriber, sweep: Sweep, queue_id: int | None) -> None:
         if queue_id is not None:
-            cursor, place = sweep.cursors[queue_id], (one.group, one.topic, queue_id)
+            cursor = sweep.cursors[queue_id]
+            place = (one.group, one.topic, queue_id)
             floor = next(iter(cursor.open), cursor.next)
             if floor != cursor.committed == (self.lite.broker.offsets.query(*place) or 0) and self.lite.broker.offsets.commit(
                 *place, floor

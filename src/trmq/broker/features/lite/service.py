@@ -60,14 +60,20 @@ class LiteTopics(Feature):
 
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
-        self.store, self.topics, self.holds = broker.store, broker.topics, broker.holds
+        self.store = broker.store
+        self.topics = broker.topics
+        self.holds = broker.holds
         self.position_topic = REVIVE_TOPIC_PREFIX + broker.config.broker_cluster_name
-        self.joined, self._has_damage, self._has_news = Signal(), Signal(), Signal()
+        self.joined = Signal()
+        self._has_damage = Signal()
+        self._has_news = Signal()
         self._forget()
 
     def _forget(self) -> None:
         self.index = LiteIndex(self.store, self.broker.deleted, self.position_topic, self.kept_since)
-        self.subscribers, self.loans, self._inherited = Subscribers(), Loans(), math.inf
+        self.subscribers = Subscribers()
+        self.loans = Loans()
+        self._inherited = math.inf
         self._news: OrderedDict[tuple[str, str, str | None], None] = OrderedDict()
         self._damaged: dict[tuple[str, str, str], None] = {}
 
@@ -108,16 +114,19 @@ class LiteTopics(Feature):
 
     def with_expired(self, wanted: TopicConfig) -> TopicConfig:
         """A topic's next configuration. An expiry leaves no record, so a longer expiration alone would bring lite topics back."""
-        topic, clock = wanted.topic_name, self.broker.store_service.clock
+        topic = wanted.topic_name
+        clock = self.broker.store_service.clock
         # A tool may have copied the attribute from another broker group, where it speaks of another log.
         attributes = {name: value for name, value in wanted.attributes.items() if name != EXPIRED}
-        minutes, min_ttl_ms = int(attributes.get(EXPIRATION, -1)), self.broker.config.min_lite_ttl
+        minutes = int(attributes.get(EXPIRATION, -1))
+        min_ttl_ms = self.broker.config.min_lite_ttl
         ms, log_end, _ = self._expired(topic)
         if self.expiration(topic) > 0 and (self.expiration(topic), self._min_ttl_ms(topic)) != (minutes, min_ttl_ms):
             # After a reboot with a wrong clock, all lite topics may only seem expired.
             unconfirmed_ms = 0 if clock.doubt is None else clock.doubt.ms
             ms = max(self._by_expiration(topic) - unconfirmed_ms, self._by_earlier_expirations(topic, 0))
-            ms, log_end = ms - clock.corrections.total_ms, self.store.max_phy
+            ms = ms - clock.corrections.total_ms
+            log_end = self.store.max_phy
         if minutes > 0 or log_end:
             attributes[EXPIRED] = f"{ms}:{log_end}:{min_ttl_ms}"
         return msgspec.structs.replace(wanted, attributes=attributes)
@@ -232,7 +241,8 @@ class LiteTopics(Feature):
         while True:
             await self._has_damage.wait()
             await trio.sleep(RETRY_S)
-            damaged, self._damaged = self._damaged, {}
+            damaged = self._damaged
+            self._damaged = {}
             async for key in paced(damaged):
                 self.wake(*key)
 
@@ -240,7 +250,8 @@ class LiteTopics(Feature):
         """A loan that is visible again keeps its retry counts for a while. It must end some time, because its subscribers may be gone."""
         while True:
             loan = await self.loans.next_due()
-            place, now = loan.place, trio.current_time()
+            place = loan.place
+            now = trio.current_time()
             if loan.locked:
                 loan.expire(now, 1 << 62, 4 * MESSAGES_MAX, partial(self.broker.holders.kept_until, place.group, self.broker.now_ms()))
                 self.loans.wake_at(loan, loan.deadline if loan.locked else now + self._silence_s)

@@ -44,7 +44,9 @@ class Sweep:
         """Begin again after a deletion. The consumer offset does not tell of one if it was still 0."""
         if deletions != self.deletions:
             self.unread.update(dict.fromkeys(self.cursors))
-            self.deletions, self.cursors, self.open = deletions, {}, {}
+            self.deletions = deletions
+            self.cursors = {}
+            self.open = {}
 
     def found(self, name: str, queue_id: int, offset: int) -> int | None:
         """Returns the queue that held the name's place until now."""

@@ -33,7 +33,8 @@ FOLDER = "kvStore"
 PATH = "trmq/pop-database"
 """Names the state of the database that the offsets include. Each start of Apache's broker gives the database a new manifest.
 The file is empty before the first move."""
-DEADLINE_BYTES, KEY_END = 8, struct.Struct(">xixq")
+DEADLINE_BYTES = 8
+KEY_END = struct.Struct(">xixq")
 EXPORT = "run `mqadmin updateBrokerConfig -k popConsumerKVServiceEnable -v false` and then `mqadmin exportPopRecord`"
 
 
@@ -46,7 +47,8 @@ async def expect_pops(disk: Disk) -> None:
 
 async def take_over_pops(store: Store, offsets: OffsetTable, metadata: Metadata, *, from_apache: bool) -> None:
     """Call this when the offsets are loaded. Raises `StoreMismatch` if the database has an unknown form."""
-    disk, known = store.disk, read_file(store.disk, PATH)
+    disk = store.disk
+    known = read_file(store.disk, PATH)
     state = b"".join(read_file(disk, f"{FOLDER}/{name}") or b"" for name in ("CURRENT", "IDENTITY"))
     if not state or state == known or (known is None and not from_apache):
         return
@@ -66,7 +68,8 @@ async def take_over_pops(store: Store, offsets: OffsetTable, metadata: Metadata,
 def _move_back(store: Store, offsets: OffsetTable) -> Steps[int]:
     """Returns how many offsets were moved. A group has none if Apache's broker died before it had saved them."""
     lowest: dict[Place, int] = {}
-    keys, pace = (yield from live_keys(store.disk, FOLDER)), Pace()
+    keys = yield from live_keys(store.disk, FOLDER)
+    pace = Pace()
     for key in keys:
         group, _, topic = key[DEADLINE_BYTES : -KEY_END.size].decode(errors="replace").partition("@")
         if not topic:
@@ -78,7 +81,8 @@ def _move_back(store: Store, offsets: OffsetTable) -> Steps[int]:
             yield
     moved = 0
     for place, offset in lowest.items():
-        queue, stored = store.queue(place.topic, place.queue_id), offsets.query(*place)
+        queue = store.queue(place.topic, place.queue_id)
+        stored = offsets.query(*place)
         if queue is not None and 0 <= offset < (queue.max_offset if stored is None else stored):
             moved += offsets.commit(*place, offset, hand_back=False)
         yield

@@ -13,8 +13,9 @@ from trmq.log.consumequeue.queue_index import QueueIndex
 
 from .progress import Place, Progress
 
-WEIGHT_MAX, DECISION_WEIGHT = 32_768, 8
-"""Each queue of a decision weighs 1, and the decision itself this much. Beyond the limit, each pop gets a new decision."""
+# Each queue of a decision weighs 1, and the decision itself this much. Beyond the limit, each pop gets a new decision.
+WEIGHT_MAX = 32_768
+DECISION_WEIGHT = 8
 
 
 class Terms(Struct, frozen=True, gc=False):
@@ -58,7 +59,8 @@ class Decisions(dict[object, Decision]):
     __slots__ = ("_weight", "facts")
 
     def __init__(self, facts: object = None) -> None:
-        self.facts, self._weight = facts, 0
+        self.facts = facts
+        self._weight = 0
 
     def add(self, shape: object, decision: Decision) -> None:
         if self._weight < WEIGHT_MAX:

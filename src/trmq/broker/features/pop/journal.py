@@ -49,8 +49,10 @@ UNWRITABLE = (DiskFull, MessageIllegal, *UNUSABLE)
 UNUSABLE_PAUSE_S = 60.0
 SPAN_LEASES = 32
 """The most leases in one span of a snapshot."""
-READ_RECORDS, READ_BYTES = 256, 32 << 10
-"""One step of reading."""
+
+# One step of reading.
+READ_RECORDS = 256
+READ_BYTES = 32 << 10
 
 
 class InFlight(msgspec.Struct, array_like=True, gc=False):
@@ -105,9 +107,12 @@ def span(place: Place, start: int, end: int, leases: Iterable[tuple[int, Lease]]
 
 def restated(progress: Progress, now: Callable[[], float]) -> Iterator[Span]:
     """Spans for all offsets of `progress`. It may change between two of them, and each has the values of its moment."""
-    start, end, offsets = 0, progress.next, list(progress.leases)
+    start = 0
+    end = progress.next
+    offsets = list(progress.leases)
     for first in range(0, len(offsets) or 1, SPAN_LEASES):
-        part, leases = offsets[first : first + SPAN_LEASES], progress.leases
+        part = offsets[first : first + SPAN_LEASES]
+        leases = progress.leases
         stop = part[-1] + 1 if first + SPAN_LEASES < len(offsets) else end
         yield span(progress.place, start, stop, [(offset, leases[offset]) for offset in part if offset in leases], now())
         start = stop
@@ -132,7 +137,9 @@ class Journal:
         self.blocked: Callable[[], Awaitable[None]] | None = None
         """If `append` has raised `WouldBlock` since the last record: waits for the end of its cause."""
         self._blocked_at_phy = 0
-        self._store, self._now_ms, self._is_void = store, now_ms, is_void
+        self._store = store
+        self._now_ms = now_ms
+        self._is_void = is_void
 
     async def open(self) -> None:
         """Wait until all records of earlier masters can be read."""
@@ -145,11 +152,26 @@ class Journal:
         """Append one record, and return its end in the log. Raises `WouldBlock` or one of `UNWRITABLE`."""
         if self.blocked is not None:
             self._drop_void()
-        store, body = self._store, _encode(self.deferred + spans)
+        store = self._store
+        body = _encode(self.deferred + spans)
         try:
-            put = store.append(self.topic, QUEUE_ID, body, b"", 0, 0, self._now_ms(), store.config.store_host, 0, 0, (), again=True)
+            put = store.append(
+                self.topic,
+                queue_id=QUEUE_ID,
+                body=body,
+                properties=b"",
+                flag=0,
+                sys_flag=0,
+                born_ms=self._now_ms(),
+                born_host=store.config.store_host,
+                reconsume_times=0,
+                tags_code=0,
+                keys=(),
+                again=True,
+            )
         except WouldBlock as blocked:
-            self.blocked, self._blocked_at_phy = blocked.over, store.max_phy
+            self.blocked = blocked.over
+            self._blocked_at_phy = store.max_phy
             raise
         except MessageIllegal:
             if not self.deferred:
@@ -159,7 +181,8 @@ class Journal:
             return self.append(spans)
         self.blocked = None
         self.deferred.clear()
-        self.gaps += put.queue_offset != self.end  # a full disk has refused a commit
+        if put.queue_offset != self.end:  # a full disk has refused a commit
+            self.gaps += 1
         self.end = put.queue_offset + 1
         return put.phy_offset + put.size
 
@@ -187,7 +210,8 @@ class Journal:
             self.end = end
 
     def _append_each_deferred(self) -> None:
-        rest, self.deferred = self.deferred, []
+        rest = self.deferred
+        self.deferred = []
         try:
             while rest:
                 try:
@@ -201,7 +225,8 @@ class Journal:
     def _drop_void(self) -> None:
         """Behind a deletion, a span that has waited could finish messages of the next group or topic with that name."""
         valid = [one for one in self.deferred if not self._is_void(one, self._blocked_at_phy - 1)]
-        self.gaps += len(valid) < len(self.deferred)
+        if len(valid) < len(self.deferred):
+            self.gaps += 1
         self.deferred = valid
 
 
@@ -210,9 +235,13 @@ class Replay:
 
     def __init__(self, broker: BrokerServices, keeps: Callable[[InFlight], bool]) -> None:
         """A lease for which `keeps` is false becomes an ordinary one."""
-        self._store, self._offsets, self._deleted = broker.store, broker.offsets, broker.deleted
-        self._keeps, self._on_slave = keeps, broker.is_slave
-        self._now, self._now_ms = trio.current_time(), broker.now_ms()
+        self._store = broker.store
+        self._offsets = broker.offsets
+        self._deleted = broker.deleted
+        self._keeps = keeps
+        self._on_slave = broker.is_slave
+        self._now = trio.current_time()
+        self._now_ms = broker.now_ms()
         self.dropped_kept = False
         self.holders: set[tuple[str, int]] = set()
         """Each group and holder that a lease of the journal names."""
@@ -224,7 +253,8 @@ class Replay:
         self._min_offset: dict[tuple[str, int], int] = {}
 
     async def read(self, topic: str, end: int) -> dict[Place, Progress]:
-        store, offset = self._store, self._offsets.query(READER, topic, QUEUE_ID) or 0
+        store = self._store
+        offset = self._offsets.query(READER, topic, QUEUE_ID) or 0
         while offset < end:
             try:
                 pull = await must_read(store.disk, partial(store.pull, topic, QUEUE_ID, offset, READ_RECORDS, READ_BYTES))
@@ -282,7 +312,8 @@ class Replay:
             progress = self._found[place] = Progress(place, start)
         if self._follows_a_gap(one, progress):
             return
-        leases, covered = progress.leases, range(one.start, one.end)
+        leases = progress.leases
+        covered = range(one.start, one.end)
         for offset in covered if len(covered) <= len(leases) else [offset for offset in leases if offset in covered]:
             leases.pop(offset, None)
         passed_ms = max(0, self._now_ms - self._store.corrected(phy, store_ms))
@@ -302,7 +333,8 @@ class Replay:
     def _complete(self, progress: Progress) -> None:
         """The consumer offset may be newer than the journal: pull consumers and tools move it too."""
         stored = self._offsets.query(*progress.place) or 0
-        leases, progress.leases = progress.leases, OrderedDict()
+        leases = progress.leases
+        progress.leases = OrderedDict()
         for offset in sorted(offset for offset in leases if offset >= stored):
             progress.lend((offset,), leases[offset])
         progress.stated = progress.next

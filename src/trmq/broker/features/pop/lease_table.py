@@ -25,7 +25,8 @@ class LeaseTable(dict[Place, Progress]):
 
     def add(self, progress: Progress) -> None:
         self.drop(progress.place)
-        self[progress.place], progress.dropped = progress, False
+        self[progress.place] = progress
+        progress.dropped = False
         self.leased += len(progress.leases)
         self.wake_at(progress, progress.deadline)
 

@@ -19,7 +19,8 @@ from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.fastjson import Steps
 
 PATH = "config/messageRequestMode.json"
-PULL, POP = "PULL", "POP"
+PULL = "PULL"
+POP = "POP"
 MODES_MAX = 20_000
 
 
@@ -45,7 +46,9 @@ class ModeEntry(Entry, tag="mode", frozen=True):
 class ModeTable(Table):
     """`changed` is called after every change, to have it persisted."""
 
-    path, kinds, copied_by = PATH, (ModeEntry,), RequestCode.GET_ALL_MESSAGE_REQUEST_MODE
+    path = PATH
+    kinds = (ModeEntry,)
+    copied_by = RequestCode.GET_ALL_MESSAGE_REQUEST_MODE
 
     def __init__(self, changed: Callable[[], None]) -> None:
         self.table: dict[str, dict[str, Mode]] = {}

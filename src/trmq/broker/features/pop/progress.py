@@ -60,7 +60,7 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def counted(self) -> int:
-        return self.times - self.free
+        return self.times - 1 if self.free else self.times
 
     def changed(self, until: float, *, free: bool) -> Lease:
         """The lease with an end that its consumer has chosen. No sign of life extends it any more."""
@@ -146,7 +146,9 @@ class Progress:
 
     def lend(self, offsets: Iterable[int], lease: Lease) -> None:
         """Each offset has a lease already, or is above all that have one."""
-        leases, due, deadlines = self.leases, self.due, self._deadlines
+        leases = self.leases
+        due = self.due
+        deadlines = self._deadlines
         for offset in offsets:
             leases[offset] = lease
             if offset in due:
@@ -157,7 +159,8 @@ class Progress:
             heapq.heapify(deadlines)
 
     def finish(self, offsets: Iterable[int]) -> None:
-        leases, due = self.leases, self.due
+        leases = self.leases
+        due = self.due
         for offset in offsets:
             if offset in leases:
                 del leases[offset]

@@ -35,13 +35,18 @@ class Resends:
         wake: Callable[[Place], None],
         note: Callable[[list[Span]], None],
     ) -> None:
-        self._broker, self._settle, self._wake, self._note = broker, settle, wake, note
+        self._broker = broker
+        self._settle = settle
+        self._wake = wake
+        self._note = note
         self._unannounced: dict[Place, None] = {}
         self._came = Signal()
 
     def moved(self, request: PutRequest) -> PutRequest:
         """The message for the queue that the group's pops read. Raises `WouldBlock`, `MessageIllegal` or `RemoteProtocolError`."""
-        broker, group, origin = self._broker, request.topic.removeprefix(RETRY_PREFIX), request.properties.get(RETRY_TOPIC, "")
+        broker = self._broker
+        group = request.topic.removeprefix(RETRY_PREFIX)
+        origin = request.properties.get(RETRY_TOPIC, "")
         if origin.startswith(RETRY_PREFIX) or broker.offsets.since_ms(group, origin) is None:
             raise MessageIllegal(f"group {group} has not popped topic {origin[:255]!r} at this broker: start a consumer of the group")
         return self.for_pops(request, group, origin)
@@ -69,7 +74,8 @@ class Resends:
         """Wake the held pops, which wait only for their own topic. Never returns."""
         while True:
             await self._came.wait()
-            places, self._unannounced = self._unannounced, {}
+            places = self._unannounced
+            self._unannounced = {}
             await with_room(self._settle)
             for place in places:
                 self._wake(place)

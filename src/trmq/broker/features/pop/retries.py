@@ -111,7 +111,8 @@ class GroupRetries:
 
     def _by_readers(self, names: set[str], is_wanted: Callable[[str, str], bool]) -> Steps[list[str]]:
         """Only the offsets tell whose `%RETRY%a_b_c` is. It counts if it is wanted for each group that reads it."""
-        wanted, pace = dict[str, bool](), Pace()
+        wanted = dict[str, bool]()
+        pace = Pace()
         for key in (yield from self._offsets.chosen(of_any(names))):
             name, _, group = key.rpartition("@")
             prefix = real_topic("", group, RETRY_V1)

@@ -76,7 +76,11 @@ class Revival:
     """`settle` commits the appended records, and waits until they are visible. `wake` lets the held pops of a queue look again."""
 
     def __init__(self, broker: BrokerServices, topic: str, settle: Callable[[], Awaitable[None]], wake: Callable[[Place], None]) -> None:
-        self._broker, self._store, self._topic, self._settle, self._wake = broker, broker.store, topic, settle, wake
+        self._broker = broker
+        self._store = broker.store
+        self._topic = topic
+        self._settle = settle
+        self._wake = wake
         self.arrival = Broadcast()
 
     async def run(self) -> None:
@@ -143,7 +147,9 @@ class Revival:
             return None
 
     async def _copy(self, point: Note, offset: int) -> None:
-        broker, group, topic = self._broker, point.group, point.topic
+        broker = self._broker
+        group = point.group
+        topic = point.topic
         if broker.groups.get(group) is None and not broker.offsets.queues_of(group, topic):
             return  # the group was deleted
         if (message := await self._read(topic, point.queue_id, offset)) is None:
@@ -155,8 +161,9 @@ class Revival:
             raise DiskFull("there is no room for more consumer offsets")
         broker.topics.create(retries.topic, 1)
         own = broker.put_hooks.without(message.properties)
+        times = message.reconsume_times if point.free else message.reconsume_times + 1
         try:
-            broker.put(PutRequest.copy_of(message, retries.topic, 0, own, reconsume_times=message.reconsume_times + (not point.free)))
+            broker.put(PutRequest.copy_of(message, retries.topic, 0, own, reconsume_times=times))
         except MessageIllegal as error:
             logger.error("message %d in queue %d of %s does not come again for %s: %s", offset, point.queue_id, topic, group, error)
             return

@@ -16,11 +16,17 @@ from trmq.host import Disk, File
 from trmq.runtime.pacing import Pace
 from trmq.wire.fastjson import Steps
 
-LOG_BLOCK, LOG_HEAD = 32 << 10, struct.Struct("<4xHB")
+LOG_BLOCK = 32 << 10
+LOG_HEAD = struct.Struct("<4xHB")
 PADDING, WHOLE, FIRST, MIDDLE, LAST = range(5)
 BATCH_HEAD = struct.Struct("<QI")
-DELETE, PUT, FAMILY_DELETE, FAMILY_PUT = 0, 1, 4, 5
-FOOTER, MAGIC, FORMAT = struct.Struct("<x40sIQ"), 0x88E241B785F4CFF7, 5
+DELETE = 0
+PUT = 1
+FAMILY_DELETE = 4
+FAMILY_PUT = 5
+FOOTER = struct.Struct("<x40sIQ")
+MAGIC = 0x88E241B785F4CFF7
+FORMAT = 5
 HASHED = 1 << 31
 
 
@@ -54,13 +60,16 @@ def live_keys(disk: Disk, folder: str) -> Steps[list[bytes]]:
 
 class _Cursor:
     def __init__(self, data: bytes) -> None:
-        self.data, self.at = data, 0
+        self.data = data
+        self.at = 0
 
     def number(self) -> int:
         value = shift = 0
         while True:
-            byte, self.at = self.data[self.at], self.at + 1
-            value, shift = value | (byte & 127) << shift, shift + 7
+            byte = self.data[self.at]
+            self.at += 1
+            value = value | (byte & 127) << shift
+            shift += 7
             if byte < 128:
                 return value
 
@@ -117,9 +126,12 @@ def _table(file: File) -> Iterator[Change]:
         if index.number():
             raise UnknownForm("an index with shared keys")
         index.take(index.number())
-        block, key = _block(file, index.number(), index.number()), b""
+        block = _block(file, index.number(), index.number())
+        key = b""
         while block.at < len(block.data):
-            shared, own, value_size = block.number(), block.number(), block.number()
+            shared = block.number()
+            own = block.number()
+            value_size = block.number()
             key = key[:shared] + block.take(own)
             block.take(value_size)
             if key[-8] not in (DELETE, PUT):
@@ -134,7 +146,8 @@ def _block(file: File, start: int, size: int) -> _Cursor:
     data = bytes(file.read_at(start, size + 1))
     if data[size]:
         raise UnknownForm("it is compressed")
-    (restarts,), end = struct.unpack_from("<I", data, size - 4), size - 4
+    (restarts,) = struct.unpack_from("<I", data, size - 4)
+    end = size - 4
     if restarts & HASHED:
         end -= 2 + struct.unpack_from("<H", data, end - 2)[0]
     return _Cursor(data[: end - 4 * (restarts & ~HASHED)])

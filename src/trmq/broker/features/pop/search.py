@@ -64,7 +64,9 @@ class Search:
         self.unfinished = False
         """The step ended before all queues were read. The next search continues."""
         self.pop_ms = pops.now_ms()
-        self._pops, self._store, self._terms = pops, pops.store, terms
+        self._pops = pops
+        self._store = pops.store
+        self._terms = terms
         self._misses = 0.0
         self._decoded_max = pops.store.unpacker.decoded + DECODED_A_STEP
 
@@ -72,14 +74,18 @@ class Search:
         """Read the queues in this order. If none gives a message, the error of a queue is raised.
 
         `name` is the `topic@group` of all cursors that are filled in."""
-        pops, terms, log = self._pops, self._terms, self._store.log
+        pops = self._pops
+        terms = self._terms
+        log = self._store.log
         failure: Exception | None = None
         if terms.attempt:
             cursors = self._repeated_first(cursors)
         stored: dict[int, int] = {} if terms.attempt or name in pops.offsets.resets else pops.offsets.table.get(name) or {}
         recent = log.blocks.recent if terms.filter is None and not terms.orderly and pops.table.leased < LEASES_MAX else None
         for cursor in cursors:
-            progress, index, place = cursor.progress, cursor.index, cursor.place
+            progress = cursor.progress
+            index = cursor.index
+            place = cursor.place
             if progress is None or index is None or progress.dropped:
                 progress = None
             elif not progress.due and stored.get(place.queue_id) == progress.committed:
@@ -126,11 +132,14 @@ class Search:
 
     @property
     def _full(self) -> bool:
-        count, terms = self.count, self._terms
+        count = self.count
+        terms = self._terms
         return count >= terms.count or self.size >= terms.size or (count > 0 and self._store.unpacker.decoded > self._decoded_max)
 
     def _read(self, place: Place, queue: Queue) -> None:
-        pops, terms, end = self._pops, self._terms, queue.index.max_offset
+        pops = self._pops
+        terms = self._terms
+        end = queue.index.max_offset
         if place not in pops.table and pops.offsets.query(*place) == end and not pops.offsets.reset_pending(*place):
             return
         progress = pops.progress(place, queue) or self._begin(place, queue)
@@ -155,8 +164,11 @@ class Search:
         """From the end means: with the last message, or with the first one since the group subscribed.
 
         None if the start may be below the first message of a slave."""
-        pops, store, index = self._pops, self._store, queue.index
-        start, first = index.min_offset, index.unit(0) if index.min_offset == 0 else None
+        pops = self._pops
+        store = self._store
+        index = queue.index
+        start = index.min_offset
+        first = index.unit(0) if index.min_offset == 0 else None
         if not self._terms.from_first and (first is None or store.max_phy - first[0] > YOUNG_BYTES):
             since_ms = reads_since_ms(pops.broker.topics, pops.offsets, place.group, place.topic)
             since = index.max_offset if since_ms is None else store.offset_by_time(place.topic, place.queue_id, since_ms)
@@ -180,8 +192,11 @@ class Search:
         found.before.append(before)
 
     def _read_new(self, found: Taken, end: int) -> None:
-        progress, terms = found.progress, self._terms
-        (_, topic, queue_id), at, had = progress.place, progress.next, self.count
+        progress = found.progress
+        terms = self._terms
+        _, topic, queue_id = progress.place
+        at = progress.next
+        had = self.count
         while at < end and self.count == had:
             if self._misses >= MISSES_MAX:
                 self.unfinished = True
@@ -191,7 +206,8 @@ class Search:
                 break
             self._misses += pull.effort * MISSES_MAX
             self.rest -= pull.next_offset - at
-            start, at = at, pull.next_offset
+            start = at
+            at = pull.next_offset
             if pull.count:
                 offsets = list(range(at - pull.count, at) if terms.filter is None else _offsets_in(pull.slices))
                 if len(offsets) != pull.count or not all(map(lt, [start - 1, *offsets], [*offsets, at])):
@@ -213,18 +229,22 @@ class Search:
         self.size += size
 
     def _lend(self, invisible_ms: int, holder: int) -> None:
-        pops, pop_ms = self._pops, self.pop_ms
-        now, attempt = pops.batcher.now(), self._terms.attempt if self._terms.orderly else None
+        pops = self._pops
+        pop_ms = self.pop_ms
+        now = pops.batcher.now()
+        attempt = self._terms.attempt if self._terms.orderly else None
         first = Lease(pop_ms, now + invisible_ms / 1000, 1, attempt, holder=holder, lender=pops.lender)
         if holder:
             pops.broker.holders.lent(self.taken[0].progress.place.group, holder, now)
         may_defer = pops.defers and holder != 0 and attempt is None
         spans: list[Span] = []
         for found in self.taken:
-            progress, new = found.progress, found.offsets
+            progress = found.progress
+            new = found.offsets
             if found.before:
                 spans += self._lend_again(found, first, now)
-                new, may_defer = new[len(found.before) :], False
+                new = new[len(found.before) :]
+                may_defer = False
             if new:
                 if found.end - progress.stated != len(new):  # the span also finishes messages, such as those that the filter rejects
                     may_defer = False
@@ -241,7 +261,9 @@ class Search:
             pops.note(spans)
 
     def _lend_again(self, found: Taken, first: Lease, now: float) -> list[Span]:
-        pops, progress, spans = self._pops, found.progress, []
+        pops = self._pops
+        progress = found.progress
+        spans = []
         for offset, before in zip(found.offsets, found.before, strict=False):
             lease = msgspec.structs.replace(first, times=before + 1)
             if before:

@@ -58,17 +58,24 @@ LOADING_S = 2.0
 """How long after the start a request waits for the journal. Its connection waits with it."""
 HAND_BACK_S = 2.0
 """A slave finds its returned master within a second, and then hands its commits back. An earlier pop would repeat all the slave's work."""
-SNAPSHOT_S, SNAPSHOT_RECORDS = 10.0, 20_000
-"""A snapshot follows a change after this time or after so many records. Both grow with the number of leases."""
-DEFERRED_S, DEFERRED_SPANS_MAX = 0.05, 32
-"""Deferred spans get a record of their own after this time, or when they are so many."""
+
+# A snapshot follows a change after this time or after so many records. Both grow with the number of leases.
+SNAPSHOT_S = 10.0
+SNAPSHOT_RECORDS = 20_000
+
+
+# Deferred spans get a record of their own after this time, or when they are so many.
+DEFERRED_S = 0.05
+DEFERRED_SPANS_MAX = 32
+
 BLOCKED_SPANS_MAX = 256
 """When so many spans wait for a blocked log, requests wait too."""
 BEGINNINGS_A_RECORD = 32
 EXPIRED_A_STEP = 1_000
 SLAVE_IDS = 1 << 30
 """A broker id has 64 bits, and a `revive_qid` 32."""
-DEAD_LETTERS_A_STEP, DEAD_LETTER_BYTES = 32, 256 << 10
+DEAD_LETTERS_A_STEP = 32
+DEAD_LETTER_BYTES = 256 << 10
 
 
 class Pops(Feature):
@@ -82,9 +89,15 @@ class Pops(Feature):
 
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
-        self.store, self.offsets, self.topics, self.groups = broker.store, broker.offsets, broker.topics, broker.groups
-        self.deleted, self.holds, self.batcher = broker.deleted, broker.holds, broker.batcher
-        self.put, self.now_ms = broker.put, broker.now_ms
+        self.store = broker.store
+        self.offsets = broker.offsets
+        self.topics = broker.topics
+        self.groups = broker.groups
+        self.deleted = broker.deleted
+        self.holds = broker.holds
+        self.batcher = broker.batcher
+        self.put = broker.put
+        self.now_ms = broker.now_ms
         self.topic = REVIVE_TOPIC_PREFIX + broker.config.broker_cluster_name
         self.journal = Journal(self.store, self.topic, self.now_ms, self._is_void)
         self.table = LeaseTable()
@@ -102,7 +115,9 @@ class Pops(Feature):
         self._revival = Revival(broker, self.topic, partial(self.settle, []), self.wake)
         self.resends = Resends(broker, partial(self.settle, []), self.wake, self.note)
         self.stranded = StrandedRetries(broker, self, self.resends)
-        self._serving, self._loaded, self._loading_until = False, trio.Event(), 0.0
+        self._serving = False
+        self._loaded = trio.Event()
+        self._loading_until = 0.0
         self._lowered: set[Place] | None = None
         """While the journal is read: the queues in which a consumer has lowered its group's offset."""
         self._only_in_journal: dict[Place, int] = {}
@@ -111,7 +126,9 @@ class Pops(Feature):
         self._inherited_ms = 0
         """The store time at which the log ended when the journal was read."""
         self._snapshot_at = 0
-        self._dying, self._changed, self._urgent = Signal(), Signal(), Signal()
+        self._dying = Signal()
+        self._changed = Signal()
+        self._urgent = Signal()
         self.hand_back_until = -math.inf
         """Pops that are not orderly wait for this time."""
         self.lender = 0
@@ -171,21 +188,25 @@ class Pops(Feature):
 
     def is_unmoved(self, known: Progress, queue: Queue) -> bool:
         """Whether it is of this queue, and nobody else has moved its group's offset."""
-        offsets, queue_id = self.offsets, queue.queue_id
+        offsets = self.offsets
+        queue_id = queue.queue_id
         if known.number != queue.number or (offsets.resets and queue_id in offsets.resets.get(known.name, ())):
             return False
         return (stored := offsets.table.get(known.name)) is not None and stored.get(queue_id) == known.committed
 
     def locate(self, cursor: Cursor) -> Cursor:
         """Fill in the cursor, if the group has a `Progress` in its queue. It is valid until that or a queue is dropped."""
-        known, queue = self.table.get(cursor.place), self.store.opened_queue(cursor.place[1:])
+        known = self.table.get(cursor.place)
+        queue = self.store.opened_queue(cursor.place[1:])
         if known is not None and queue is not None and known.number == queue.number:
-            cursor.progress, cursor.index = known, queue.index
+            cursor.progress = known
+            cursor.index = queue.index
         return cursor
 
     def unchanged(self, place: tuple[str, str, int]) -> Progress | None:
         """What `progress` would return, if that is known without the queue."""
-        offsets, known = self.offsets, self.table.get(place)  # type: ignore[call-overload]  # an equal tuple is much cheaper than a `Place`
+        offsets = self.offsets
+        known = self.table.get(place)  # type: ignore[call-overload]  # an equal tuple is much cheaper than a `Place`
         if known is None or known.found_at != self.store.queues_dropped or known.name in offsets.resets:
             return None
         return known if (stored := offsets.table.get(known.name)) is not None and stored.get(place[2]) == known.committed else None
@@ -193,11 +214,13 @@ class Pops(Feature):
     def progress(self, place: Place, queue: Queue) -> Progress | None:
         """None if the group has no offset in the queue. Raises `WouldBlock` or `DiskFull` if the journal cannot record that it was
         moved."""
-        offsets, known = self.offsets, self.table.get(place)
+        offsets = self.offsets
+        known = self.table.get(place)
         if known is not None and self.is_unmoved(known, queue):
             known.found_at = self.store.queues_dropped
             return known
-        stored, reset = offsets.query(*place), offsets.reset_pending(*place)
+        stored = offsets.query(*place)
+        reset = offsets.reset_pending(*place)
         if stored is None:
             self.table.drop(place)
             return None
@@ -205,7 +228,8 @@ class Pops(Feature):
             return self.begin(place, queue, stored)
         if known is not None and not reset and known.number == queue.number and known.committed < stored <= queue.index.max_offset:
             self.note([Span(place, 0, stored)])
-            known.next, known.committed = max(known.next, stored), stored
+            known.next = max(known.next, stored)
+            known.committed = stored
             self.finish(known, list(takewhile(stored.__gt__, known.leases)))
             return known
         start = min(stored, queue.index.max_offset)
@@ -243,7 +267,8 @@ class Pops(Feature):
     def moved(self, progress: Progress) -> None:
         """Call this after each change."""
         if (floor := progress.floor) != progress.committed:
-            offsets, (group, topic, queue_id) = self.offsets, progress.place
+            offsets = self.offsets
+            group, topic, queue_id = progress.place
             is_unmoved = (stored := offsets.table.get(progress.name)) is not None and stored.get(queue_id) == progress.committed
             if is_unmoved and offsets.commit(group, topic, queue_id, floor, key=progress.name):  # a pending reset refuses the commit
                 progress.committed = floor
@@ -296,7 +321,8 @@ class Pops(Feature):
                 journal.append(spans)
             except WouldBlock:
                 # These spans cannot wait: the disk may refuse their dead letters meanwhile, or their group may be reset.
-                journal.gaps += bool(spans)
+                if spans:
+                    journal.gaps += 1
                 spans = []
                 raise
             except UNWRITABLE:
@@ -400,21 +426,28 @@ class Pops(Feature):
 
     def begin_as_slave(self, lacks_master: Callable[[], bool]) -> None:
         """Requests wait from now on. Call `load` and `expire` next, and `end_as_slave` in any case."""
-        self.lender, self._lacks_master = OF_A_SLAVE + self.broker.config.broker_id % SLAVE_IDS, lacks_master
+        self.lender = OF_A_SLAVE + self.broker.config.broker_id % SLAVE_IDS
+        self._lacks_master = lacks_master
         self._hold_requests()
 
     def end_as_slave(self) -> None:
-        self.lender, self.stood_in_at = 0, trio.current_time()
+        self.lender = 0
+        self.stood_in_at = trio.current_time()
         self._forget()
         self._loaded.set()
 
     def _hold_requests(self) -> None:
-        self.journal, self.decisions = Journal(self.store, self.topic, self.now_ms, self._is_void), Decisions()
-        self._loaded, self._loading_until = trio.Event(), trio.current_time() + LOADING_S
+        self.journal = Journal(self.store, self.topic, self.now_ms, self._is_void)
+        self.decisions = Decisions()
+        self._loaded = trio.Event()
+        self._loading_until = trio.current_time() + LOADING_S
 
     def _forget(self) -> None:
         self._refuse_requests()
-        self.table, self.decisions, self._spent, self.defers = LeaseTable(), Decisions(), deque(), False
+        self.table = LeaseTable()
+        self.decisions = Decisions()
+        self._spent = deque()
+        self.defers = False
         self._only_in_journal = {}
 
     def stop(self) -> None:
@@ -422,7 +455,9 @@ class Pops(Feature):
         super().stop()
 
     def _refuse_requests(self) -> None:
-        self._serving, self._loading_until, self._lowered = False, 0.0, None
+        self._serving = False
+        self._loading_until = 0.0
+        self._lowered = None
 
     @property
     def _slave_may_have_served(self) -> bool:
@@ -452,7 +487,8 @@ class Pops(Feature):
             if place in lowered and (offset := self.offsets.query(*place)) is not None:
                 self.note([self._beginning(place, offset)])
             elif queue is not None and progress.next <= queue.next_offset and self.offsets.commit(*place, progress.floor):
-                progress.number, progress.committed = queue.number, progress.floor
+                progress.committed = progress.floor
+                progress.number = queue.number
                 self._add(progress)
             if place not in self.table:  # for example, a reset is pending
                 self._only_in_journal[place] = self.journal.end
@@ -460,7 +496,8 @@ class Pops(Feature):
         if replay.dropped_kept:  # else a second restart would read them as kept again
             self._urgent.set()
         self.broker.holders.inherit(trio.current_time(), replay.holders)
-        self._serving, self._lowered = True, None
+        self._serving = True
+        self._lowered = None
         self._loaded.set()
 
     async def expire(self) -> None:
@@ -484,7 +521,9 @@ class Pops(Feature):
                 self._dying.set()
             await self._dying.wait()
             written: list[tuple[Progress, int, Lease]] = []
-            wait, start, decoded = None, self.store.log.next_phy, self.store.unpacker.decoded
+            wait = None
+            start = self.store.log.next_phy
+            decoded = self.store.unpacker.decoded
             try:
                 while self._spent and len(written) < DEAD_LETTERS_A_STEP and self.store.log.next_phy < start + DEAD_LETTER_BYTES:
                     self._append_dead_letter(*self._spent[0])
@@ -527,7 +566,9 @@ class Pops(Feature):
         """Whether an earlier master stored it, and died before the journal said so. False proves nothing. Raises `WouldBlock`."""
         if lease.pop_ms > self._inherited_ms or UNIQ_KEY not in properties:
             return False
-        search = self.store.search(topic, properties[UNIQ_KEY], QUERY_MAX, 0, 1 << 62, max(0, message.phy_offset + 1))
+        search = self.store.search(
+            topic, key=properties[UNIQ_KEY], max_count=QUERY_MAX, begin_ms=0, end_ms=1 << 62, from_phy=max(0, message.phy_offset + 1)
+        )
         read_nowait(self.store.disk, search.step)
         for view in search.found:
             dead = decode_record(view, check_crc=False)
@@ -564,7 +605,8 @@ class Pops(Feature):
                 await self._urgent.wait()
             self._changed.clear()
             journal = self.journal
-            start, gaps = journal.end, journal.gaps
+            start = journal.end
+            gaps = journal.gaps
             self._snapshot_at = start + SNAPSHOT_RECORDS + self.table.leased + len(self.table)
             self._urgent.clear()
             try:

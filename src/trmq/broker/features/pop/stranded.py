@@ -70,7 +70,9 @@ class Readers:
 
 class StrandedRetries:
     def __init__(self, broker: BrokerServices, pops: PopState, resends: Resends) -> None:
-        self._broker, self._pops, self._resends = broker, pops, resends
+        self._broker = broker
+        self._pops = pops
+        self._resends = resends
         self._readers: dict[str, Readers] = {}
         self._master_since: float | None = None
         self._waiting: dict[str, None] = {}
@@ -78,7 +80,8 @@ class StrandedRetries:
 
     def heard(self, group: str, client_id: str, *, reads_own: bool) -> None:
         """A member's heartbeat is registered."""
-        readers, online = self._readers_of(group), self._broker.clients.consumers[group]
+        readers = self._readers_of(group)
+        online = self._broker.clients.consumers[group]
         if reads_own:
             readers.of_own.add(client_id)
             readers.pop_since = None
@@ -93,7 +96,8 @@ class StrandedRetries:
         if readers.pop_since is None:
             self._look_at(group)
         if readers.pop_since is None or readers.orderly != orderly:
-            readers.orderly, readers.pop_since = orderly, trio.current_time()
+            readers.orderly = orderly
+            readers.pop_since = trio.current_time()
 
     def forget(self, group: str) -> None:
         """The group is deleted."""
@@ -118,7 +122,9 @@ class StrandedRetries:
         self._master_since = trio.current_time()
         while True:
             await self._came.wait()
-            groups, self._waiting, pace = self._waiting, {}, Pace()
+            groups = self._waiting
+            self._waiting = {}
+            pace = Pace()
             async for group in paced(groups, pace):
                 async for places in paced(self._without_reader(group), pace):
                     async for place in paced(places, pace):
@@ -129,10 +135,13 @@ class StrandedRetries:
 
     def _without_reader(self, group: str) -> Iterator[list[Place]]:
         """The retry queues that the members do not read, topic by topic."""
-        online, readers, retries = self._broker.clients.consumers.get(group), self._readers.get(group), self._pops.retries
+        online = self._broker.clients.consumers.get(group)
+        readers = self._readers.get(group)
+        retries = self._pops.retries
         if online is None or readers is None or online.broadcasting or online.consume_type == "CONSUME_ACTIVELY":
             return
-        only_pops, reads_own = self._only_pops(group), retry_topic(group) in online.subscriptions
+        only_pops = self._only_pops(group)
+        reads_own = retry_topic(group) in online.subscriptions
         if only_pops:
             yield retries.own_queues(group)
         pulls = reads_own and online.is_push
@@ -142,7 +151,8 @@ class StrandedRetries:
 
     def _only_pops(self, group: str) -> bool:
         """Whether the group pops, and no member reads its own retry topic. A new master does not know all members yet."""
-        online, readers = self._broker.clients.consumers.get(group), self._readers.get(group)
+        online = self._broker.clients.consumers.get(group)
+        readers = self._readers.get(group)
         if online is None or readers is None or readers.pop_since is None or retry_topic(group) in online.subscriptions:
             return False
         if readers.of_own:
@@ -151,13 +161,16 @@ class StrandedRetries:
 
     async def _move_next(self, place: Place) -> None:
         """Raises `WouldBlock`, `DiskFull`, and what `run` catches."""
-        store, offsets, pops = self._broker.store, self._broker.offsets, self._pops
+        store = self._broker.store
+        offsets = self._broker.offsets
+        pops = self._pops
         queue = read_nowait(store.disk, partial(store.find_queue, place.topic, place.queue_id))
         if queue is None or max(offsets.query(*place) or 0, queue.index.min_offset) >= queue.index.max_offset:
             return
         pops.check()
         progress = pops.progress(place, queue) or pops.begin(place, queue, queue.index.min_offset)
-        committed, offset = offsets.query(*place), max(progress.floor, queue.index.min_offset)
+        committed = offsets.query(*place)
+        offset = max(progress.floor, queue.index.min_offset)
         if progress.locked or offset >= queue.index.max_offset:  # a former member may still be at work
             return
         record = read_nowait(store.disk, partial(record_at, store, place.topic, place.queue_id, offset))
@@ -171,7 +184,9 @@ class StrandedRetries:
 
     def _copy(self, place: Place, message: StoredMessage) -> bool:
         """Append a copy, unless the message's topic was purged or deleted since. Returns False if the message has to stay for now."""
-        broker, group, own = self._broker, place.group, retry_topic(place.group)
+        broker = self._broker
+        group = place.group
+        own = retry_topic(place.group)
         properties = broker.put_hooks.without(message.properties)
         origin = properties.get(RETRY_TOPIC, "") if place.topic == own else asked_topic(place.topic, group)
         if broker.deleted.drops_retry(origin, message.phy_offset):
@@ -200,7 +215,8 @@ class StrandedRetries:
         return is_here and not self._readers[group].orderly and not self._broker.clients.has_left(group, origin)
 
     def _bury(self, group: str, message: StoredMessage, origin: str, reason: str) -> None:
-        broker, topic = self._broker, dlq_topic(group)
+        broker = self._broker
+        topic = dlq_topic(group)
         properties = broker.put_hooks.without(message.properties)
         with_origin = properties | {RETRY_TOPIC: origin} if origin else properties
         broker.topics.create(topic, 1)

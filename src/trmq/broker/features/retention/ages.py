@@ -20,7 +20,8 @@ class AgeLimit(NamedTuple):
 
     @classmethod
     def of(cls, now_ms: int, kept_ms: int, points: Iterable[tuple[int, int]]) -> AgeLimit:
-        old, young = [0], [NOTHING]
+        old = [0]
+        young = [NOTHING]
         for phy, age_ms in points:
             (old if age_ms > kept_ms else young).append(phy)
         return cls(now_ms, kept_ms, max(old), min(young))

@@ -30,8 +30,10 @@ from trmq.wire.retention import HOUR_MS, NO_RULE, RetentionRule
 from .ages import AgeLimit
 from .holding import Holder, expired_part, first_needed, first_unread, queues_to_read
 
-STEP_MIN_S, STEP_MAX_S = 300.0, 3600.0
-"""Between these limits, a step is a tenth of the topic's time."""
+# Between these limits, a step is a tenth of the topic's time.
+STEP_MIN_S = 300.0
+STEP_MAX_S = 3600.0
+
 MEASURE_S = 60.0
 """How often the holders are measured, unless the cleaner has asked for them anyway."""
 HOLDERS_MAX = 20
@@ -42,7 +44,8 @@ class Readers:
     """Finds what groups have not read, and remembers the offsets that it went by. A group may be reset before the result is used."""
 
     def __init__(self, broker: BrokerServices) -> None:
-        self._store, self._offsets = broker.store, broker.offsets
+        self._store = broker.store
+        self._offsets = broker.offsets
         self._seen: dict[tuple[str, str, int], int] = {}
 
     def first_unread(self, group: str, topic: str, queue_id: int) -> int:
@@ -65,16 +68,23 @@ class TopicRetention:
         note: Callable[[str, int], None],
         shared: Callable[[], Awaitable[None]],
     ) -> None:
-        self._broker, self._is_working_master, self._note, self._shared = broker, is_working_master, note, shared
-        self._store, self._cleaner = broker.store, broker.store_service.cleaner
+        self._broker = broker
+        self._is_working_master = is_working_master
+        self._note = note
+        self._shared = shared
+        self._store = broker.store
+        self._cleaner = broker.store_service.cleaner
         self._followed = broker.deleted.changes
         self._steps: dict[str, tuple[RetentionRule, float]] = {}
         """For each topic with its own time: the rule of its last step, and when the next one is due."""
         self._clock = broker.store_service.clock
         self._needed: dict[Holder, int] = {}
         """The result of the last pass through the queues."""
-        self._needed_in, self._needed_with = -1, tuple[object, ...]()
-        """The cleaner's round of that pass, and what else must be the same to use it again."""
+
+        # The cleaner's round of that pass, and what else must be the same to use it again.
+        self._needed_in = -1
+        self._needed_with = tuple[object, ...]()
+
         self._readers = Readers(broker)
         self._measure_at = -inf
         self._held_by_topic: dict[str, dict[str, int]] = {}
@@ -102,7 +112,8 @@ class TopicRetention:
 
     async def hide(self) -> None:
         """Let the open queues follow `DeletedTopics.hidden_below`. A closed queue follows when it is opened."""
-        deleted, indexes = self._broker.deleted, self._store.indexes
+        deleted = self._broker.deleted
+        indexes = self._store.indexes
         changes = deleted.changes
         if topics := deleted.with_hidden_messages():
             async for key in paced(indexes.open_of(topics)):
@@ -115,12 +126,17 @@ class TopicRetention:
         if not self._is_working_master():
             self._steps.clear()
             return
-        limits, corrections = dict[int, AgeLimit](), self._clock.corrections
-        deleted, steps, noted, pace = self._broker.deleted, dict[str, tuple[RetentionRule, float]](), False, Pace()
+        limits = dict[int, AgeLimit]()
+        corrections = self._clock.corrections
+        deleted = self._broker.deleted
+        steps = dict[str, tuple[RetentionRule, float]]()
+        noted = False
+        pace = Pace()
         async for config, rule in paced(self._rules(), pace):
             if rule.hours is None:
                 continue
-            topic, now = config.topic_name, trio.current_time()
+            topic = config.topic_name
+            now = trio.current_time()
             last_rule, due = steps[topic] = self._steps.get(topic, (NO_RULE, now))
             if last_rule == rule and now < due:
                 continue
@@ -145,11 +161,15 @@ class TopicRetention:
 
     async def _expired_below(self, config: TopicConfig, limit: AgeLimit, groups: tuple[str, ...], readers: Readers, pace: Pace) -> int:
         """A log offset below which each message of the topic is old enough, and read by these groups."""
-        store, topic = self._store, config.topic_name
-        old_end, kept_from = 0, store.dispatched  # a queue may get messages after its turn
+        store = self._store
+        topic = config.topic_name
+        # a queue may get messages after its turn
+        old_end = 0
+        kept_from = store.dispatched
         async for queue_id in paced(range(width(config)), pace):
             end, young_from = await must_read(store.disk, partial(expired_part, store, topic, queue_id, limit))
-            old_end, kept_from = max(old_end, end), min(kept_from, young_from)
+            old_end = max(old_end, end)
+            kept_from = min(kept_from, young_from)
         unread = (partial(readers.first_unread, group, topic) for group in groups if old_end)
         async for read in paced((partial(one, queue_id) for one in unread for queue_id in range(config.read_queue_nums)), pace):
             kept_from = min(kept_from, await must_read(store.disk, read))
@@ -171,18 +191,26 @@ class TopicRetention:
 
     async def _needs(self) -> dict[Holder, int]:
         """One pass serves a whole round of the cleaner, unless a rule, a deletion or the role comes between."""
-        needs, rounds, inputs, readers = dict[Holder, int](), self._cleaner.rounds, self._inputs(), Readers(self._broker)
+        needs = dict[Holder, int]()
+        rounds = self._cleaner.rounds
+        inputs = self._inputs()
+        readers = Readers(self._broker)
         if (rounds, inputs) == (self._needed_in, self._needed_with):
             return self._needed
         async for holder, read in paced(self._reads(readers)):
             with suppress(*UNUSABLE):  # nobody can read a damaged queue
                 needs[holder] = min(needs.get(holder, NOTHING), await must_read(self._store.disk, read))
-        self._needed, self._needed_in, self._needed_with, self._readers = needs, rounds, inputs, readers
+        self._needed = needs
+        self._needed_in = rounds
+        self._needed_with = inputs
+        self._readers = readers
         return needs
 
     def _reads(self, readers: Readers) -> Iterator[tuple[Holder, Callable[[], int]]]:
         """For each queue that a rule is about: the holder, and the read that gives the log offset which it needs there."""
-        store, topics, offsets = self._store, self._broker.topics, self._broker.offsets
+        store = self._store
+        topics = self._broker.topics
+        offsets = self._broker.offsets
         for config, rule in self._rules():
             topic = config.topic_name
             if rule.hours is not None and rule.hours * HOUR_MS > store.config.reserve_ms:
@@ -194,13 +222,15 @@ class TopicRetention:
                     yield Holder(name, group), partial(readers.first_unread, group, name, queue_id)
 
     async def _measure(self) -> None:
-        store, expired_end = self._store, await self._cleaner.expired_end()
+        store = self._store
+        expired_end = await self._cleaner.expired_end()
         if expired_end <= store.min_phy or not self._broker.topics.with_retention:
             needs = {}
         elif self._needed_in == self._cleaner.rounds:
             needs = self._needed
         elif trio.current_time() >= self._measure_at:
-            needs, self._measure_at = await self._needs(), trio.current_time() + MEASURE_S
+            needs = await self._needs()
+            self._measure_at = trio.current_time() + MEASURE_S
         else:
             return
         starts = {holder: max(store.min_phy, phy - phy % store.log.segment_size) for holder, phy in needs.items() if phy < expired_end}

@@ -24,13 +24,15 @@ from .wheel import DEFAULT, DELETE, TimerLog, WheelEntry, read_apache_progress, 
 
 logger = logging.getLogger("trmq.broker")
 
-WRITE_S, RECORDS_A_SECOND = 5.0, 10_000
-"""The time limit grows with the timer queue, also beyond the usual limit of a stop. A healthy machine is many times faster."""
+# The time limit grows with the timer queue, also beyond the usual limit of a stop. A healthy machine is many times faster.
+WRITE_S = 5.0
+RECORDS_A_SECOND = 10_000
 
 
 async def hand_back(service: StoreService, config: BrokerConfig) -> None:
     """Call it after the last append, in any role. Raises `DiskFailed`."""
-    queue, problem = TimerQueue(service.store), "it took too long"
+    queue = TimerQueue(service.store)
+    problem = "it took too long"
     try:
         with trio.move_on_after(WRITE_S + len(queue.span()) / RECORDS_A_SECOND, shield=True):
             if queue.next_offset():
@@ -46,7 +48,8 @@ async def _write(service: StoreService, config: BrokerConfig, queue: TimerQueue)
     pending, _ = await queue.load(service.clock)
     apache = read_apache_progress(service.store.disk)
     replaced = await _rolled_by_apache(queue, pending, 0 if apache is None else apache.queue_offset)
-    now_ms, precision_ms = service.clock.now_ms(), config.timer_slot_ms
+    now_ms = service.clock.now_ms()
+    precision_ms = config.timer_slot_ms
     earliest_ms = slot_ms(int(min(pending.earliest_ms, now_ms)), precision_ms)
     log = TimerLog(config.mapped_file_size_timer_log, precision_ms, now_ms, earliest_ms)
 

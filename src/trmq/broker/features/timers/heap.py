@@ -76,7 +76,9 @@ class TimerHeap:
             heappop(self._heads)
             if (number := head[1] >> BLOCK_BITS) in visited:
                 continue
-            visited[number], keys, start = head, self._blocks[number], number << BLOCK_BITS
+            keys = self._blocks[number]
+            visited[number] = head
+            start = number << BLOCK_BITS
             first = max(bisect_right(keys, -(bound[0] + 1 << BLOCK_BITS)), len(keys) - count_max)
             found += [(-key >> BLOCK_BITS, start | -key & IN_BLOCK) for key in keys[first:]]
             found.sort()
@@ -126,7 +128,8 @@ class TimerHeap:
         number, last = divmod(offset, BLOCK)
         if keys := self._blocks.get(number):
             kept = array("q", [key for key in keys if -key & IN_BLOCK > last])
-            self._count, self._lowest = self._count - len(keys) + len(kept), None
+            self._count = self._count - len(keys) + len(kept)
+            self._lowest = None
             self._put(number, kept)
 
     def blocks(self) -> Iterator[list[Entry]]:

@@ -28,13 +28,17 @@ class Pending:
     """`scanned` is the queue offset up to which it knows the records."""
 
     def __init__(self, progress: Progress, eras: Eras) -> None:
-        self.progress, self.eras = progress, eras
+        self.progress = progress
+        self.eras = eras
         self.scanned = progress.floor
         self.era_starts = list(progress.eras)
         """An era begins at each of these offsets, even if the log has no correction there."""
         self.timers: dict[Era, TimerHeap] = {}
-        self.unread, self.read = TimerHeap(), TimerHeap()
-        """The recalls and rolled copies, before and after `note_cancel`."""
+
+        # The recalls and rolled copies, before and after `note_cancel`.
+        self.unread = TimerHeap()
+        self.read = TimerHeap()
+
         self._cancelled: dict[int, dict[Hashable, float]] = {}
         """TIMER_OUT_MS -> identity -> the timers below this queue offset are cancelled."""
 
@@ -57,9 +61,20 @@ class Pending:
         """For the census. Only a scan adds to a block, so with the same `scanned` an equal size means equal offsets."""
         for recalls, agendas in (True, [self.unread, self.read]), (False, list(self.timers.values())):
             for number in sorted({number for agenda in agendas for number in agenda.numbers()}):
-                start, size = number * BLOCK, sum(agenda.count(number) for agenda in agendas)
-                version, offsets = (size, min(self.scanned, start + BLOCK)), partial(_offsets, agendas, number, self.scanned)
-                yield Part((recalls, number), TIMER_TOPIC, QUEUE, start, size, version, offsets, recalls)
+                start = number * BLOCK
+                size = sum(agenda.count(number) for agenda in agendas)
+                version = (size, min(self.scanned, start + BLOCK))
+                offsets = partial(_offsets, agendas, number, self.scanned)
+                yield Part(
+                    name=(recalls, number),
+                    topic=TIMER_TOPIC,
+                    queue_id=QUEUE,
+                    start=start,
+                    size=size,
+                    version=version,
+                    offsets=offsets,
+                    recalls=recalls,
+                )
 
     # --- the queue
 
@@ -70,8 +85,11 @@ class Pending:
 
     def take(self, codes: Sequence[int]) -> None:
         """The codes of the next records. A record that is no timer has 0."""
-        start, end = self.scanned, self.scanned + len(codes)
-        (last, _), (era, _), owed = self.progress.at(start, end), self.eras.at(start, end), self.progress.owed
+        start = self.scanned
+        end = self.scanned + len(codes)
+        last, _ = self.progress.at(start, end)
+        era, _ = self.eras.at(start, end)
+        owed = self.progress.owed
         found = [
             entry
             for offset, code in enumerate(codes, start)
@@ -115,14 +133,16 @@ class Pending:
     def note_cancel(self, entry: Entry, message: StoredMessage) -> None:
         """`entry` has left `unread`, and `message` is its record."""
         self.read.add([entry])
-        slot, properties = self._cancelled.setdefault(_out_ms(message), {}), message.properties
+        slot = self._cancelled.setdefault(_out_ms(message), {})
+        properties = message.properties
         first = first_offset(message)
         if (key := properties.get(TIMER_DEL_UNIQKEY)) is not None:
             topic = properties.get(REAL_TOPIC)
             name: Hashable = topic, key.removeprefix(f"{topic}+")  # appendTopicForTimerDeleteKey
             below = inf if first is None else first
         else:
-            name, below = (_identity(message), first), message.queue_offset
+            name = (_identity(message), first)
+            below = message.queue_offset
         slot[name] = max(slot.get(name, 0), below)
 
     @property
@@ -134,7 +154,8 @@ class Pending:
         """`unread` must have no entry up to the message's time."""
         if not self._cancelled or (slot := self._cancelled.get(_out_ms(message))) is None:
             return False
-        first, identity = first_offset(message), _identity(message)
+        first = first_offset(message)
+        identity = _identity(message)
         recalled = (first or 0) < slot.get((message.properties.get(REAL_TOPIC), message.properties.get(UNIQ_KEY)), 0)
         return recalled or message.queue_offset < max(slot.get((identity, first), 0), slot.get((identity, None), 0))
 

@@ -49,9 +49,11 @@ class Progress(msgspec.Struct):
 
     def end_at(self, end: int) -> None:
         """Forget what it says about the offsets from `end` on."""
-        self.floor, self.redated_below = min(self.floor, end), min(self.redated_below, end)
+        self.floor = min(self.floor, end)
+        self.redated_below = min(self.redated_below, end)
         self.done = [done._replace(end=min(done.end, end)) for done in self.done if done.start < end]
-        self.owed, self.eras = [offset for offset in self.owed if offset < end], [start for start in self.eras if start < end]
+        self.owed = [offset for offset in self.owed if offset < end]
+        self.eras = [start for start in self.eras if start < end]
 
     def at(self, offset: int, end: int) -> tuple[Entry, int]:
         """The last entry that is done at `offset`, and up to which offset that holds, at most `end`."""

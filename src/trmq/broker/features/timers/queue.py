@@ -73,7 +73,8 @@ class TimerQueue:
     def records(self, offsets: list[int], room: int) -> list[memoryview]:
         """The first of these timers, as far as they fit into `room` bytes. Empty if none fits, or if one has a fault or is not in memory:
         then use `record`. Each wait for the disk would begin the whole read again."""
-        log, places = self._store.log, list[tuple[int, int]]()
+        log = self._store.log
+        places = list[tuple[int, int]]()
         with suppress(CorruptRecord, NotInMemory):
             for phy, size, _ in self._units_at(offsets):
                 if (room := room - size) < 0 or size <= 0:
@@ -88,10 +89,13 @@ class TimerQueue:
 
     def _units_at(self, offsets: list[int]) -> list[tuple[int, int, int]]:
         """Neighbours in the queue are read together. Empty if one has expired."""
-        index, found, ordered = self._store.queue(TIMER_TOPIC, QUEUE), dict[int, tuple[int, int, int]](), sorted(offsets)
+        index = self._store.queue(TIMER_TOPIC, QUEUE)
+        found = dict[int, tuple[int, int, int]]()
+        ordered = sorted(offsets)
         cuts = [at for at in range(1, len(ordered)) if ordered[at] - ordered[at - 1] > NEAR_UNITS]
         for start, end in pairwise([0, *cuts, len(ordered)]):
-            first, count = ordered[start], ordered[end - 1] + 1 - ordered[start]
+            first = ordered[start]
+            count = ordered[end - 1] + 1 - ordered[start]
             if index is None or len(units := index.units(first, count)) < count * UNIT_SIZE:
                 return []
             found.update({offset: UNIT.unpack_from(units, (offset - first) * UNIT_SIZE) for offset in ordered[start:end]})
@@ -105,11 +109,15 @@ class TimerQueue:
 
     def last_progress(self) -> tuple[Progress, Done | None]:
         """trmq's last progress, and Apache's if that is newer. An older record is true too, so it stands in for a damaged one."""
-        progress, written_ms, phy = Progress(), 0, 0
+        progress = Progress()
+        written_ms = 0
+        phy = 0
         for offset in self.span(PROGRESS_QUEUE)[::-1][:DAMAGED_PROGRESS_MAX]:
             with suppress(msgspec.DecodeError):
                 if (message := self.message(offset, PROGRESS_QUEUE)) is not None:
-                    progress, written_ms, phy = _decode_progress(message.body), message.store_ms, message.phy_offset
+                    progress = _decode_progress(message.body)
+                    written_ms = message.store_ms
+                    phy = message.phy_offset
                     break
         index = self._store.queue(TIMER_TOPIC, QUEUE)
         progress.end_at(0 if index is None else index.find(phy))  # a queue that is built from a log without timers begins at 0 again
@@ -148,11 +156,16 @@ class TimerQueue:
 
     async def _enter_era(self, pending: Pending, units: list[tuple[int, int, int]], codes: list[int]) -> int:
         """Make the era of the next record the last one. Returns how many of these records belong to it."""
-        eras, progress, start, phy = pending.eras, pending.progress, pending.scanned, units[0][0]
-        count, ahead_ms = bisect_left(units, eras.clock.next_step(phy), hi=len(codes), key=lambda unit: unit[0]), 0
+        eras = pending.eras
+        progress = pending.progress
+        start = pending.scanned
+        phy = units[0][0]
+        count = bisect_left(units, eras.clock.next_step(phy), hi=len(codes), key=lambda unit: unit[0])
+        ahead_ms = 0
         may_have_own_clocks = eras.clock.corrections.steps or progress.floor < progress.own_clocks_below
         if may_have_own_clocks and any(code & KIND_MASK for code in codes):
-            ahead_ms, same = await self._ahead_ms(start, codes[0], eras.all[-1].ahead_ms), 1
+            ahead_ms = await self._ahead_ms(start, codes[0], eras.all[-1].ahead_ms)
+            same = 1
             while same < min(count, RECORDS_A_STEP) and await self._ahead_ms(start + same, codes[same], ahead_ms) == ahead_ms:
                 same += 1
             count = same

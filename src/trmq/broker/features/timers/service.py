@@ -78,12 +78,16 @@ def _rest_s(delivered: int) -> float:
 
 
 class TimerService(Feature):
-    topic, properties, waiting = TIMER_TOPIC, frozenset(TIMERS), "timers"
+    topic = TIMER_TOPIC
+    properties = frozenset(TIMERS)
+    waiting = "timers"
     private_properties = PRIVATE
 
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
-        self._service, self._store, self._queue = broker.store_service, broker.store, TimerQueue(broker.store)
+        self._service = broker.store_service
+        self._store = broker.store
+        self._queue = TimerQueue(broker.store)
         real_topics = RealTopics(broker.topics, broker.deleted, self._deliver)
         self.outlet = TimerSink(real_topics, self._deliver_plain, broker.put, broker.commit)
         broker.stats.totals[TIMER_ENQUEUE_NUMS, TIMER_TOPIC] = lambda: self.admitted
@@ -99,7 +103,8 @@ class TimerService(Feature):
         self._asked_at = 0.0
         self._holds_up: tuple[int, float] | None = None
         """While retention waits for copies: the log offset of the oldest timer, and since when it is the oldest."""
-        self._progressed, self._scans = Signal(), Broadcast()
+        self._progressed = Signal()
+        self._scans = Broadcast()
 
     def _deliver(self, request: PutRequest) -> Put:
         put = self.broker.put(request)
@@ -152,7 +157,8 @@ class TimerService(Feature):
         if size > PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the properties of a timer message would have {size} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")
         self._store.log.must_fit(record_size(body_size, max(topic_size, len(TIMER_TOPIC)), size, HOST_V6_SIZE, HOST_V6_SIZE))
-        config, offset = self.broker.config, self._store.open_queue_nowait(TIMER_TOPIC, QUEUE).next_offset
+        config = self.broker.config
+        offset = self._store.open_queue_nowait(TIMER_TOPIC, QUEUE).next_offset
         limit = config.timer_pending_max
         if (count := self._count_before(offset, limit)) >= limit * share:
             complaint = f"timer message is under flow control, {count} timers are pending: send it later, or raise timerPendingMax"
@@ -166,7 +172,8 @@ class TimerService(Feature):
 
     def rules_for_run(self, count: int) -> TimerRules | None:
         """Prepare for at most `count` timers that the kernel encodes now. None leaves them to `admit`."""
-        config, queue = self.broker.config, self._store.opened_queue((TIMER_TOPIC, QUEUE))
+        config = self.broker.config
+        queue = self._store.opened_queue((TIMER_TOPIC, QUEUE))
         if queue is None or not config.timer_wheel_enable or self._clock.doubt:
             return None
         if self._count_before(queue.next_offset + count, config.timer_pending_max) >= config.timer_pending_max:
@@ -186,7 +193,8 @@ class TimerService(Feature):
 
     def time_left_ms(self, handle: RecallHandle) -> int:
         """For how long the timer can still be recalled, by its own clock. Raises `WouldBlock`."""
-        clock, pending = self._clock, self.pending
+        clock = self._clock
+        pending = self.pending
         left_ms = handle.out_ms + 1 - stamp_ms(self.broker.now_ms(), self._store.last_store_ms)
         leads = {0, *(clock.lead_ms(step.phy - 1) for step in clock.steps)}
         leads.update(() if pending is None else map(pending.eras.lead_ms, pending.timers))
@@ -290,12 +298,14 @@ class TimerService(Feature):
             if index is None or index.min_offset == index.max_offset:
                 return self._store.max_phy
             if pending is not None:
-                floor, owed = pending.progress.floor, pending.progress.owed
+                floor = pending.progress.floor
+                owed = pending.progress.owed
             else:
                 progress, apache = self._queue.last_progress()
                 if apache is not None and self.broker.config.is_slave:
                     return self._store.max_phy  # Apache's master rolls its timers in time
-                floor, owed = progress.floor, progress.owed
+                floor = progress.floor
+                owed = progress.owed
             offset = max(index.find(self._store.min_phy), min([floor, *owed]))  # the queue's minimum follows only after a round
             return next((phy for phy, _, _ in self._queue.units(offset, offset + 1)), self._store.max_phy)
         return 0
@@ -313,7 +323,9 @@ class TimerService(Feature):
     async def copied_out(self, end: int) -> bool:
         """Roll the timers below log offset `end`, even above the disk's limit for sends. Returns whether that part of the log may go: the
         copies are committed and durable, or they were given up."""
-        store, refusing, self._asked_at = self._store, bool(self.broker.disk_full.problem), trio.current_time()
+        store = self._store
+        refusing = bool(self.broker.disk_full.problem)
+        self._asked_at = trio.current_time()
         with trio.move_on_after(COPY_S) as waited:
             while (needed := await loaded(store.disk, partial(self._needed_from, None))) < end:
                 if self._holds_up is None or self._holds_up[0] != needed:
@@ -336,14 +348,16 @@ class TimerService(Feature):
 
     def checkpoint(self) -> Checkpoint | None:
         """The progress in Apache's terms. None while it is unknown."""
-        now_ms, pending = self.broker.now_ms(), self.pending
+        now_ms = self.broker.now_ms()
+        pending = self.pending
         if pending is None:
             return None if self._queue.next_offset() else Checkpoint(slot_ms(now_ms, self.broker.config.timer_slot_ms), 0)
         return Checkpoint(slot_ms(int(min(pending.earliest_ms, now_ms)), self.broker.config.timer_slot_ms), pending.scanned)
 
     def report(self) -> dict[str, str]:
         """Apache has the first three keys."""
-        pending, outlet = self.pending, self.outlet
+        pending = self.pending
+        outlet = self.outlet
         numbers = {
             "timerReadBehind": 0 if pending is None else int(max(0, self.broker.now_ms() - pending.earliest_ms)) // 1000,
             "timerOffsetBehind": 0 if pending is None else self._queue.span().stop - pending.scanned,

@@ -21,14 +21,20 @@ from trmq.common.record import MAGIC_BLANK
 from trmq.host import Disk
 from trmq.runtime.durable_file import replace_file
 
-CHECK_PATH, LOG_FOLDER, WHEEL_NAME = "config/timercheck", "timerlog", "timerwheel"
-CHECK_FILE_SIZE, COPY_AT, KEPT_AT = 4096, 64, 128
+CHECK_PATH = "config/timercheck"
+LOG_FOLDER = "timerlog"
+WHEEL_NAME = "timerwheel"
+CHECK_FILE_SIZE = 4096
+COPY_AT = 64
+KEPT_AT = 128
 CHECK = struct.Struct(">7q")
 """lastReadTimeMs, lastTimerLogFlushPos, lastTimerQueueOffset, masterTimerQueueOffset, and the three numbers of a DataVersion."""
 UNIT = struct.Struct(">iqiqiqiiq")
 """Size, previous unit of the slot, magic, write time, delay, log offset, record size, hash of the topic, 0."""
 BLANK = struct.Struct(">iqI")
-DEFAULT, ROLL, DELETE = 1, 2, 4
+DEFAULT = 1
+ROLL = 2
+DELETE = 4
 ROLL_WINDOW_SLOTS = 172_800
 UNIT_ROOM = UNIT.size + BLANK.size
 WheelEntry: TypeAlias = tuple[int, int, int]
@@ -78,7 +84,9 @@ class TimerLog:
         self._end = 0
 
     def units(self, entries: Iterable[WheelEntry], magic: int = DEFAULT) -> bytes:
-        roll_from, roll_ms, read_ms = self._now_ms + self._window_ms, self._now_ms + self._window_ms // 2, self.read_ms
+        roll_from = self._now_ms + self._window_ms
+        roll_ms = self._now_ms + self._window_ms // 2
+        read_ms = self.read_ms
         return self._encode(
             (roll_ms, magic | ROLL, phy, size) if slot_ms >= roll_from else (slot_ms if slot_ms > read_ms else read_ms, magic, phy, size)
             for slot_ms, phy, size in entries
@@ -89,12 +97,17 @@ class TimerLog:
         return self._encode([(self._past_ms, DEFAULT, phy, size)])
 
     def _encode(self, units: Iterable[tuple[int, int, int, int]]) -> bytes:
-        parts, last, end, now_ms, unit_size = [], self._last, self._end, self._now_ms, UNIT.size
+        parts = []
+        last = self._last
+        end = self._end
+        now_ms = self._now_ms
+        unit_size = UNIT.size
         file_end = end - end % self.file_size + self.file_size
         for slot_ms, magic, phy, size in units:
             if (rest := file_end - end) < UNIT_ROOM:
                 parts.append(BLANK.pack(rest, 0, MAGIC_BLANK).ljust(rest, b"\0"))
-                end, file_end = file_end, file_end + self.file_size
+                end = file_end
+                file_end = file_end + self.file_size
             parts.append(UNIT.pack(unit_size, last.get(slot_ms, -1), magic, now_ms, slot_ms - now_ms, phy, size, 0, 0))
             last[slot_ms] = end
             end += unit_size
@@ -119,7 +132,8 @@ async def _write_log(disk: Disk, file_size: int, pieces: AsyncIterator[bytes]) -
     end = 0
     async for piece in pieces:
         while piece:
-            part, piece = piece[: file_size - end % file_size], piece[file_size - end % file_size :]
+            part = piece[: file_size - end % file_size]
+            piece = piece[file_size - end % file_size :]
             with closing(disk.open(f"{LOG_FOLDER}/{end - end % file_size:020d}", file_size)) as file:
                 file.write_at(end % file_size, part)
             end += len(part)

@@ -35,9 +35,13 @@ from .rolled_copies import own_properties, with_remaining_delay
 
 logger = logging.getLogger("trmq.broker")
 
-BATCH_MAX, BATCH_BYTES = 128, 256 << 10
-ROLL_AGE_MIN_S, ROLL_AGE_MAX_S = 600.0, 86_000.0
-"""A timer is rolled at half the log's retention, within these limits. An Apache slave expects the copy of a long timer after a day."""
+BATCH_MAX = 128
+BATCH_BYTES = 256 << 10
+
+# A timer is rolled at half the log's retention, within these limits. An Apache slave expects the copy of a long timer after a day.
+ROLL_AGE_MIN_S = 600.0
+ROLL_AGE_MAX_S = 86_000.0
+
 OWED_RETRY_S = 10.0
 OLDEST_FRESH_S = 1.0
 SMALL_STEP_MS = 1000
@@ -64,9 +68,11 @@ class Worker:
     """Its methods raise `DiskFull`, `DiskFailed`, or one of `UNUSABLE`."""
 
     def __init__(self, service: StoreService, pending: Pending, outlet: TimerSink) -> None:
-        self._service, self._store = service, service.store
+        self._service = service
+        self._store = service.store
         self._queue = TimerQueue(service.store)
-        self._pending, self._outlet = pending, outlet
+        self._pending = pending
+        self._outlet = outlet
         self.roll_below = 0
         """Timers below this log offset are rolled at once, because the disk is filling up."""
         self._oldest = -1, 0, 0
@@ -75,7 +81,8 @@ class Worker:
 
     async def step(self, known_at: float) -> float:
         """Handle one batch of each kind. All recalls up to Trio time `known_at` are in `Pending`. Returns the time of the next step."""
-        pending, wake_at = self._pending, inf
+        pending = self._pending
+        wake_at = inf
         for era, agenda in list(pending.timers.items()):
             if agenda and len(pending.progress.owed) + BATCH_MAX <= OWED_MAX:  # else a batch could fail half way
                 now_ms = pending.eras.now_ms(era) - (clock_ms() - int(known_at * 1000))
@@ -94,7 +101,11 @@ class Worker:
     # --- delivery
 
     async def _deliver(self, era: Era, agenda: TimerHeap, now_ms: int) -> None:
-        due, count, room, last, run_max = deque[tuple[int, memoryview]](), 0, BATCH_BYTES, None, BATCH_MAX
+        due = deque[tuple[int, memoryview]]()
+        count = 0
+        room = BATCH_BYTES
+        last = None
+        run_max = BATCH_MAX
         while count < BATCH_MAX and room > 0 and (first := agenda.first()) is not None and first[0] <= now_ms:
             await self._read_cancels(first[0])
             cancel = self._pending.unread.first()
@@ -110,14 +121,17 @@ class Worker:
                 else:
                     records = [record]
             due.extend(zip(offsets, records, strict=False))
-            count, room, last = count + len(entries), room - sum(map(len, records)), entries[-1]
+            count = count + len(entries)
+            room = room - sum(map(len, records))
+            last = entries[-1]
         if last is not None:
             self._pending.delivered(era, last)
             await self.write([partial(self._put_due, due)])
 
     def _put_due(self, due: deque[tuple[int, memoryview]]) -> None:
         """Take the timers out of `due` as they are appended, so that a call after `WouldBlock` goes on with the rest."""
-        joined, at = b"".join([record for _, record in due]), 0
+        joined = b"".join([record for _, record in due])
+        at = 0
         while due:
             count = 0 if self._pending.has_cancels else self._outlet.deliver_plain(joined, at)
             self._outlet.delivered += count
@@ -164,14 +178,16 @@ class Worker:
             owe(self._pending, message.queue_offset, error)
         else:
             outlet.delivered += delivered
-            outlet.lost += not delivered
+            if not delivered:
+                outlet.lost += 1
 
     async def _forget_cancels(self) -> float:
         pending = self._pending
         firsts = [first[0] for agenda in (pending.read, pending.unread) if (first := agenda.first())]
         if not firsts:
             return inf
-        now, now_ms = trio.current_time(), self._service.clock.now_ms()
+        now = trio.current_time()
+        now_ms = self._service.clock.now_ms()
         if pending.forget_cancels(now_ms, 8 * BATCH_MAX):
             return now
         if not pending.earliest_ms < now_ms + CANCELS_FOR_MS and pending.floor() != pending.progress.floor:
@@ -195,7 +211,8 @@ class Worker:
         return self._retry_at if owed else inf
 
     async def _open_real_queue(self, message: StoredMessage) -> None:
-        topic, queue = message.properties.get(REAL_TOPIC), message.properties.get(REAL_QID, "")
+        topic = message.properties.get(REAL_TOPIC)
+        queue = message.properties.get(REAL_QID, "")
         if topic and queue.isdecimal():
             await loaded(self._store.disk, partial(self._store.find_queue, topic, int(queue)))
 
@@ -203,22 +220,28 @@ class Worker:
 
     async def _roll(self) -> float:
         """Copy the oldest records to the queue's end, before retention wants their file. Returns when to look again."""
-        pending, now = self._pending, trio.current_time()
+        pending = self._pending
+        now = trio.current_time()
         if not len(pending):
             return inf
         if self._oldest[0] < pending.progress.floor:
             # Each delivery moves the floor. A later record is not rolled sooner, unless a clock was corrected, so the look can wait.
             if now < self._look_again_at and self._rolls_in_s(*self._oldest) > OLDEST_FRESH_S:
                 return self._look_again_at
-            self._oldest, self._look_again_at = await self._look_at(pending.floor()), now + OLDEST_FRESH_S
+            self._oldest = await self._look_at(pending.floor())
+            self._look_again_at = now + OLDEST_FRESH_S
         if (wait_s := self._rolls_in_s(*self._oldest)) > 0:
             return now + wait_s
-        messages, size, last, timers = [], 0, None, pending.is_timer()
+        messages = []
+        size = 0
+        last = None
+        timers = pending.is_timer()
         for offset in pending.oldest()[:BATCH_MAX]:
             self._oldest = await self._look_at(offset)
             if size >= BATCH_BYTES or self._rolls_in_s(*self._oldest) > 0:
                 break
-            last, message = offset, await self._read(offset)
+            last = offset
+            message = await self._read(offset)
             if message is not None and (TIMER_DEL_UNIQKEY in message.properties or (offset in timers and not self._was_redated(message))):
                 messages.append(message)
                 size += message.size
@@ -262,7 +285,8 @@ class Worker:
     async def _redate(self) -> bool:
         """After a correction, copy a batch of the timers that name a date, so that they follow the corrected clock. Each copy cancels its
         original. Returns whether more may be left."""
-        pending, progress = self._pending, self._pending.progress
+        pending = self._pending
+        progress = self._pending.progress
         last_stepped = max((era.start for era, agenda in pending.timers.items() if agenda and self._has_stepped(era)), default=-1)
         for era, agenda in () if pending.eras.clock.doubt else pending.timers.items():
             end = pending.eras.at(era.start, pending.scanned)[1]
@@ -270,7 +294,8 @@ class Worker:
             if not agenda or progress.redated_below >= end or era.start > last_stepped:
                 continue
             start = max(progress.redated_below, agenda.lowest())
-            end, dated = min(end, start + BATCH_MAX, start // BLOCK * BLOCK + BLOCK), list[StoredMessage]()
+            end = min(end, start + BATCH_MAX, start // BLOCK * BLOCK + BLOCK)
+            dated = list[StoredMessage]()
             for offset in sorted(offset for offset in agenda.offsets(start // BLOCK) if start <= offset < end):
                 if (message := await self._queue.read(offset)) is not None and names_a_date(message.properties):
                     dated.append(message)
@@ -288,7 +313,8 @@ class Worker:
 
     def _put_copy(self, message: StoredMessage, properties: Mapping[str, str]) -> None:
         if self._outlet.real_topics.was_deleted(message):
-            self._outlet.lost += TIMER_DEL_UNIQKEY not in message.properties
+            if TIMER_DEL_UNIQKEY not in message.properties:
+                self._outlet.lost += 1
             return
         times = message.properties.get(TIMER_ROLL_TIMES, "")
         rolls = {TIMER_ROLL_TIMES: str(int(times) + 1 if times.isdecimal() else 1)}
@@ -337,5 +363,6 @@ class Worker:
 
     def _put_progress(self) -> None:
         progress = self._pending.progress
-        progress.floor, progress.eras = self._pending.floor(), self._pending.eras.starts()
+        progress.floor = self._pending.floor()
+        progress.eras = self._pending.eras.starts()
         self._outlet.put(PutRequest(TIMER_TOPIC, PROGRESS_QUEUE, msgspec.json.encode(progress), {}))

@@ -35,7 +35,9 @@ from trmq.wire.transaction import AWAY_MS, CHECK_IMMUNITY, CHECK_TIMES, HELD, OF
 ADDED_BYTES_MAX = 256
 """The room that a half message leaves for the properties of its copies."""
 OP_PROPERTIES = {TAGS: "d"}
-_OP_ENCODED, _OP_CODE, _OP_KEYS = encode_properties(OP_PROPERTIES), tags_code(OP_PROPERTIES[TAGS]), index_keys(OP_PROPERTIES)
+_OP_ENCODED = encode_properties(OP_PROPERTIES)
+_OP_CODE = tags_code(OP_PROPERTIES[TAGS])
+_OP_KEYS = index_keys(OP_PROPERTIES)
 
 
 class Recent(msgspec.Struct, frozen=True, gc=False):
@@ -68,7 +70,9 @@ def as_half(request: PutRequest) -> PutRequest:
     properties = renamed(given, HELD)
     for name in OF_A_COPY:
         properties.pop(name, None)
-    properties[TRANSACTION_ID], properties[REAL_TOPIC], properties[REAL_QID] = given.get(UNIQ_KEY, ""), request.topic, str(request.queue_id)
+    properties[TRANSACTION_ID] = given.get(UNIQ_KEY, "")
+    properties[REAL_TOPIC] = request.topic
+    properties[REAL_QID] = str(request.queue_id)
     return replace(request, topic=HALF_TOPIC, queue_id=0, properties=properties, sys_flag=request.sys_flag & ~TRANSACTION_MASK)
 
 
@@ -117,15 +121,41 @@ def own_properties(half: StoredMessage, checks: int) -> dict[str, str]:
 
 def as_checked(half: StoredMessage, checks: int) -> bytes:
     """The body of a check: the record with its own topic and queue, and the offsets of the half message."""
-    topic, queue_id = half.properties[REAL_TOPIC].encode(), _number(half.properties.get(REAL_QID, "")) or 0
-    content = half.body, encode_properties(own_properties(half, checks)), half.flag, half.sys_flag
-    times = half.born_ms, encode_host(half.born_host), half.store_ms, encode_host(half.store_host)
-    return encode_record(topic, queue_id, half.queue_offset, half.phy_offset, *content, *times)
+    topic = half.properties[REAL_TOPIC].encode()
+    queue_id = _number(half.properties.get(REAL_QID, "")) or 0
+    return encode_record(
+        topic,
+        queue_id,
+        half.queue_offset,
+        half.phy_offset,
+        half.body,
+        properties=encode_properties(own_properties(half, checks)),
+        flag=half.flag,
+        sys_flag=half.sys_flag,
+        born_ms=half.born_ms,
+        born_host=encode_host(half.born_host),
+        store_ms=half.store_ms,
+        store_host=encode_host(half.store_host),
+    )
 
 
 def op_record(offset: int, now_ms: int, host: bytes, others: Sequence[int] = ()) -> Encoded:
     body = b"".join(b"%d," % one for one in (offset, *others)) if others else b"%d," % offset
-    return Encoded(OP_HALF_TOPIC, 0, body, _OP_ENCODED, 0, 0, now_ms, host, 0, _OP_CODE, _OP_KEYS, 0, True)
+    return Encoded(
+        topic=OP_HALF_TOPIC,
+        queue_id=0,
+        body=body,
+        properties=_OP_ENCODED,
+        flag=0,
+        sys_flag=0,
+        born_ms=now_ms,
+        born_host=host,
+        reconsume_times=0,
+        tags_code=_OP_CODE,
+        keys=_OP_KEYS,
+        prepared_offset=0,
+        again=True,
+    )
 
 
 def named_by(op: StoredMessage) -> list[int]:

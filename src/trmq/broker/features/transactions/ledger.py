@@ -103,7 +103,10 @@ class Ledger:
         if (at := offset - self._base) >= 0:
             if at >= len(self._states):
                 self._reach(offset + 1)
-            self._ended += bool(state) - bool(self._states[at])  # only OPEN is 0
+            if self._states[at]:  # only OPEN is 0
+                self._ended -= 1
+            if state:
+                self._ended += 1
             self._states[at] = state
 
     # --- changes
@@ -150,7 +153,8 @@ class Ledger:
         self._low = min([self.next_open(self._low), *(one.offset for one in self._unsettled if one.offset is not None)])
         if self._low - self._base > 2 * REMEMBERED:
             del self._states[:REMEMBERED]
-            self._base, self._ended = self._base + REMEMBERED, self._ended - REMEMBERED
+            self._base = self._base + REMEMBERED
+            self._ended = self._ended - REMEMBERED
         return self._low
 
     @property

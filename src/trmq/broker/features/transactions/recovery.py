@@ -47,7 +47,8 @@ class Position:
     """The two offsets. Op records follow their half messages in the log, so trmq derives the second offset from the first."""
 
     def __init__(self, store: Store, offsets: OffsetTable) -> None:
-        self._store, self._offsets = store, offsets
+        self._store = store
+        self._offsets = offsets
 
     def start(self, halves: QueueIndex) -> int:
         return min(max(self._offsets.query(TRANSACTION_GROUP, HALF_TOPIC, 0) or 0, halves.min_offset), halves.max_offset)
@@ -66,7 +67,8 @@ class Position:
 
     def first_op(self, offset: int) -> int:
         """The first op record that may name a half message from `offset` on."""
-        halves, ops = self._store.queue(HALF_TOPIC, 0), self._store.queue(OP_HALF_TOPIC, 0)
+        halves = self._store.queue(HALF_TOPIC, 0)
+        ops = self._store.queue(OP_HALF_TOPIC, 0)
         return 0 if halves is None or ops is None else ops.find(self._phy(halves, offset))
 
     async def save(self, offset: int) -> None:
@@ -118,7 +120,8 @@ class Results:
         return self._after_ops[topic].get(half.identity(message), ())
 
     async def _read(self, topic: str, oldest_half: int) -> dict[int, list[StoredMessage]]:
-        store, found = self._store, dict[int, list[StoredMessage]]()
+        store = self._store
+        found = dict[int, list[StoredMessage]]()
         start = max(oldest_half, await must_read(store.disk, self._last_op))
         async for _, queue_id in paced(store.indexes.of_topic(topic)):
             if (queue := await must_read(store.disk, partial(store.queue, topic, queue_id))) is None:
@@ -139,14 +142,16 @@ async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:
     halves = await must_read(store.disk, partial(store.queue, HALF_TOPIC, 0))
     if halves is None:
         return Ledger(0), []
-    ledger, lacking = Ledger(start := position.start(halves)), list[int]()
+    ledger = Ledger(start := position.start(halves))
+    lacking = list[int]()
     ledger.arrived(halves.max_offset, trio.current_time())
     if (ops := await must_read(store.disk, partial(store.queue, OP_HALF_TOPIC, 0))) is not None:
         async for op in _messages(store, ops, await must_read(store.disk, partial(position.first_op, start))):
             for offset in () if op is None else half.named_by(op):
                 if offset < ledger.end:
                     ledger.mark(offset, State.ENDED)
-    offset, results = start - 1, Results(store)
+    offset = start - 1
+    results = Results(store)
     while (offset := ledger.next_open(offset + 1)) < ledger.end:
         await trio.lowlevel.checkpoint()
         if (message := await must_read(store.disk, partial(half.read, store, halves, offset))) is None:
@@ -204,7 +209,8 @@ def was_resumed(store: Store, discarded: StoredMessage) -> Generator[Wait | None
     """Whether the half queue has a later copy. This needs no key index. Its last step has seen the queue's end."""
     if (halves := (yield from read_in_steps(store.disk, partial(store.queue, HALF_TOPIC, 0)))) is None:
         return False
-    identity, pace = half.identity(discarded), Pace()
+    identity = half.identity(discarded)
+    pace = Pace()
     offset = yield from read_in_steps(store.disk, partial(halves.find, discarded.phy_offset))
     while offset < halves.max_offset:
         message = yield from read_in_steps(store.disk, partial(half.read, store, halves, offset))
@@ -226,7 +232,8 @@ def _search(store: Store, topic: str, message: StoredMessage) -> KeySearch:
 
 
 def _of_transaction(search: KeySearch, message: StoredMessage) -> Iterator[StoredMessage]:
-    found, identity = (decode_record(view, check_crc=False) for view in search.found), half.identity(message)
+    found = (decode_record(view, check_crc=False) for view in search.found)
+    identity = half.identity(message)
     return (one for one in found if half.identity(one) == identity)
 
 

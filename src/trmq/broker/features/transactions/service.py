@@ -71,11 +71,15 @@ ORPHANS_A_STEP = 100
 """Fewer open transactions than this are simply read at each look."""
 UNNOTED_MS = 600_000
 """Many orphans are not copied again for a shorter wait. A failover may lengthen their wait by that much."""
-SAVE_S, RETRY_S = 1.0, 1.0
+SAVE_S = 1.0
+RETRY_S = 1.0
 HOLD_S = 2.0
 """How long requests wait for the recovery, or for the replicas of their half message. Later ones are refused, and a check repeats them."""
-RECENT_MAX, RECENT_BYTES_MAX = 1024, 16 << 10
-"""How many of the newest half messages are kept in memory, and the size of the largest. Others are read from the log."""
+
+# How many of the newest half messages are kept in memory, and the size of the largest. Others are read from the log.
+RECENT_MAX = 1024
+RECENT_BYTES_MAX = 16 << 10
+
 UNSENT_BYTES_MAX = 1 << 20
 """A producer gets no check while its connection holds this much."""
 
@@ -88,12 +92,17 @@ class Transactions(Feature):
     Requests and checks share the ledger, and each changes it in the step in which it appends.
     """
 
-    topic, properties, waiting = HALF_TOPIC, frozenset({TRAN_MSG}), "open transactions"
+    topic = HALF_TOPIC
+    properties = frozenset({TRAN_MSG})
+    waiting = "open transactions"
     private_properties = OF_A_COPY.union(RELEASED)
 
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
-        self._store, self._deleted, self._put, self._put_encoded = broker.store, broker.deleted, broker.put, broker.put_encoded
+        self._store = broker.store
+        self._deleted = broker.deleted
+        self._put = broker.put
+        self._put_encoded = broker.put_encoded
         self.ledger: Ledger | None = None
         self.position = Position(broker.store, broker.offsets)
         self.census = Census(broker.store, broker.deleted)
@@ -103,7 +112,9 @@ class Transactions(Feature):
         self._recent: dict[int, half.Recent] = {}  # by queue offset % RECENT_MAX
         self._orphans: dict[int, Orphan] = {}  # by queue offset, until the next look
         self._real_topics = RealTopics(broker.topics, broker.deleted, broker.put)
-        self._sooner, self._changed, self._progress = Signal(), Signal(), Broadcast()
+        self._sooner = Signal()
+        self._changed = Signal()
+        self._progress = Broadcast()
         self._resting = RestingOrphans()
         self._wake_at = self._hold_until = inf
         self._end = 0  # of the half queue, as far as `arrived` knows
@@ -124,7 +135,8 @@ class Transactions(Feature):
     def begin(self, message: Encoded, group: str) -> Put:
         """Append a half message that needs only added properties. Its first key is its UNIQ_KEY."""
         self._admit()
-        own, sys_flag = message.properties + f"{TRANSACTION_ID}\x01{message.keys[0]}\x02".encode(), message.sys_flag & ~TRANSACTION_MASK
+        own = message.properties + f"{TRANSACTION_ID}\x01{message.keys[0]}\x02".encode()
+        sys_flag = message.sys_flag & ~TRANSACTION_MASK
         properties = own + message.real_queue.encode()
         self._must_fit(message, len(properties))
         put = self._put_encoded(replace(message, topic=HALF_TOPIC, queue_id=0, properties=properties, sys_flag=sys_flag))
@@ -155,7 +167,8 @@ class Transactions(Feature):
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
         """Half messages have reached their queue."""
-        self._end, self._hold_until = max_offset, inf
+        self._end = max_offset
+        self._hold_until = inf
         if self.ledger is not None and not queue_id:
             self.ledger.arrived(max_offset, trio.current_time())
             if self.ledger.next_due(self._first_s) < self._wake_at:
@@ -202,11 +215,14 @@ class Transactions(Feature):
 
     def end(self, ledger: Ledger, message: StoredMessage, wanted: State) -> int:
         """Commit or roll back, if the transaction is open. Returns its state. `message` may be an earlier copy (ref:features#T6)."""
-        offset, checks, identity = message.queue_offset, half.checks_of(message), half.identity(message)
+        offset = message.queue_offset
+        checks = half.checks_of(message)
+        identity = half.identity(message)
         if (state := ledger.state(offset)) != State.OPEN:
             if state != State.ENDED or (copy := ledger.copies.get(identity)) is None:
                 return state
-            offset, checks = copy.offset, copy.checks
+            offset = copy.offset
+            checks = copy.checks
         self._open_ops()
         if wanted == State.COMMITTED:
             sys_flag = message.sys_flag & ~TRANSACTION_MASK | TRANSACTION_COMMIT
@@ -241,7 +257,8 @@ class Transactions(Feature):
 
     def open_half(self, offset: int, phy: int) -> bytes | None:
         """For the kernel's commit: the record of an open transaction that has no copy, if it is among the log's recent writes."""
-        ledger, queue = self.ledger, self._store.opened_queue((HALF_TOPIC, 0))
+        ledger = self.ledger
+        queue = self._store.opened_queue((HALF_TOPIC, 0))
         if ledger is None or queue is None or offset >= ledger.end or ledger.state(offset) != State.OPEN:
             return None
         if ledger.lacking:  # the kernel's op record would not name them
@@ -274,7 +291,8 @@ class Transactions(Feature):
 
     def _move(self, ledger: Ledger, message: StoredMessage, checks: int, added: Mapping[str, str]) -> None:
         """Put a copy in the place of a half message, so that it holds back neither the two offsets nor retention."""
-        identity, offset = half.identity(message), self._put(half.copy_of(message, added)).queue_offset
+        identity = half.identity(message)
+        offset = self._put(half.copy_of(message, added)).queue_offset
         first = ledger.copies[identity].first if identity in ledger.copies else message.queue_offset
         self._close(ledger, identity, message.queue_offset, State.ENDED, Copy(offset, first, checks))
 
@@ -327,7 +345,8 @@ class Transactions(Feature):
 
     async def run(self) -> None:
         """At a stop the two offsets may stay behind: that only makes the next master read more."""
-        self._end, self._hold_until = 0, inf
+        self._end = 0
+        self._hold_until = inf
         self.census = Census(self._store, self._deleted)
         try:
             ledger = await self._recover()
@@ -395,7 +414,9 @@ class Transactions(Feature):
 
     def _passes_orphan(self, ledger: Ledger, offset: int, since: float) -> bool:
         """Plan the next look without a visit, if this half message is known to go on waiting for its producers."""
-        orphan, config, now = self._orphans.pop(offset, None), self.broker.config, trio.current_time()
+        orphan = self._orphans.pop(offset, None)
+        config = self.broker.config
+        now = trio.current_time()
         if orphan is None or ledger.state(offset) != State.OPEN:
             return False
         has_news = self.broker.clients.producers.get(orphan.group) or self._deleted.covers(orphan.topic, orphan.phy)
@@ -415,7 +436,8 @@ class Transactions(Feature):
         return self.broker.config, self._deleted.changes, store.min_phy, store.max_phy // store.log.segment_size, ledger.end // LATER_MAX
 
     async def _look_at_resting(self, ledger: Ledger) -> None:
-        resting, now = self._resting, trio.current_time()
+        resting = self._resting
+        now = trio.current_time()
         has_producer = not self.broker.clients.producers.keys().isdisjoint(resting.groups)
         if has_producer or now >= resting.until or resting.circumstances != self._circumstances(ledger):
             self._resting = RestingOrphans()
@@ -451,8 +473,11 @@ class Transactions(Feature):
 
     def _act(self, ledger: Ledger, message: StoredMessage, since: float) -> Connection | None:
         """Wait, copy or discard. Returns the producer to ask. A check counts only if a producer gets it."""
-        config, now, checks = self.broker.config, trio.current_time(), half.checks_of(message)
-        interval_s, own_s = config.transaction_check_interval / 1000, half.own_wait_s(message)
+        config = self.broker.config
+        now = trio.current_time()
+        checks = half.checks_of(message)
+        interval_s = config.transaction_check_interval / 1000
+        own_s = half.own_wait_s(message)
         first_s = config.transaction_time_out / 1000 if own_s is None else min(own_s, config.file_reserved_time * 3600)
         due = since + (interval_s if checks or half.away_ms(message) else first_s)
         if now < (next_look := min(due, since + interval_s)):
@@ -471,8 +496,11 @@ class Transactions(Feature):
         return None
 
     def _wait_for_producers(self, ledger: Ledger, message: StoredMessage, since: float) -> None:
-        config, now, checks = self.broker.config, trio.current_time(), half.checks_of(message)
-        properties, interval_ms = message.properties, config.transaction_check_interval
+        config = self.broker.config
+        now = trio.current_time()
+        checks = half.checks_of(message)
+        properties = message.properties
+        interval_ms = config.transaction_check_interval
         orphan = Orphan(properties.get(PRODUCER_GROUP, ""), properties[REAL_TOPIC], message.phy_offset, half.away_ms(message))
         away_ms = orphan.away_ms(config, now - since)
         if away_ms >= away_max_ms(config):
@@ -499,20 +527,38 @@ class Transactions(Feature):
 
     def _ask(self, producer: Connection, message: StoredMessage) -> None:
         """The header has the message's own topic, because the producer copies it into its answer (ref:features#T9)."""
-        topic, key = message.properties[REAL_TOPIC], message.properties.get(UNIQ_KEY)
+        topic = message.properties[REAL_TOPIC]
+        key = message.properties.get(UNIQ_KEY)
         offset_id = message_id(encode_host(message.store_host), message.phy_offset)
-        header = CheckTransactionState(message.queue_offset, message.phy_offset, topic, key, key, offset_id, self.broker.config.broker_name)
+        header = CheckTransactionState(
+            tran_state_table_offset=message.queue_offset,
+            commit_log_offset=message.phy_offset,
+            topic=topic,
+            msg_id=key,
+            transaction_id=key,
+            offset_msg_id=offset_id,
+            bname=self.broker.config.broker_name,
+        )
         producer.oneway(RequestCode.CHECK_TRANSACTION_STATE, header, half.as_checked(message, half.checks_of(message) + 1))
         self._checks += 1
 
     def parts(self) -> Iterator[Part]:
         """The open transactions, for the census."""
-        ledger, offset = self.ledger, 0
+        ledger = self.ledger
+        offset = 0
         while ledger is not None and (offset := ledger.next_open(offset)) < ledger.end:
             start = offset // BLOCK * BLOCK
             offset = min(start + BLOCK, ledger.end)
             size = ledger.count_open(start, offset)
-            yield Part(start, HALF_TOPIC, 0, start, size, (size, offset), partial(ledger.open_offsets, start, offset))
+            yield Part(
+                name=start,
+                topic=HALF_TOPIC,
+                queue_id=0,
+                start=start,
+                size=size,
+                version=(size, offset),
+                offsets=partial(ledger.open_offsets, start, offset),
+            )
 
     def report(self) -> dict[str, str]:
         """Apache has none of these keys. The totals count from the start of the process."""

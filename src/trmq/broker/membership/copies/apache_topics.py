@@ -50,13 +50,18 @@ class ApacheTopics:
         entries of hidden topics to `found`.
 
         `end`, `link` and `master` are from before the request for that table."""
-        topics, indexes, listed = self._topics, self._store.indexes, found.topic_config_table
-        before, same_link = topics.copied or Copied(), link == self.copied_in
+        topics = self._topics
+        indexes = self._store.indexes
+        listed = found.topic_config_table
+        before = topics.copied or Copied()
+        same_link = link == self.copied_in
         same_master = before.master == master and (same_link or _continues(before.version, found.data_version))
-        was_hidden, since = set(before.hidden), before.since
+        was_hidden = set(before.hidden)
+        since = before.since
         if topics.version.counter and not (same_master and was_hidden.isdisjoint(listed)):  # a new slave knows no other master
             since = max(end, self._source.end_at_join)
-        removed, narrower = set[str](), dict[str, int]()
+        removed = set[str]()
+        narrower = dict[str, int]()
         async for topic, own in paced(list(topics.table.items())):
             theirs = listed.get(topic)
             if topic in topics.system or (theirs is not None and width(theirs) >= width(own)):
@@ -79,7 +84,9 @@ class ApacheTopics:
 
     async def _judge(self, unlisted: set[str], end: int) -> tuple[set[str], dict[str, int]]:
         """Of the topics with messages below `end`: those whose queues the master has dropped, and the others with their last queue id."""
-        store, dropped, hidden = self._store, set[str](), dict[str, int]()
+        store = self._store
+        dropped = set[str]()
+        hidden = dict[str, int]()
         dispatched = min(end, store.confirm)
         info = await self._source.ask(RequestCode.GET_BROKER_RUNTIME_INFO)
         table = decode_body(info.body, KVTable).table

@@ -231,7 +231,8 @@ class ProgressCopy:
     def _note_consumed(self, table: Mapping[str, Mapping[int, int]]) -> Steps[None]:
         pace = Pace()
         for key in list(table):  # a deletion may remove keys meanwhile
-            topic, queues = key.rpartition("@")[0], table.get(key, {})
+            topic = key.rpartition("@")[0]
+            queues = table.get(key, {})
             if consumed := [queue_id for queue_id, offset in queues.items() if offset > 0]:
                 self._consumed.setdefault(topic, set()).update(consumed)
             if pace.due():

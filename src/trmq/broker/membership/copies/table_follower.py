@@ -44,7 +44,8 @@ from .topic_copy import TopicCopy
 
 logger = logging.getLogger("trmq.replica")
 
-APACHE_PERIOD_S, PERIOD_S = 10.0, 60.0
+APACHE_PERIOD_S = 10.0
+PERIOD_S = 60.0
 LAG_S = 0.25
 RETRY_S = 5.0
 """The pause after a copy has failed, and before the slave reopens a closed connection for notices."""
@@ -181,7 +182,9 @@ class TableFollower:
                 await self._apply()
 
     async def _apply(self) -> None:
-        reader, end, is_linked = self._reader, self._applicable_end(), self._slave.master is not None
+        reader = self._reader
+        end = self._applicable_end()
+        is_linked = self._slave.master is not None
         if is_linked and self._source.is_apache:  # it ignores the records of earlier masters, so only its tables count
             if end > reader.position:
                 reader.move_to(end)
@@ -216,7 +219,8 @@ class TableFollower:
         table = followed.table
         while True:
             await self._until_due(followed)
-            attempt, followed.next_attempt = followed.next_attempt, _Attempt()
+            attempt = followed.next_attempt
+            followed.next_attempt = _Attempt()
             link = self._source.link
             try:
                 if self._slave.master is not None and self._source.master:
@@ -260,7 +264,9 @@ class TableFollower:
 
     async def copy_table(self, path: str) -> None:
         """Replace a table by its master's. Raises `TrmqError`."""
-        table, link, below = self._tables.by_path[path], self._source.link, self._source.known_end
+        table = self._tables.by_path[path]
+        link = self._source.link
+        below = self._source.known_end
         if table.is_progress:
             below = min(below, await self._copy_progress(path))
         else:

@@ -48,7 +48,9 @@ class TopicCopy:
 
     async def copy(self) -> int:
         """Copy the table. Returns a log offset below which every record belongs to a listed or a deleted topic."""
-        end, link, master = self._store.max_phy, self._source.link, self._source.master
+        end = self._store.max_phy
+        link = self._source.link
+        master = self._source.master
         answer = await self._source.ask(RequestCode.GET_ALL_TOPIC_CONFIG, {WITH_DELETED: "true"})
         async with self.applying:
             await self._apply(answer, end, link, master)
@@ -64,10 +66,12 @@ class TopicCopy:
             missing = self._topics.table.keys() - found.topic_config_table.keys() - self._topics.system
             if not self._swept:  # old versions deleted topics without recording it
                 missing |= self._store.indexes.topics().difference(found.topic_config_table, self._topics.system)
-            missing, self._swept = await self._stored_below(missing, end), True
+            missing = await self._stored_below(missing, end)
+            self._swept = True
         if not found.notes_removals:
             since = 0 if copied is None else copied.since
-            table, changed_ms = found.topic_config_table, found.data_version.timestamp
+            table = found.topic_config_table
+            changed_ms = found.data_version.timestamp
             missing.update(await inferred_removals(self._store, self._deleted, self._topics, table, changed_ms, since))
         await self.forget(dict.fromkeys(missing, end) | found.deleted_topics)
         for _ in self._topics.follow(found, copied):
@@ -85,7 +89,8 @@ class TopicCopy:
     async def _undo_lost_hiding(self, theirs: Mapping[str, int], prefixes: tuple[str, ...]) -> None:
         """A promotion has lost a purge or an expiry that this broker knows, so the group serves those messages again. They must not vanish
         when this broker becomes the master. Nor must the offsets of a group whose deletion a forced switch has lost."""
-        deleted, indexes = self._deleted, self._store.indexes
+        deleted = self._deleted
+        indexes = self._store.indexes
         lost = {name: end for name, end in deleted.table.items() if name.startswith(prefixes) and end > theirs.get(name, 0)}
         if not lost:
             return
@@ -111,7 +116,10 @@ class TopicCopy:
 
         It may have lost the entry of another topic, whose messages still wait in a system topic. That topic can have queues here: a
         truncation has emptied them, or their first message came after the master's answer."""
-        store, stored, topics = self._store, set[str](), topics - {COMPACTED_TOPIC}  # that one is in no table
+        # that one is in no table
+        store = self._store
+        stored = set[str]()
+        topics = topics - {COMPACTED_TOPIC}
         for topic, ids in store.indexes.of_topics(topics).items() if topics else ():
             for queue_id in ids:
                 await trio.lowlevel.checkpoint()

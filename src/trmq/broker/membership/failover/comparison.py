@@ -61,18 +61,27 @@ class Compared(Protocol):
 
 def own_report(broker: Compared, successor: int = 0) -> Report:
     assert broker.failover is not None
-    replica, check = broker.failover.replica, broker.fitness
+    replica = broker.failover.replica
+    check = broker.fitness
     has_log = replica.may(Permission.LEAD) and replica.may(Permission.SERVE_AS_MASTER) and not replica.holds(Condition.STOPPING)
     is_starting = broker.duplicates is not None and broker.duplicates.is_filling
     number = 0 if is_starting or check.invitations.left_s > 0 else broker.config.spread_number
     return Report(
-        broker.failover.own_id, broker.public_address, check.measure(), check.backoff, has_log, successor, number, broker.store.min_phy
+        broker_id=broker.failover.own_id,
+        address=broker.public_address,
+        measures=check.measure(),
+        backoff=check.backoff,
+        has_log=has_log,
+        successor=successor,
+        spread_number=number,
+        log_start=broker.store.min_phy,
     )
 
 
 async def ask_slaves(broker: Compared, ids: Container[int], successor: int = 0) -> dict[int, Report]:
     """The reports of those that answer. Each slave probes after its answer, so the first one has no evidence."""
-    body, reports = msgspec.json.encode(own_report(broker, successor)), dict[int, Report]()
+    body = msgspec.json.encode(own_report(broker, successor))
+    reports = dict[int, Report]()
 
     async def ask(conn: Connection, broker_id: int) -> None:
         with suppress(TrmqError):
@@ -88,7 +97,8 @@ async def ask_slaves(broker: Compared, ids: Container[int], successor: int = 0) 
 
 def answer_master(broker: Compared, command: Command) -> tuple[Report, bytes]:
     """The master's report, and the answer's frame. Raises `RemoteProtocolError`."""
-    theirs, mine = _take(broker.fitness, command), own_report(broker)
+    theirs = _take(broker.fitness, command)
+    mine = own_report(broker)
     if theirs.successor == mine.broker_id:
         broker.fitness.invited_until = trio.current_time() + INVITED_S
         broker.fitness.count_invitation()

@@ -55,8 +55,11 @@ STEP_DOWN_S = 10.0
 """The time between two attempts to step down. Apache's controller may notice a silent broker only at its next scan, after 5 s."""
 SERVE_S = 5.0
 """A winner that does not serve within this time resigns, if another member is alive. The time then doubles, because all may be slow."""
-DECLINE_S, DECLINE_MAX_S = 60.0, 3600.0
-"""A broker that has stepped down does not offer to take over for this long. The time doubles whenever it wins and does not serve."""
+
+# A broker that has stepped down does not offer to take over for this long. The time doubles whenever it wins and does not serve.
+DECLINE_S = 60.0
+DECLINE_MAX_S = 3600.0
+
 COPY_TIMEOUTS = 3
 """A broker is a copy if the controller hears another one under its id for this many heartbeat timeouts. A moved broker waits for one."""
 NOT_ALTERED = frozenset(
@@ -86,20 +89,29 @@ class ControllerSession(ABC):
     def __init__(
         self, config: BrokerConfig, broker: Caller, failover: Failover, controller: ControllerClient, clock: Callable[[], float]
     ) -> None:
-        self._config, self._broker, self._failover, self._controller, self._clock = config, broker, failover, controller, clock
+        self._config = config
+        self._broker = broker
+        self._failover = failover
+        self._controller = controller
+        self._clock = clock
         self._replica = failover.replica
         self._group = config.broker_cluster_name, config.broker_name
         self._registered = False
         self._beats = False
         """Whether heartbeats are sent. The controller elects only a broker that sends them."""
         self._stepped_down_at = self._declines_until = -math.inf
-        self._serve_s, self._serve_by = SERVE_S, math.inf
+        self._serve_s = SERVE_S
+        self._serve_by = math.inf
         self._id_taken_since = math.inf
-        self._decline_s, self._began = DECLINE_S, 0
+        self._decline_s = DECLINE_S
+        self._began = 0
         self._was_slave = False
         """A former slave does not ask for the group's first election. A new controller cannot know whether it has kept up."""
-        self._awaits, self._was_member = 0, False
-        """How many stores the first election waits for, and whether this is one of them."""
+
+        # How many stores the first election waits for, and whether this is one of them.
+        self._awaits = 0
+        self._was_member = False
+
         self._awaits_until = -math.inf
         """From then on this broker waits for no store, whatever the others know: a store may never come."""
         self._told = GetReplicaInfoResponse()
@@ -142,7 +154,8 @@ class ControllerSession(ABC):
     # --- heartbeats
 
     async def _heartbeat(self, address: str) -> None:
-        config, failover = self._config, self._failover
+        config = self._config
+        failover = self._failover
         if not self._replica.may(Permission.LEAD):
             return
         epoch, end = failover.position()
@@ -170,7 +183,8 @@ class ControllerSession(ABC):
     # --- the master
 
     async def _look(self) -> None:
-        failover, asked_at = self._failover, self._clock()
+        failover = self._failover
+        asked_at = self._clock()
         failover.update_reboot_marker()
         if isinstance(rule := failover.assignment.rule, SyncStateSet) and rule.on_change is not None:
             rule.note_progress()  # a slave that is not a member yet can be given up without the controller
@@ -180,7 +194,8 @@ class ControllerSession(ABC):
             await self._controller.hang_up()
         told, members = await self._replica_info()
         self._told = told
-        epoch, is_mine = told.master_epoch or 0, told.master_broker_id == failover.own_id
+        epoch = told.master_epoch or 0
+        is_mine = told.master_broker_id == failover.own_id
         if self._registered and (holder := told.address_of(failover.own_id)) not in (None, self._broker.public_address):
             raise ConfigError(
                 f"the broker at {holder} has taken this broker's id {failover.own_id}, so one of the two stores is a "
@@ -228,11 +243,14 @@ class ControllerSession(ABC):
 
     async def _register(self) -> None:
         if not self._registered:
-            broker, failover = self._broker, self._failover
-            store, rebooted = self._store_id(), self._rebooted
+            broker = self._broker
+            failover = self._failover
+            store = self._store_id()
+            rebooted = self._rebooted
             end = failover.position()[1] if self._replica.may(Permission.LEAD) else None
             fields = RegisterToController(*self._group, failover.own_id, broker.public_address, broker.now_ms(), store, end, rebooted)
-            taken, lost = ResponseCode.CONTROLLER_BROKER_ID_INVALID, ResponseCode.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED
+            taken = ResponseCode.CONTROLLER_BROKER_ID_INVALID
+            lost = ResponseCode.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED
             moved = () if rebooted else (ResponseCode.CONTROLLER_INVALID_REPLICAS,)
             answer = await self._controller.ask(RequestCode.CONTROLLER_REGISTER_BROKER, fields, also=(taken, lost, *moved))
             if answer.code in moved:
@@ -247,9 +265,11 @@ class ControllerSession(ABC):
                     f"it does not know the id {fields.broker_id}: stop this broker, and {forget(PATH)}; if the controller "
                     "has lost its log, do that for all brokers of the group, and start the last master first"
                 )
-            self._registered, self._id_taken_since = True, math.inf
+            self._registered = True
+            self._id_taken_since = math.inf
         if not self._beats and self._replica.may(Permission.LEAD):
-            self._beats, self._stepped_down_at = True, -math.inf
+            self._beats = True
+            self._stepped_down_at = -math.inf
             self._beat_soon()
 
     def _id_is_taken(self, reason: str) -> None:
@@ -273,7 +293,8 @@ class ControllerSession(ABC):
 
     async def _step_down(self, epoch: int) -> None:
         """Show the controller a broker that dies: one heartbeat, then a closed connection."""
-        self._beats, self._declines_until = False, self._clock() + self._decline_s
+        self._declines_until = self._clock() + self._decline_s
+        self._beats = False
         self._failover.problem = f"this broker was the master of epoch {epoch}, and waits for a new election"
         if self._clock() > self._stepped_down_at + STEP_DOWN_S:
             self._stepped_down_at = self._clock()
@@ -286,13 +307,15 @@ class ControllerSession(ABC):
     # --- the SyncStateSet
 
     async def _lead(self, epoch: int, members: bodies.SyncStateSet, alive: frozenset[int], asked_at: float) -> None:
-        failover, rule = self._failover, self._failover.assignment.rule
+        failover = self._failover
+        rule = self._failover.assignment.rule
         if not isinstance(rule, SyncStateSet) or failover.assignment.epoch != epoch:
             rule = SyncStateSet(self._config, failover.own_id, failover.own_end, self._clock, failover.wake.set)
             # A winner from outside the set begins alone in it.
             intact = self._replica.may(Permission.VOUCH_FOR_COMMITS) and len(members.sync_state_set) > 1
             failover.assign(RoleAssignment(epoch, self._broker.public_address, rule, intact))
-            self._serve_by, self._began = self._clock() + self._serve_s, self._broker.store.min_phy
+            self._serve_by = self._clock() + self._serve_s
+            self._began = self._broker.store.min_phy
             self._decline_s = min(2 * self._decline_s, DECLINE_MAX_S)
         failover.problem = ""
         rule.expect(alive)
@@ -300,7 +323,9 @@ class ControllerSession(ABC):
         if rule.on_change is not None and (proposal := rule.propose()) is not None:  # a master that stops must leave its slaves in the set
             await self._alter(epoch, rule, proposal)
         if rule.on_change is not None:
-            self._serve_s, self._serve_by, self._decline_s = SERVE_S, math.inf, DECLINE_S
+            self._serve_s = SERVE_S
+            self._serve_by = math.inf
+            self._decline_s = DECLINE_S
             rule.on_change()
         elif failover.has_advanced():
             self._serve_by = max(self._serve_by, self._clock() + self._serve_s)
@@ -313,7 +338,8 @@ class ControllerSession(ABC):
 
     async def _alter(self, epoch: int, rule: SyncStateSet, proposal: frozenset[int]) -> None:
         fields = AlterSyncStateSet(self._config.broker_name, self._failover.own_id, epoch, self._broker.now_ms())
-        body, asked_at = encode_body(bodies.SyncStateSet(sorted(proposal), rule.epoch)), self._clock()
+        body = encode_body(bodies.SyncStateSet(sorted(proposal), rule.epoch))
+        asked_at = self._clock()
         answer = await self._controller.ask(RequestCode.CONTROLLER_ALTER_SYNC_STATE_SET, fields, body, also=tuple(NOT_ALTERED))
         if answer.code:
             rule.refused(proposal)
@@ -369,7 +395,8 @@ class ControllerLink(ControllerSession):
 
     async def own_id(self) -> int:
         """A new store waits for the controller. Raises `StoreMismatch`."""
-        broker, disk = self._broker, self._broker.host.disk
+        broker = self._broker
+        disk = self._broker.host.disk
         code = f"{broker.public_address};{broker.now_ms()}{broker.host.random.getrandbits(20)}"
         while (found := saved_id(disk, self._config)) is None:
             try:
@@ -382,12 +409,14 @@ class ControllerLink(ControllerSession):
         self._was_slave = broker.identity.role == "SLAVE" and broker.store.max_phy > 0
         self._was_member = broker.store.max_phy > 0 or not broker.group_file.is_empty
         if not (broker.identity.was_master and broker.last_stop in CLEAN):
-            self._awaits, self._awaits_until = await self._former_stores(), self._clock() + COMPARE_S
+            self._awaits = await self._former_stores()
+            self._awaits_until = self._clock() + COMPARE_S
         return found
 
     async def _former_stores(self) -> int:
         """How many stores the group had, as far as this broker can tell. 0 for a new group, and for a master that was always alone."""
-        broker, file = self._broker, self._broker.group_file
+        broker = self._broker
+        file = self._broker.group_file
         if not self._was_member:  # before this broker registers, which makes a name server forget that the group was down
             return int(await has_run(broker.remoting, broker.config))
         if file.is_empty:

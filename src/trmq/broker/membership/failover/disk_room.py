@@ -65,8 +65,10 @@ class DiskRoom:
     """Lives as long as the store is open."""
 
     def __init__(self, broker: DiskUser, failover: Failover) -> None:
-        self._broker, self._failover = broker, failover
-        self._service, self._store = broker.store_service, broker.store
+        self._broker = broker
+        self._failover = failover
+        self._service = broker.store_service
+        self._store = broker.store
         self._refused_until = -inf
         self._began: tuple[CommitRule | None, float] = None, 0.0
         self._offered_at: float | None = None
@@ -96,7 +98,8 @@ class DiskRoom:
 
     async def _has_emptier_slave(self) -> bool:
         """A connected slave that does not answer may be one. One that lacks older records never takes over."""
-        config, master = self._store.config, self._broker.replication.master
+        config = self._store.config
+        master = self._broker.replication.master
         if master is None:
             return False
         limit = min(config.disk_force_ratio, config.disk_warn_ratio, self._store.disk.usage(config.commit_log_path) - EMPTIER)
@@ -125,7 +128,8 @@ class DiskRoom:
 
     def start(self, nursery: trio.Nursery, rule: CommitRule) -> None:
         """Watch one round as the master."""
-        self._began, self._offered_at = (rule, trio.current_time()), None
+        self._began = (rule, trio.current_time())
+        self._offered_at = None
         nursery.start_soon(self._watch_refusals)
 
     async def _watch_refusals(self) -> None:

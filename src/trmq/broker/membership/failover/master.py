@@ -68,7 +68,9 @@ class ElectedMaster(MasterRole):
     ) -> None:
         changes = ElectedChanges(broker.master_parts(), rule, partial(failover.resign, rule))
         super().__init__(broker, reader, changes, partial(EpochMasterEnd, failover.epochs, lambda: rule.committed))
-        self._failover, self._rule, self._disk = failover, rule, disk
+        self._failover = failover
+        self._rule = rule
+        self._disk = disk
         self._succession = Succession(broker, failover, rule, sick, broker.metadata)
         self._resumed = trio.Event()
         self._lacks_old_records = not broker.replica.may(Permission.SERVE_AS_MASTER)
@@ -111,8 +113,10 @@ class ElectedMaster(MasterRole):
 
     async def _count_own_copy(self, *, task_status: trio.TaskStatus[None]) -> None:
         """The master's own copy may be the last one that a record needs."""
-        broker, service = self._broker, self._broker.store_service
-        self._rule.on_change, self._rule.on_transfer = broker.replication.recount, self._pause_log
+        broker = self._broker
+        service = self._broker.store_service
+        self._rule.on_change = broker.replication.recount
+        self._rule.on_transfer = self._pause_log
         self._failover.site_watchers.append(self._note_standbys)
         self._note_standbys()
         broker.replication.recount()

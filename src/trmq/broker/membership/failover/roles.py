@@ -36,7 +36,9 @@ class ElectedRoles:
     """Lives as long as the store is open. `round.Roles` describes the methods. The elector runs in `nursery`, also between two rounds."""
 
     def __init__(self, broker: BrokerState, failover: Failover, reader: ChangeReader, nursery: trio.Nursery) -> None:
-        self._broker, self._failover, self._nursery = broker, failover, nursery
+        self._broker = broker
+        self._failover = failover
+        self._nursery = nursery
         voting = broker.config.enable_dleger_commit_log
         self._elector: Elector = GroupVote(broker, failover) if voting else ControllerLink(broker, failover, nursery)
         failover.elector = self._elector
@@ -48,7 +50,8 @@ class ElectedRoles:
         failover.work_done = self._work_done
         if voting:
             registration = broker.registration
-            registration.marks, registration.on_generation = self._marks, failover.wake.set
+            registration.marks = self._marks
+            registration.on_generation = failover.wake.set
             failover.routed_generation = registration.routed_generation
             failover.site_watchers.append(registration.follow_marks)
             broker.routes.has_standbys = bool(broker.config.standby_peers)
@@ -72,7 +75,8 @@ class ElectedRoles:
         return self._broker.fitness.avoids_role(is_master=self._failover.assignment.rule is not None, is_preferred=is_preferred)
 
     async def take_role(self) -> None:
-        broker, failover = self._broker, self._failover
+        broker = self._broker
+        failover = self._failover
         if not failover.own_id:
             failover.own_id = await unless(broker.rounds.stopping, self._elector.own_id) or 0
         if (rule := failover.assignment.rule) is not None and not broker.replica.may(Permission.LEAD):
@@ -94,7 +98,8 @@ class ElectedRoles:
 
     async def fit_tables(self) -> None:
         """A new master applies all changes, because it will commit its whole log."""
-        broker, changes = self._broker, self.changes
+        broker = self._broker
+        changes = self.changes
         await with_room(changes.fit_to_log)
         changes.end_copies_with_log()
         if not broker.is_slave:
@@ -105,7 +110,8 @@ class ElectedRoles:
 
     async def save(self) -> None:
         await self.changes.save()
-        broker, failover = self._broker, self._failover
+        broker = self._broker
+        failover = self._failover
         if failover.serving.rule is not None:
             broker.replica.commit_heard(failover.serving.rule.committed)
         catching_up = broker.replica.holds(Condition.CATCHING_UP)
@@ -114,7 +120,9 @@ class ElectedRoles:
             await broker.note_role(demoted=broker.is_slave and broker.identity.was_master, changed=True)
 
     def role(self) -> ElectedMaster | ElectedSlave:
-        broker, failover, rule = self._broker, self._failover, self._failover.serving.rule
+        broker = self._broker
+        failover = self._failover
+        rule = self._failover.serving.rule
         if rule is None:
             return ElectedSlave(broker, failover, self.changes, self._sick)
         return ElectedMaster(broker, failover, rule, self.changes, self._disk, self._sick)

@@ -54,7 +54,8 @@ class SickSlaves:
     def note_acks(self, acks: Mapping[int, int], due: int, now: float) -> None:
         """The slaves have had ample time to reach the offset `due`."""
         if now > self._counts_since + FORGET_S:
-            self._late, self._counts_since = Counter(), now
+            self._late = Counter()
+            self._counts_since = now
         for id, ack in acks.items():
             if 0 <= ack < due and self._late_at.get(id) != ack:
                 self._late_at[id] = ack
@@ -63,8 +64,10 @@ class SickSlaves:
                     self._suspects.setdefault(id, Suspect(now, now))
 
     def note_report(self, id: int, report: Report, own: Measures, now: float) -> None:
-        suspect, theirs = self._suspects.setdefault(id, Suspect(now, now)), report.measures
-        suspect.report, suspect.heard_at = report, now
+        suspect = self._suspects.setdefault(id, Suspect(now, now))
+        theirs = report.measures
+        suspect.report = report
+        suspect.heard_at = now
         if cured(theirs, own) & self._delaying:
             suspect.slows_acks = True
         elif ailments(own) & self._delaying or (theirs.is_probed and not any(one.usual_late_s for one in theirs.timings.values())):

@@ -57,7 +57,8 @@ class SiteSwitch:
         self._transfers = 0
 
     def state(self) -> SiteState:
-        election, voters = self._election, self._voters
+        election = self._election
+        voters = self._voters
         return SiteState(
             member=election.me,
             voters=list(voters.roster.members),
@@ -78,7 +79,8 @@ class SiteSwitch:
     # --- under a master
 
     async def begin(self, goal: tuple[str, ...]) -> None:
-        rule, voters = self._failover.assignment.rule, self._voters
+        rule = self._failover.assignment.rule
+        voters = self._voters
         voters.check_known(goal)
         if silent := set(goal) - set(voters.roster.members) - voters.callers(trio.current_time()):
             raise ConfigError(f"the master does not hear {min(silent)}: start it, or switch to a list without it")
@@ -92,7 +94,9 @@ class SiteSwitch:
 
     def go_on(self) -> None:
         """Call this in each turn of the vote."""
-        rule, roster, now = self._failover.assignment.rule, self._voters.roster, trio.current_time()
+        rule = self._failover.assignment.rule
+        roster = self._voters.roster
+        now = trio.current_time()
         if not roster.goal or rule is None or not rule.committed or rule.on_change is None:  # the master does not serve
             self._obstacle = ""
             return
@@ -108,9 +112,11 @@ class SiteSwitch:
             self._broker.nursery.start_soon(self._hand_over, step.successors)
 
     def _next_step(self, rule: CommitRule, now: float) -> Step:
-        me, acks = self._election.me, rule.replicas.identified
+        me = self._election.me
+        acks = rule.replicas.identified
         if now >= self._recent_until:
-            self._recent_commit, self._recent_until = rule.committed, now + CAUGHT_UP_S
+            self._recent_commit = rule.committed
+            self._recent_until = now + CAUGHT_UP_S
         # A broker whose HA link is down answers heartbeats, but helps no majority to commit.
         running = {member for member in self._voters.callers(now) if broker_id_of(member) in acks}
         caught_up = {member for member in running if acks[broker_id_of(member)] >= self._recent_commit}

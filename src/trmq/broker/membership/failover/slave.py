@@ -49,8 +49,10 @@ from .sick_slaves import SickSlaves
 
 logger = logging.getLogger("trmq.replica")
 
-ASK_AGAIN_S, ASK_AGAIN_MAX_S = 1.0, 60.0
-"""The pause before a slave without the older records asks again whether it may copy them. It doubles."""
+# The pause before a slave without the older records asks again whether it may copy them. It doubles.
+ASK_AGAIN_S = 1.0
+ASK_AGAIN_MAX_S = 60.0
+
 COMPARE_S = 5.0
 
 
@@ -84,7 +86,9 @@ class ElectedJoining(Joining):
         assignment = self._failover.assignment
         if not assignment.master or assignment.rule is not None:
             raise CannotFollow(f"the group has no master: {self._failover.problem or 'an election is under way'}")
-        self.master, self.told, self._common = assignment.master, None, None
+        self.master = assignment.master
+        self.told = None
+        self._common = None
         if self.rules.flushes_first:
             await self._broker.store_service.flush()
         try:
@@ -138,7 +142,8 @@ class ElectedJoining(Joining):
 
     def _wants_copy(self) -> bool:
         """Whether this broker can be elected, lacks older records, and has room for them."""
-        store, start = self._broker.store, self._broker.group_file.lacks_from
+        store = self._broker.store
+        start = self._broker.group_file.lacks_from
         if start is None or self._broker.config.async_learner or trio.current_time() < self._broker.rounds.truncation_failure[0]:
             return False
         total, free = store.disk.space(store.config.commit_log_path)
@@ -152,7 +157,8 @@ class ElectedJoining(Joining):
         return False
 
     async def _elected_apache_master(self) -> MasterAddress:
-        apache, log = ApacheMaster(self.client, self.master), self._broker.store.log
+        apache = ApacheMaster(self.client, self.master)
+        log = self._broker.store.log
         await apache.check(self._broker.config, log.segment_size)
         low, high = await apache.ends()
         self.master_end = high
@@ -165,7 +171,8 @@ class ElectedJoining(Joining):
         return MasterAddress(parse_address(f"{theirs.get('brokerIP2', '')}:{theirs.get('haListenPort', '')}"), self.master, end=high)
 
     async def _differs(self, high: int, low: int) -> None:
-        log, common = self._broker.store.log, self._common
+        log = self._broker.store.log
+        common = self._common
         if common is None:  # no election has shown that these records are uncommitted
             same = await self.rules.records.consistent_point(ApacheMaster(self.client, self.master).holds, low)
             when = "before the controller knew it" if self._broker.replica.holds(Condition.NEWCOMER) else "without elections"
@@ -218,8 +225,17 @@ class ElectedSlave(SlaveRole):
 
     def _new_slave(self) -> Slave:
         broker = self._broker
-        callbacks = self._find, self._link_changed, self._master_is_full, self._has_readers
-        return EpochSlave(broker.host, broker.config, broker.store_service, self.follower, *callbacks, self._failover)
+        return EpochSlave(
+            broker.host,
+            broker.config,
+            broker.store_service,
+            self.follower,
+            self._find,
+            self._link_changed,
+            self._master_is_full,
+            self._has_readers,
+            self._failover,
+        )
 
     async def prepare(self) -> None:
         await super().prepare()
@@ -240,7 +256,8 @@ class ElectedSlave(SlaveRole):
 
     async def _drop_owed_commits(self) -> None:
         """They may count lost messages, even if this log needed no truncation. Handed back, they would skip the new master's messages."""
-        broker, table = self._broker, self._broker.offsets
+        broker = self._broker
+        table = self._broker.offsets
         if table.owed:
             await finished(table.end_with(broker.store.indexes.known_end, {}, list(table.owed)))
             table.owed.clear()

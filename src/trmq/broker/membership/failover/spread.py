@@ -45,7 +45,10 @@ class Spread:
     """One round as the master. `electable` gives the connected slaves that the elector would accept."""
 
     def __init__(self, broker: Yielding, failover: Failover, rule: CommitRule, electable: Callable[[], set[int]]) -> None:
-        self._broker, self._failover, self._rule, self._electable = broker, failover, rule, electable
+        self._broker = broker
+        self._failover = failover
+        self._rule = rule
+        self._electable = electable
         self._number = broker.config.spread_number
         self._away_from_home = Signal()
         self._looked_at = -inf
@@ -68,7 +71,9 @@ class Spread:
 
     def _home(self) -> int | None:
         """The slave that should have the role. None while the role must not move for its sake."""
-        broker, rule, me = self._broker, self._rule, self._failover.own_id
+        broker = self._broker
+        rule = self._rule
+        me = self._failover.own_id
         lineup = self._failover.elector.lineup()
         # The operator may have moved the role because clients cannot reach the preferred broker. No probe shows that.
         is_chosen = self._failover.chosen_epoch == self._failover.serving.epoch

@@ -33,14 +33,17 @@ from .spread import Spread, Yielding
 
 logger = logging.getLogger("trmq.replica")
 
-LOOK_S, COMPARE_S, REST_S = 0.2, 0.4, 2.0
+LOOK_S = 0.2
+COMPARE_S = 0.4
+REST_S = 2.0
 HURRY_S = 10.0
 """If nothing has changed for this long, the comparisons rest in between. A fault of all may last for days."""
 BETTER_S = 1.0
 """A slave must be better in each comparison for this long."""
 RECONNECT_S = 5.0
 """The same, if it only reaches more name servers. Clients still find this master, which first tries new connections."""
-ATTEMPTS, RETRY_MAX_S = 3, 120.0
+ATTEMPTS = 3
+RETRY_MAX_S = 120.0
 FLUSH_AFTER_S = 1.0
 CANNOT_VOTE = frozenset({Ailment.HANGING_DISK, Ailment.NO_DESCRIPTORS})
 
@@ -49,20 +52,27 @@ class Succession:
     """One round as the master."""
 
     def __init__(self, broker: Yielding, failover: Failover, rule: CommitRule, sick: SickSlaves, metadata: Metadata) -> None:
-        self._broker, self._failover, self._rule, self._sick = broker, failover, rule, sick
+        self._broker = broker
+        self._failover = failover
+        self._rule = rule
+        self._sick = sick
         self._metadata = metadata
         self._check = broker.fitness
         self._spread = Spread(broker, failover, rule, self._electable)
         self._doubt = Signal()
-        self._looked_at, self._end_at_look = -inf, 0
+        self._looked_at = -inf
+        self._end_at_look = 0
         self._tables_saved_at = trio.current_time()
         self._ailments = frozenset[Ailment]()
         self._sick_since = self._changed_at = self._compared_at = -inf
         self._better_since: dict[int, float] = {}
         self._slave_stalled_at = -inf
         self._attempts = Counter[int]()
-        self._retry_s, self._retry_at = 0.0, -inf
-        """Set after a transfer has failed. The back-off has counted that move already."""
+
+        # Set after a transfer has failed. The back-off has counted that move already.
+        self._retry_s = 0.0
+        self._retry_at = -inf
+
         if isinstance(rule, SyncStateSet):
             sick.suspects(trio.current_time())
             rule.slow = sick.slowing_acks
@@ -82,22 +92,26 @@ class Succession:
             await service.flushed.reach(end)
 
     async def _run(self) -> None:
-        self._failover.on_beat, self._check.unfit_slaves = self._look, self._sick.reasons
+        self._failover.on_beat = self._look
+        self._check.unfit_slaves = self._sick.reasons
         try:
             while True:
                 await self._doubt.wait()
                 await self._compare()
         finally:
-            self._failover.on_beat, self._check.unfit_slaves = lambda: None, dict
+            self._failover.on_beat = lambda: None
+            self._check.unfit_slaves = dict
 
     def _look(self) -> None:
         """The elector's heartbeats call this, so a sound master needs no timer."""
-        now, rule = trio.current_time(), self._rule
+        now = trio.current_time()
+        rule = self._rule
         if now < self._looked_at + LOOK_S or rule.over:
             return
         if isinstance(rule, SyncStateSet):
             self._sick.note_acks({id: ack for id, ack in rule.replicas.identified.items() if id in rule.members}, self._end_at_look, now)
-        self._looked_at, self._end_at_look = now, self._failover.own_end()
+        self._end_at_look = self._failover.own_end()
+        self._looked_at = now
         self._spread.look(now)
         if not self._metadata.full:
             self._tables_saved_at = now
@@ -124,7 +138,8 @@ class Succession:
             if not found or (found - self._ailments) & OUTAGES:
                 self._retry_s = 0.0
             self._sick_since = self._sick_since if self._ailments else trio.current_time()
-            self._ailments, self._changed_at = found, trio.current_time()
+            self._ailments = found
+            self._changed_at = trio.current_time()
         return own
 
     async def _compare(self) -> None:
@@ -132,7 +147,8 @@ class Succession:
         self._measure()
         suspects = self._sick.suspects(trio.current_time())
         reports = await ask_slaves(self._broker, suspects | (self._electable() if self._ailments else set()))
-        own, now = self._measure(), trio.current_time()
+        own = self._measure()
+        now = trio.current_time()
         if any(one.measures.late_s or one.measures.stalled_s for one in reports.values()):
             self._slave_stalled_at = now
         for id in suspects & reports.keys():
@@ -187,12 +203,14 @@ class Succession:
 
     async def _give_way(self, successor: int, own: Measures, causes: Set[Ailment]) -> None:
         """The end of the round cancels this. Attempts that fail become rarer too, because each pauses the sends."""
-        broker, check = self._broker, self._check
+        broker = self._broker
+        check = self._check
         why = "; ".join(fitness.reasons(own).values()) or "it reaches fewer name servers: check the network"
         logger.warning("this master hands over to slave %d, which is fitter, because %s", successor, why)
         if not self._retry_s:
             check.backoff = check.backoff.after_move(causes)
-        self._better_since, self._retry_s = {}, min(max(1.0, 2 * self._retry_s), RETRY_MAX_S)
+        self._better_since = {}
+        self._retry_s = min(max(1.0, 2 * self._retry_s), RETRY_MAX_S)
         broker.nursery.start_soon(broker.changes.write)
         try:
             await ask_slaves(broker, self._rule.replicas.identified, successor)
@@ -202,7 +220,8 @@ class Succession:
         finally:
             self._retry_at = trio.current_time() + self._retry_s
             if self._rule.over:
-                check.gave_way_for, check.invited_until = frozenset(causes), -inf
+                check.gave_way_for = frozenset(causes)
+                check.invited_until = -inf
 
     async def _transfer(self, successor: int) -> None:
         self._attempts[successor] += 1

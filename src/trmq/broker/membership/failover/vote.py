@@ -88,20 +88,26 @@ class GroupVote:
     """An `Elector`. Raises `ConfigError` for wrong keys, and `StoreMismatch` for another voter's store."""
 
     def __init__(self, broker: Voting, failover: Failover) -> None:
-        config, host = broker.config, broker.host
-        self._broker, self._failover = broker, failover
+        config = broker.config
+        host = broker.host
+        self._broker = broker
+        self._failover = failover
         self._group = group = configured_group(config)
         voter_ids = broker_ids(group)
         self._file = VoteFile(host.disk, PATH, group)
-        saved, now, timeouts = self._file.load(), trio.current_time(), Timeouts.of_ms(config.voter_election_timeout_ms)
+        saved = self._file.load()
+        now = trio.current_time()
+        timeouts = Timeouts.of_ms(config.voter_election_timeout_ms)
         if self._file.moved:
             failover.note_move()
-        members, preferred = self._file.view.roster.members, config.preferred_leader_id or None
+        members = self._file.view.roster.members
+        preferred = config.preferred_leader_id or None
         if preferred and preferred not in (*members, *voter_ids, *group.standbys):
             raise ConfigError(f"preferredLeaderId names {preferred[:40]!r}, which is not in dLegerPeers: use one of {', '.join(members)}")
         self._election = Election(group.me, members, saved, failover.position, host.random, now, timeouts, preferred)
         declared = group.with_standbys if group.standbys else ()
-        self._voters, self._vote = Reconfiguration(self._election, self._file.view, broker.store.now_ms, declared), saved
+        self._voters = Reconfiguration(self._election, self._file.view, broker.store.now_ms, declared)
+        self._vote = saved
         self.changing = trio.Lock()
         self._election.term = max(self._election.term, self._file.term)
         self._voter = Voter(self._election, failover, lambda: broker.public_address, lambda: self._voters.roster.retired)
@@ -124,10 +130,13 @@ class GroupVote:
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Vote until cancelled. Raises `ConfigError` if the port is not available, and `StoreMismatch` if this voter was replaced."""
-        election, config = self._election, self._broker.config
+        election = self._election
+        config = self._broker.config
         user = config.inner_credentials
         async with trio.open_nursery() as nursery:
-            kind, voters, election_s = ElectionMessage | MasterHeartbeat, self._voters, election.timeouts.election
+            kind = ElectionMessage | MasterHeartbeat
+            voters = self._voters
+            election_s = election.timeouts.election
             peers = VoterPeers(self._broker.host, nursery, self._group, self._on_message, self._on_lost, kind, user, election_s)
             peers.voters = voters
             self._announce(peers, voters.view)
@@ -145,7 +154,9 @@ class GroupVote:
                 self._failover.on_beat()
                 self._follow_settings()
                 self._switch.go_on()
-                term, view, (vote, messages) = election.term, voters.view, election.ready()
+                term = election.term
+                view = voters.view
+                vote, messages = election.ready()
                 messages += voters.calls(trio.current_time())
                 if not election.blank and (unsaved := vote or (self._vote if view != self._file.saved_view else None)):
                     await self._save(unsaved, view)
@@ -159,7 +170,8 @@ class GroupVote:
 
     def _decline_while_starting(self) -> None:
         """A promotion would wait for this voter's window. So it takes no transfer, and lets another voter campaign first."""
-        election, duplicates = self._election, self._broker.duplicates
+        election = self._election
+        duplicates = self._broker.duplicates
         if duplicates is not None and duplicates.is_filling:
             election.decline(trio.current_time() + election.timeouts.election, delay_campaign=False)
             if election.role is Role.FOLLOWER and election.deadline != self._delayed_to:
@@ -168,7 +180,8 @@ class GroupVote:
     def _announce(self, peers: VoterPeers, view: View) -> None:
         if view == peers.announced:
             return
-        before, me = peers.group, self._group.me
+        before = peers.group
+        me = self._group.me
         peers.announce(view)
         self._failover.voters = listed = peers.group.peers
         if peers.group == before:
@@ -183,7 +196,8 @@ class GroupVote:
             logger.warning("the voters are %s: write that into dLegerPeers, or change them with `trmq ha voters`", listed)
 
     def _note_sites(self) -> None:
-        failover, standbys = self._failover, self._voters.standbys
+        failover = self._failover
+        standbys = self._voters.standbys
         found = self._group.me in standbys, frozenset(map(broker_id_of, standbys)), self._voters.generation
         if found != (failover.is_standby, failover.standby_ids, failover.generation):
             failover.is_standby, failover.standby_ids, failover.generation = found
@@ -228,7 +242,8 @@ class GroupVote:
                 self._failover.problem = f"this voter cannot save its vote: {error}"
                 await trio.sleep(FULL_DISK_S)
                 # The term of a forced switch must not be saved beside the voters that it has replaced.
-                vote, view = self._election.ready().vote or vote, self._voters.view
+                vote = self._election.ready().vote or vote
+                view = self._voters.view
 
     async def save_now(self) -> None:
         """Returns when the present roster is durable, or a newer one."""
@@ -240,7 +255,8 @@ class GroupVote:
 
     async def retire(self) -> None:
         """Name a successor. It needs neither a random wait nor a pre-vote, and no other voter competes with it."""
-        election, term = self._election, self._election.term
+        election = self._election
+        term = self._election.term
         election.resign(trio.current_time())
         self._failover.wake.set()
         with trio.move_on_after(min(election.timeouts.election, STOP_GRACE_S / 4)):
@@ -253,7 +269,8 @@ class GroupVote:
 
     async def transfer(self, broker_id: int) -> None:
         """Raises `ConfigError`."""
-        election, member = self._election, f"n{broker_id - 1}"
+        election = self._election
+        member = f"n{broker_id - 1}"
         if election.declines(member):
             raise ConfigError(
                 f"{member} takes no transfer now, because it is stopping or unfit, lacks records, or has just failed to take over: "
@@ -276,8 +293,11 @@ class GroupVote:
         """Returns when this list counts for good. Raises `ConfigError`."""
         if len(peers) > LIST_MAX:
             raise ConfigError(f"the list has more than {LIST_MAX} characters: use shorter host names")
-        wanted, rule, voters = self._group.with_peers(peers), self._failover.assignment.rule, self._voters
-        ids, goal = broker_ids(wanted), rule.committed if rule else 0
+        wanted = self._group.with_peers(peers)
+        rule = self._failover.assignment.rule
+        voters = self._voters
+        ids = broker_ids(wanted)
+        goal = rule.committed if rule else 0
         unfinished = late = "the change is not finished, and may still take effect: repeat it when the voters run and have a master"
         with trio.move_on_after(CHANGE_S):
             async with self.changing:
@@ -294,12 +314,14 @@ class GroupVote:
         raise ConfigError(late)
 
     def _follow_settings(self) -> None:
-        rule, voters = self._failover.assignment.rule, self._voters
+        rule = self._failover.assignment.rule
+        voters = self._voters
         if rule is None or self.changing.locked() or (members := voters.asked_for(trio.current_time())) is None:
             return
         view = voters.view
         wanted = Group(self._group.name, self._group.me, {member: view.seats[member].address for member in members})
-        acks, new = rule.replicas.identified, set(members) - set(view.roster.members)
+        acks = rule.replicas.identified
+        new = set(members) - set(view.roster.members)
         if all(acks.get(broker_id_of(member), -1) >= rule.start for member in new) and not self._objection(wanted):
             self.advance(members, rule)
 
@@ -312,8 +334,11 @@ class GroupVote:
         return done
 
     def _objection(self, wanted: Group) -> str | None:
-        view, now = self._voters.view, trio.current_time()
-        group, callers, answering = view.group(self._group), self._voters.callers(now), self._election.answering(now)
+        view = self._voters.view
+        now = trio.current_time()
+        group = view.group(self._group)
+        callers = self._voters.callers(now)
+        answering = self._election.answering(now)
         if view.roster.goal:
             return f"a switch to {', '.join(view.roster.goal)} is not finished: finish it or turn back with `trmq ha switch`"
         if older := sorted(set(answering) - callers):

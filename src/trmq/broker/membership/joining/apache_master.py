@@ -88,7 +88,8 @@ class ApacheMaster:
 
     async def begins_before(self, records: Records, low: int) -> bool:
         """Whether the master's first record, at `low`, was stored before the first one of `records`."""
-        log, first = records.log, await self.record(low)
+        log = records.log
+        first = await self.record(low)
         with suppress(CorruptRecord, Unreadable):
             return first is not None and log.min_phy < log.max_phy and decode_record(first).store_ms < await records.store_ms(log.min_phy)
         return False

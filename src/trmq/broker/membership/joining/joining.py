@@ -111,7 +111,8 @@ class Joining:
         """Raises `CannotFollow`, `TruncationNeeded`."""
         broker = self._broker
         ha, registered = await self._locate()
-        self.told, self.master_end = None, EVERYTHING
+        self.told = None
+        self.master_end = EVERYTHING
         if self.rules.flushes_first:
             await broker.store_service.flush()
         try:
@@ -129,7 +130,8 @@ class Joining:
 
     async def _locate(self) -> tuple[str, bool]:
         """Set `master`. Returns its HA address, and whether a name server knows it."""
-        broker, config = self._broker, self._broker.config
+        broker = self._broker
+        config = self._broker.config
         with trio.move_on_after(FIRST_ANSWER_S if config.namesrv_addresses else 0):
             await broker.registration.answered.wait()
         known = broker.registration.master
@@ -160,7 +162,8 @@ class Joining:
             self._truncate(NewCopyNeeded(end, expired(end, told.min_offset)))
         if told.verdict != "follow":
             await self._differs(told.max_offset, told.min_offset)
-        self.told, self.master_end = told, told.max_offset
+        self.told = told
+        self.master_end = told.max_offset
         await self._compare_start(told.min_offset, told.lacks_from)
         config = self._broker.config  # epochs say more; and a log that began with the last file lacks records that nobody has deleted
         self.log_id = "" if config.elects or config.sync_from_last_file else told.log_id
@@ -168,7 +171,9 @@ class Joining:
 
     async def _compare_start(self, low: int, lacks_from: int | None = None) -> None:
         """Note whether this log lacks the group's older records. The master's log begins at `low`, and may lack some too."""
-        file, log, start = self._broker.group_file, self._broker.store.log, low if lacks_from is None else lacks_from
+        file = self._broker.group_file
+        log = self._broker.store.log
+        start = low if lacks_from is None else lacks_from
         is_late = not file.known.compared and start < log.min_phy < log.max_phy
         if is_late and self._has_expired(await self.rules.records.store_ms(log.min_phy)):  # an earlier master may have deleted them
             start = log.min_phy
@@ -200,7 +205,8 @@ class Joining:
 
     async def can_be_asked(self) -> bool:
         """Whether the master now answers on the client port that `find` would use."""
-        known, config = self._broker.registration.master, self._broker.config
+        known = self._broker.registration.master
+        config = self._broker.config
         return await is_master(self.client, config, client_address(config.ha_master_address) if known is None else known[0])
 
     def _request(self, since: int) -> Join:

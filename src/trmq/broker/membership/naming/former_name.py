@@ -22,7 +22,8 @@ from trmq.wire.roster import retirement
 
 logger = logging.getLogger("trmq.broker")
 
-ASK_S, AGAIN_S = 3.0, 1.0
+ASK_S = 3.0
+AGAIN_S = 1.0
 LISTED_S = 180.0
 """A name server lists a lost machine for two minutes. A group that stays longer is alive, and this store is a copy."""
 

@@ -48,7 +48,8 @@ class Newcomer(Protocol):
 
 async def await_users(broker: Newcomer, *, task_status: trio.TaskStatus[None]) -> None:
     """It has started after the first comparison. So a broker that lacks nothing has all topics in its first registration."""
-    config, changed = broker.config, Signal()
+    config = broker.config
+    changed = Signal()
     if not broker.topics.is_withheld or _is_in_use(broker) or _has_all(broker.users, wanted := await _wanted(broker)):
         _enter_routes(broker)
         task_status.started()

@@ -24,13 +24,17 @@ from .former_name import retire_former_name
 
 logger = logging.getLogger("trmq.broker")
 
-ASK_S, STOP_S = 3.0, 1.0
+ASK_S = 3.0
+STOP_S = 1.0
 PAUSE_S = 0.05
 """The topics that are created within this time cost one entry."""
 LOOK_S = 9.0
 """The shortest time between two searches for unfinished messages. It is just below the shortest period of the registrations."""
-OPENED_FIRST, OPENED_LATER = 64, 256
-"""How many queues a master's first search may open, and each later one. After a crash, only its files tell where a quiet queue ends."""
+
+# How many queues a master's first search may open, and each later one. After a crash, only its files tell where a quiet queue ends.
+OPENED_FIRST = 64
+OPENED_LATER = 256
+
 Search: TypeAlias = Callable[[int | None], Awaitable[bool | None]]
 """`find_unfinished` for this broker."""
 

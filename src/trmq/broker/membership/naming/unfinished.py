@@ -56,7 +56,8 @@ async def _end_of(store: Store, topic: str, queue_id: int) -> int:
 
 async def _is_loaded(broker: Backlog) -> bool:
     """A new master registers before it has read its timers and transactions."""
-    timers_end, halves_end = await _end_of(broker.store, TIMER_TOPIC, 0), await _end_of(broker.store, HALF_TOPIC, 0)
+    timers_end = await _end_of(broker.store, TIMER_TOPIC, 0)
+    halves_end = await _end_of(broker.store, HALF_TOPIC, 0)
     scanned = 0 if broker.timers.pending is None else broker.timers.pending.scanned
     return scanned >= timers_end and (broker.transactions.ledger is not None or not halves_end)
 
@@ -72,11 +73,13 @@ async def _has_waiting(broker: Backlog) -> bool:
 
 async def _has_unread(broker: Backlog, opened_max: int | None) -> bool | None:
     """None if it would have to open more queues."""
-    indexes, unopened = broker.store.indexes, 0
+    indexes = broker.store.indexes
+    unopened = 0
     is_large = len(indexes) > MANY_QUEUES
     if is_large and not broker.rounds.closes_store:
         await trio.sleep_until(broker.rounds.serves_since + HEAD_START_S)
-    readers, pace = dict[str, list[str]](), Pace()
+    readers = dict[str, list[str]]()
+    pace = Pace()
     async for group, known in paced((await finished(known_topics(broker.offsets, broker.topics))).items(), pace):
         for topic in consumed_topics(broker, group, known):
             readers.setdefault(topic, []).append(group)

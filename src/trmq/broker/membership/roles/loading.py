@@ -42,7 +42,8 @@ COMPACTION_LOGS = "compaction/compactionLog"
 
 async def load_tables(broker: BrokerState) -> bool:
     """Load the tables that trmq or Apache left in config/. Returns False if a stop has ended that, before anything was written."""
-    had_topics, how = load_json_text(broker.host.disk, topics.PATH) is not None, broker.last_stop
+    had_topics = load_json_text(broker.host.disk, topics.PATH) is not None
+    how = broker.last_stop
     from_apache = how.startswith("apache") or not broker.identity.role  # the role is saved after the tables of the first start
     if from_apache:
         await expect_pops(broker.host.disk)
@@ -131,7 +132,8 @@ def _warn_of_replaced(broker: BrokerState) -> None:
 
 async def prepare_master_tables(broker: BrokerState) -> bool:
     """After a promotion, raise the state version. Returns whether a loss was recorded, which must be saved before the master serves."""
-    identity, end = broker.identity, broker.store.max_phy
+    identity = broker.identity
+    end = broker.store.max_phy
     broker.offsets.become_master()
     broker.metadata.register(offsets.PATH, broker.offsets.encode)
     if broker.offsets.supplement.is_due():  # a slave's file may hold higher offsets than its table

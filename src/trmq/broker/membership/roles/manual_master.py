@@ -97,7 +97,8 @@ class ManualMaster(MasterRole):
 
     async def _beat(self, name_server: str) -> None:
         """Each release of the name server counts this request as a heartbeat. One that drops the broker also closes its connection."""
-        broker, config = self._broker, self._broker.config
+        broker = self._broker
+        config = self._broker.config
         header = QueryDataVersion(config.broker_name, broker.registration.broker_addr, config.broker_cluster_name, config.broker_id)
         version = encode_body(broker.topics.version)
         with suppress(TrmqError, OSError):
@@ -106,7 +107,8 @@ class ManualMaster(MasterRole):
     def give_way(self, address: str) -> None:
         """Stop storing messages, because the group has a newer master and they would be lost. Disconnect the slaves, so that they find the
         new master."""
-        broker, config = self._broker, self._broker.config
+        broker = self._broker
+        config = self._broker.config
         if self._replication.newer:
             return
         self._replication.newer = address

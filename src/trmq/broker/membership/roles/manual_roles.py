@@ -29,7 +29,8 @@ class ManualRoles:
         """The configuration has it already."""
 
     async def fit_tables(self) -> None:
-        broker, reader = self._broker, self._reader
+        broker = self._broker
+        reader = self._reader
         if self._is_alone():
             return
         try:

@@ -17,8 +17,10 @@ class ManualSlave(SlaveRole):
     """The last master, and the number of divergences. While both stay the same, a new link continues the log that the snapshots cover."""
 
     async def _find(self) -> MasterAddress:
-        former_end, former_history = self._source.known_end, self._history
-        master, file = await super()._find(), self._broker.group_file
+        former_end = self._source.known_end
+        former_history = self._history
+        master = await super()._find()
+        file = self._broker.group_file
         self._history = self._joining.master, self._broker.divergences.added
         if former_history != self._history or self._source.known_end < former_end:
             self._reader.end_copies_with_log()
@@ -35,7 +37,8 @@ class ManualSlave(SlaveRole):
     async def _table_copied(self, path: str) -> None:
         """Save the table, and then how far it reaches. An operator may promote this slave after a crash, with a log that ends between an
         older record and that of a copied change."""
-        broker, copied_below = self._broker, self._reader.copied_below.get(path, 0)
+        broker = self._broker
+        copied_below = self._reader.copied_below.get(path, 0)
         if not self.tables.lacking:
             broker.group_file.note_tables(lacking=False)
         with suppress(DiskFull):

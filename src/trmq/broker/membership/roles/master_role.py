@@ -92,7 +92,8 @@ class MasterRole(ABC):
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Raises `ConfigError` if the HA port cannot be opened."""
-        broker, config = self._broker, self._broker.config
+        broker = self._broker
+        config = self._broker.config
         self.master.sessions.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
         nursery.start_soon(self._keep_group_file)
         may_serve = broker.replica.may(Permission.SERVE_AS_MASTER)

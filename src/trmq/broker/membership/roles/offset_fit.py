@@ -35,7 +35,8 @@ async def lower_offsets(store: Store, table: OffsetTable, metadata: Metadata, *,
     """Lower each offset to at most the end of its queue, durably. `trusted` names the existing queues that need no comparison."""
     written_at = table.log_end
     maybe_new = set() if written_at is None or written_at >= store.max_phy else await _may_begin_after(store, written_at)
-    uncompared, table.uncompared = table.uncompared, None
+    uncompared = table.uncompared
+    table.uncompared = None
     is_plain_promotion = trusted == "unopened" and not is_slave and not maybe_new
     if is_plain_promotion and uncompared is not None and uncompared.removed_queues == store.indexes.removed:
         lowered = await finished(table.end_with(store.indexes.known_end, {}, uncompared.keys))
@@ -83,7 +84,8 @@ async def _lower_all(store: Store, table: OffsetTable, trusted: Trusted, maybe_n
 async def _may_begin_after(store: Store, phy: int) -> set[tuple[str, int]]:
     """The queues that may have got their first message at this log offset or later."""
     indexes = store.indexes
-    start, end = max(phy, store.min_phy), min(indexes.closed_below, store.max_phy)
+    start = max(phy, store.min_phy)
+    end = min(indexes.closed_below, store.max_phy)
     found = set[tuple[str, int]]()
     is_cheaper = len(indexes.closed) > FEW_QUEUES and 0 < end - start <= OPENING_BYTES * len(indexes.closed)
     if is_cheaper and unreadable_file(store.disk) is None:  # a bad sector in that part would stop each start

@@ -48,17 +48,36 @@ class SlaveRole:
     def __init__(self, broker: BrokerState, reader: ChangeReader) -> None:
         assert broker.is_slave
         assert reader.position <= broker.store.max_phy, "the next records would be skipped"
-        self._broker, self._reader = broker, reader
+        self._broker = broker
+        self._reader = reader
         self.follower = Follower(broker.store, broker.deleted.covers)
         self._joining = self._new_joining()
         self.slave = self._new_slave()
         self._source = TableSource(broker.config, broker.store_service, self._joining, self.slave)
         deletions = broker.deletion_copy()
         self.topics = TopicCopy(broker.store, broker.topics, broker.deleted, deletions.forget, self._source, broker.failover)
-        progress = broker.offsets, broker.delay, broker.deleted, broker.metadata
-        self._progress = ProgressCopy(broker.store_service, *progress, self._source, self.follower, elects=broker.config.elects)
-        parts = broker.tables, broker.metadata, reader, self.slave, self._source, self.topics, self._progress
-        self.tables = TableFollower(*parts, self._applicable_end, self._entry_count, self._table_copied)
+        self._progress = ProgressCopy(
+            service=broker.store_service,
+            table=broker.offsets,
+            delayed=broker.delay,
+            deleted=broker.deleted,
+            metadata=broker.metadata,
+            source=self._source,
+            follower=self.follower,
+            elects=broker.config.elects,
+        )
+        self.tables = TableFollower(
+            broker.tables,
+            broker.metadata,
+            reader,
+            self.slave,
+            self._source,
+            self.topics,
+            self._progress,
+            self._applicable_end,
+            self._entry_count,
+            self._table_copied,
+        )
         deletions.on_deleted = self.tables.deleted
         self._hung_up = Signal()
         self._noting = trio.Lock()
@@ -71,8 +90,16 @@ class SlaveRole:
 
     def _new_slave(self) -> Slave:
         broker = self._broker
-        callbacks = self._find, self._link_changed, self._master_is_full, self._has_readers
-        return Slave(broker.host, broker.config, broker.store_service, self.follower, *callbacks)
+        return Slave(
+            broker.host,
+            broker.config,
+            broker.store_service,
+            self.follower,
+            self._find,
+            self._link_changed,
+            self._master_is_full,
+            self._has_readers,
+        )
 
     def _has_readers(self) -> bool:
         return len(self._broker.holds.holds) > 0
@@ -116,7 +143,8 @@ class SlaveRole:
         with suppress(DiskFull):
             await self.slave.prove()  # the end of the round may have cancelled this, and the next role does not know of it
         broker.offsets.log_end = self._progress.log_end()
-        truncation, damage = broker.rounds.truncation, self.follower.damage
+        truncation = broker.rounds.truncation
+        damage = self.follower.damage
         if usable or (truncation and truncation.removes_undispatched(broker.store.confirm)):
             return
         if damage is None or isinstance(damage, Unreadable):
@@ -146,7 +174,8 @@ class SlaveRole:
 
     def _connect_client(self, nursery: trio.Nursery) -> None:
         limits = Limits(frame_bytes_max=TABLE_BYTES_MAX, header_bytes_max=ANSWER_HEADER_BYTES_MAX)
-        host, credentials = self._broker.host, self._broker.config.inner_credentials
+        host = self._broker.host
+        credentials = self._broker.config.inner_credentials
         self._joining.client = RemotingClient(
             host, nursery, on_request=self._on_request, on_closed=lambda _: self._hung_up.set(), limits=limits, credentials=credentials
         )
@@ -183,7 +212,9 @@ class SlaveRole:
 
     async def _regain_tail(self, end: int) -> None:
         """Wait until the log has its lost tail again. If a master's log ends earlier, the rest of that tail was never committed."""
-        service, store, lost = self._broker.store_service, self._broker.store, self._broker.lost_tail
+        service = self._broker.store_service
+        store = self._broker.store
+        lost = self._broker.lost_tail
         with service.written.watching(lambda _: self._advanced.set()):
             while store.max_phy < end or (lost.damaged_at is not None and store.confirm <= lost.damaged_at):
                 await self._advanced.wait()
@@ -220,7 +251,8 @@ class SlaveRole:
         async with self._noting:
             news = not self._broker.metadata.is_saved(divergences.PATH)
             if self._broker.identity.log_id != self._joining.log_id:
-                self._broker.identity.log_id, news = self._joining.log_id, True
+                self._broker.identity.log_id = self._joining.log_id
+                news = True
             await self._broker.note_role(demoted=self._joining.rules.was_master, changed=news)
 
     def _on_request(self, conn: Connection, command: Command) -> Answer:

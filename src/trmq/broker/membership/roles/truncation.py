@@ -144,7 +144,8 @@ async def _drop_log(broker: Truncating, cut: NewCopyNeeded) -> None:
 async def _truncate(broker: Truncating, at: int) -> None:
     await end_tables(broker, at)
     await broker.store_service.truncate(at)
-    broker.phy_at_start, broker.lost_tail.damaged_at = min(broker.phy_at_start, at), None
+    broker.phy_at_start = min(broker.phy_at_start, at)
+    broker.lost_tail.damaged_at = None
 
 
 async def end_tables(broker: Truncating, at: int) -> None:

@@ -53,12 +53,15 @@ class Guard:
     def __init__(self, host: Host, config: BrokerConfig, users: UserTable) -> None:
         self._users = users
         self._authenticator = Authenticator(host, needs_stamp=config.signature_nonce_required)
-        self.authenticates, self.authorizes = config.authentication_enabled, config.authorization_enabled
-        self.unsigned_codes, self.open_codes = parse_codes(config.authentication_whitelist), parse_codes(config.authorization_whitelist)
+        self.authenticates = config.authentication_enabled
+        self.authorizes = config.authorization_enabled
+        self.unsigned_codes = parse_codes(config.authentication_whitelist)
+        self.open_codes = parse_codes(config.authorization_whitelist)
         self.sessions: dict[Connection, Session] = {}
         self.client_ids = ClientIds()
         self.marks_requests = config.bind_replies_to_user
-        self._refused, self._untold = Counter[str](), Counter[str]()
+        self._refused = Counter[str]()
+        self._untold = Counter[str]()
         self._quiet_until: dict[str, float] = {}
         self.of_groups = GroupRefusals()
         users.on_loss = self._disconnect
@@ -154,7 +157,8 @@ class Guard:
         """Reserve the id for the heartbeat's user. False if it is another user's. `holder` is the connection that gets its replies."""
         if (caller := self.caller(heartbeat)) is None:
             return True
-        user, now = caller.user.name, trio.current_time()
+        user = caller.user.name
+        now = trio.current_time()
         if holder is not None and holder in self.sessions:
             granted = user in self.sessions[holder].subscribers
         else:

@@ -21,7 +21,8 @@ from trmq.wire.bodies.access import ACTIONS, KINDS, PolicyEntryInfo
 from trmq.wire.codes import ResponseCode
 from trmq.wire.names import SYSTEM_TOPIC_PREFIX, check_group
 
-RESOURCE_CHARS_MAX, SOURCE_IPS_MAX = 300, 100
+RESOURCE_CHARS_MAX = 300
+SOURCE_IPS_MAX = 100
 DETOUR_TOPICS = frozenset({SCHEDULE_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, CHECK_MAX_TOPIC})
 REGION_TRACE_PREFIX = f"{SYSTEM_TOPIC_PREFIX}TRACE_DATA_"
 NEVER_ASKED = {"Namespace:": "Topic:NAMESPACE%* and Group:NAMESPACE%*", f"Topic:{RETRY_PREFIX}": "Group:NAME, which owns its retry topic"}
@@ -105,7 +106,8 @@ class Policy:
 
 def may_have_lost(old: Iterable[Entry], new: Iterable[Entry]) -> bool:
     """False if `new` surely allows all that `old` did."""
-    before, after = set(old), set(new)
+    before = set(old)
+    after = set(new)
     return any(entry.allows for entry in before - after) or any(not entry.allows for entry in after - before)
 
 

@@ -35,8 +35,12 @@ if TYPE_CHECKING:
 PATH = "trmq/users.json"
 COPIED_BELOW = "copiedBelow"
 """In the answer to TRMQ_GET_USERS: the table has each change below this log offset."""
-USERS_MAX, USER_BYTES_MAX, TABLE_BYTES_MAX = 10_000, 64 << 10, 8 << 20
-"""A user is one change in the log, and the table is one answer."""
+
+# A user is one change in the log, and the table is one answer.
+USERS_MAX = 10_000
+USER_BYTES_MAX = 64 << 10
+TABLE_BYTES_MAX = 8 << 20
+
 TOO_LARGE = f"the policies of one user may take {USER_BYTES_MAX} bytes: use prefixes, such as Topic:shop-*"
 
 
@@ -128,7 +132,8 @@ class SendRateEntry(Entry, tag="sendRate", frozen=True):
 class UserTable(Table):
     """`changed` is called after each change, so that the table is written."""
 
-    path, kinds = PATH, (UserEntry, SendRateEntry)
+    path = PATH
+    kinds = (UserEntry, SendRateEntry)
     decides_access = True
 
     def __init__(self, config: BrokerConfig, changed: Callable[[], None]) -> None:
@@ -174,7 +179,8 @@ class UserTable(Table):
         """Seal and keep a new or changed user. Raises `RemoteProtocolError` if it would grow beyond a limit."""
         assert self._seal is not None
         sealed = user.with_passwords(self._seal, passwords)
-        size, before = len(msgspec.json.encode(sealed)), self._sizes.get(user.name, 0)
+        size = len(msgspec.json.encode(sealed))
+        before = self._sizes.get(user.name, 0)
         grows = size > before + 2  # `false` is longer than `true`
         if grows and size > USER_BYTES_MAX:
             raise invalid(TOO_LARGE)
@@ -213,11 +219,13 @@ class UserTable(Table):
         if user is None:
             del self.table[name]
         else:
-            self.table[name], self._sizes[name] = user, len(msgspec.json.encode(user))
+            self._sizes[name] = len(msgspec.json.encode(user))
+            self.table[name] = user
             self._bytes += self._sizes[name]
 
     def replace(self, text: bytes) -> Steps[None]:
-        found, pace = (yield from decode_table(text, Users)), Pace()
+        found = yield from decode_table(text, Users)
+        pace = Pace()
         rates = found.send_rates or {}
         for name in {**self.table, **self.send_rates, **found.users}:
             self.put(name, found.users.get(name))

@@ -46,7 +46,9 @@ class DeletionCopy:
 
         The consumer offsets leave the disk first, as on the master. Otherwise, after a kill and a promotion, they would skip messages of a
         re-created topic."""
-        table, store, low = self._deleted.table, self._store, self._store.min_phy
+        table = self._deleted.table
+        store = self._store
+        low = self._store.min_phy
         late = {name: end for name, end in deleted.items() if end > low and end > table.get(name, 0)}
         if late:
             self._offsets.unwritten.update(late)
@@ -65,8 +67,10 @@ class DeletionCopy:
 
     async def _remove_former(self) -> None:
         """Remove the queues of noted deletions. The follower builds none of them any more."""
-        table, store = self._deleted.table, self._store
-        former, self._former = self._former, set()
+        table = self._deleted.table
+        store = self._store
+        former = self._former
+        self._former = set()
         try:
             await remove_deleted_queues(store, {name: table[name] for name in former & table.keys()})
         except BaseException:

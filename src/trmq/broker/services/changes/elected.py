@@ -124,7 +124,8 @@ class ElectedChanges(MasterChanges):
         """Commit the deletion, and then run the block. The log pauses meanwhile, so that all brokers delete the same messages.
 
         The caller holds `DeletedTopics.turn`. With `end`, the deletion is written in the caller's step, or not at all."""
-        store, resumed = self._store, trio.Event()
+        store = self._store
+        resumed = trio.Event()
         try:
             try:
                 self._unapplied_from = await self._append_deletion(topic) if end is None else self._append_deletion_now(topic, end)
@@ -200,7 +201,8 @@ class ElectedChanges(MasterChanges):
 
     def _has_all(self, from_last_file: bool) -> bool:
         """Whether the part of the log that an empty slave will copy has all entries."""
-        (start, end), log = self._restated, self._store.log
+        start, end = self._restated
+        log = self._store.log
         return end >= log.max_phy - log.max_phy % log.segment_size if from_last_file else start >= log.min_phy
 
     async def _restate(self, from_last_file: bool) -> None:

@@ -64,7 +64,8 @@ class ManualChanges(MasterChanges):
 
     async def at_slaves(self, path: str, within_s: float) -> Copies:
         confirmed = await self.notices.confirmations(path, within_s)
-        replication, policy = self._replication, self._replication.policy
+        replication = self._replication
+        policy = self._replication.policy
         slaves = max(len(replication.joined), len(policy.registered), policy.sync)
         unasked = sum(slave.broker_id is None for slave in replication.slaves())
         return Copies(

@@ -39,7 +39,8 @@ class SlaveNotices:
         """Send the notices that need no answer. Never returns."""
         while True:
             await self._due.wait()
-            changed, self._changed = self._changed, {}
+            changed = self._changed
+            self._changed = {}
             for path in changed:
                 notice = await self._notice(path)
                 for conn in self._replication.members:

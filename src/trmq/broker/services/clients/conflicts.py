@@ -11,8 +11,9 @@ from trmq.wire.headers.pull import different_subscriptions
 
 logger = logging.getLogger("trmq.broker")
 
-NAMED_MAX, REFUSED_MAX = 10, 1_000
-"""The groups that the runtime info names, and the refused clients that are remembered so that each is logged once."""
+# The groups that the runtime info names, and the refused clients that are remembered so that each is logged once.
+NAMED_MAX = 10
+REFUSED_MAX = 1_000
 
 
 class Conflicts:

@@ -39,7 +39,8 @@ class Holders:
 
     def inherit(self, now: float, in_journal: Container[tuple[str, int]]) -> None:
         """A new master has heard from no endpoint yet. For one lifetime, all holders in its journal count as alive."""
-        self._inherited, self._inherited_until = in_journal, now + ALIVE_MS / 1000
+        self._inherited = in_journal
+        self._inherited_until = now + ALIVE_MS / 1000
 
     def may_hold(self, group: str, holder: int, now: float) -> bool:
         key = group, holder
@@ -51,7 +52,8 @@ class Holders:
 
     def lent(self, group: str, holder: int, now: float) -> None:
         """A pop has made leases for it."""
-        table, key = self._lent_at, (group, holder)
+        table = self._lent_at
+        key = (group, holder)
         if key in table:
             table.move_to_end(key)
         else:
@@ -60,7 +62,8 @@ class Holders:
 
     def heard(self, group: str, holder: int, now: float, alive_ms: int) -> None:
         """Another endpoint may have heard from it later than this one."""
-        table, key = self._alive_until, (group, holder)
+        table = self._alive_until
+        key = (group, holder)
         _forget_old(table, now)
         table[key] = max(table.pop(key, -math.inf), now + alive_ms / 1000)
 

@@ -132,7 +132,8 @@ class SuspendedPulls(Generic[C]):
         self._size -= 1
         self._weight -= hold.weight
         key = PARKED if hold.parked else hold.key
-        of_queue, of_conn = self._by_queue[key], self._by_conn[hold.conn]
+        of_queue = self._by_queue[key]
+        of_conn = self._by_conn[hold.conn]
         del of_queue[hold], of_conn[hold]
         if not of_queue:
             del self._by_queue[key]
@@ -189,7 +190,9 @@ class SuspendedPulls(Generic[C]):
 
     def take_arrived(self) -> list[Hold[C]]:
         """The holds of the queues marked since the last call. They stay held; `forget` the ones that get an answer."""
-        marked, self.arrived, self.marked_holds = self.arrived, {}, 0
+        marked = self.arrived
+        self.arrived = {}
+        self.marked_holds = 0
         return [hold for key in marked for hold in self._by_queue.get(key, ())]
 
     def take_expired(self, now: float, count_max: int = 1 << 62) -> list[Hold[C]]:
@@ -243,9 +246,12 @@ class SuspendedPulls(Generic[C]):
         return min(ordinary, self.in_kernel.next_deadline) if self.in_kernel is not None else ordinary
 
 
-AT_ONCE_MAX, AT_ONCE_WRITES, AT_ONCE_S = 16, 16, 0.001
-"""The most held pulls that a commit serves itself, on how many connections, and for how long. The driver serves others, so the producer's
-answer is hardly delayed."""
+# The most held pulls that a commit serves itself, on how many connections, and for how long. The driver serves others, so the producer's
+# answer is hardly delayed.
+AT_ONCE_MAX = 16
+AT_ONCE_WRITES = 16
+AT_ONCE_S = 0.001
+
 HOLDS_A_STEP = 50
 """The number of held pulls that the driver checks in one step. A queue may have 100,000."""
 STEP_S = 0.005
@@ -337,8 +343,10 @@ class HoldDriver(Generic[C]):
     def _serve(self, arrived: list[Hold[C]]) -> int:
         """Retry holds up to `AT_ONCE_WRITES` and `AT_ONCE_S`. Returns how many were retried."""
         answered: dict[C, None] = {}
-        now, forget = self._now, self.holds.forget
-        done, until = 0, now() + AT_ONCE_S
+        now = self._now
+        forget = self.holds.forget
+        done = 0
+        until = now() + AT_ONCE_S
         for hold in arrived:
             done += 1
             if hold.alive and hold.request.look(hold):
@@ -352,7 +360,8 @@ class HoldDriver(Generic[C]):
 
     def _serve_due(self) -> None:
         """Retry or end due holds for one step. The connection that is served last goes to the end of the line."""
-        holds, now = self.holds, self._now()
+        holds = self.holds
+        now = self._now()
         answered: dict[C, None] = {}
         done = 0
         while holds.due:
@@ -380,7 +389,9 @@ class HoldDriver(Generic[C]):
             await trio.lowlevel.checkpoint()
 
     async def run(self) -> None:
-        holds, self._now = self.holds, trio.lowlevel.current_clock().current_time  # faster than `trio.current_time`
+        # faster than `trio.current_time`
+        holds = self.holds
+        self._now = trio.lowlevel.current_clock().current_time
         arrived: deque[Hold[C]] = deque()
         while True:
             self._armed = min(holds.next_deadline, self._alarms[0][0]) if self._alarms else holds.next_deadline

@@ -93,7 +93,8 @@ class ClientHousekeeping:
 
     def _largest_histories(self) -> list[Connection]:
         """The connections to close, largest history first, so that the rest fit `HISTORIES_MAX`."""
-        over, found = sum(one.size for one in self.histories.values()) - HISTORIES_MAX, []
+        over = sum(one.size for one in self.histories.values()) - HISTORIES_MAX
+        found = []
         rest = sorted(self.histories, key=lambda conn: self.histories[conn].size) if over > 0 else []
         while over > 0:
             found.append(rest.pop())

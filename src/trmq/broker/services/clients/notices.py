@@ -59,7 +59,8 @@ class RebalanceNotifier:
         """Never returns."""
         while True:
             await self._work.wait()
-            groups, self._changed = self._changed, {}
+            groups = self._changed
+            self._changed = {}
             told = 0
             self._log(list(groups))
             pace = Pace()

@@ -82,7 +82,8 @@ class Track(Struct, gc=False):
 
 class OffsetWatch:
     def __init__(self, offsets: OffsetTable, clients: Clients[Any]) -> None:
-        self._offsets, self._clients = offsets, clients
+        self._offsets = offsets
+        self._clients = clients
         self._tracks: dict[str, Track] = {}
         self._keys_of: dict[str, set[str]] = {}
         """Those of the tracks, by group."""
@@ -91,7 +92,9 @@ class OffsetWatch:
 
     def begin_again(self) -> None:
         """For a new role. The log may have been truncated, and consumers need time to find their broker."""
-        self._tracks, self._keys_of, self._times = {}, {}, []
+        self._tracks = {}
+        self._keys_of = {}
+        self._times = []
 
     def track(self, key: str, now: float) -> Track:
         """`key` is `topic@group`."""
@@ -106,12 +109,15 @@ class OffsetWatch:
 
     def per_s(self, key: str, now: float, *, is_popped: bool) -> float:
         """The messages that the group passes in a second. A popped message in a retry holds the committed offset back."""
-        first, last = self.track(key, now).totals[0], self._totals(key, now)
+        first = self.track(key, now).totals[0]
+        last = self._totals(key, now)
         passed = last.fetched - first.fetched if is_popped else last.committed - first.committed
         return max(0, passed) / max(1.0, now - first.at)
 
     def sample(self, now: float) -> Steps[None]:
-        table, began, pace = self._offsets.table, self._offsets.began, Pace()
+        table = self._offsets.table
+        began = self._offsets.began
+        pace = Pace()
         seen = set[str]()
         for keys in self._to_visit():
             for key in keys:
@@ -127,7 +133,8 @@ class OffsetWatch:
 
     def _to_visit(self) -> Iterator[list[str]]:
         offsets = self._offsets
-        touched, offsets.touched = offsets.touched, set()
+        touched = offsets.touched
+        offsets.touched = set()
         if not self._times or len(self._tracks) <= FEW_TRACKS:
             yield from (list(offsets.table), list(offsets.began), list(self._tracks))
         else:
@@ -143,7 +150,8 @@ class OffsetWatch:
 
     def _rests(self, key: str) -> bool:
         """Whether the group is offline, and another sample would equal its last."""
-        track, pulled = self._tracks.get(key), self._offsets.pulled.get(key)
+        track = self._tracks.get(key)
+        pulled = self._offsets.pulled.get(key)
         if track is None or self._offsets.table.get(key, {}) != track.offsets or key.rpartition("@")[2] in self._clients.consumers:
             return False
         last = track.totals[-1]

@@ -37,8 +37,10 @@ NAMED_MAX = 5
 """The most topics that one log line names."""
 NANOSECONDS = 10**15
 """A larger timestamp is in nanoseconds. In milliseconds it would be 30,000 years from now."""
-MILLISECONDS, SECONDS = 10**11, 10**9
-"""The same for these units. A version below both is no time: in seconds it would be before 2001."""
+
+# The same for these units. A version below both is no time: in seconds it would be before 2001.
+MILLISECONDS = 10**11
+SECONDS = 10**9
 
 GROUPS_MAX = 5_000
 """Groups of one connection."""
@@ -46,13 +48,18 @@ MEMBERS_MAX = 300_000
 """Members of all groups together; each takes half a KiB."""
 CHARS_A_MEMBER = 256
 """A member counts as one more member for each 256 characters of its client id and group name."""
-WEIGHT_MAX, GROUP_WEIGHT_MAX = 1_000_000, 60_000
-"""The largest `weight` of the subscriptions of all groups, and of one group."""
+
+# The largest `weight` of the subscriptions of all groups, and of one group.
+WEIGHT_MAX = 1_000_000
+GROUP_WEIGHT_MAX = 60_000
+
 GROUP_TOPICS_MAX = 5_000
 """The most topics of one group. Registering them takes one step of about 10 ms."""
 NO_ROOM = "there is no room for so many topics and tags"
-ASKED_BYTES_MAX, REQUEST_OVERHEAD_BYTES = 64 << 20, 2048
-"""The memory limit for all unanswered requests to clients, and the overhead of one request."""
+
+# The memory limit for all unanswered requests to clients, and the overhead of one request.
+ASKED_BYTES_MAX = 64 << 20
+REQUEST_OVERHEAD_BYTES = 2048
 
 C = TypeVar("C")
 
@@ -112,7 +119,9 @@ class ConsumerGroup(Generic[C]):
         if before is None or before.client_id != member.client_id:
             self._listed = None
         if before is not None:  # later heartbeats may omit the subscriptions
-            member.since_ms, member.wishes, member.holder = before.since_ms, before.wishes, before.holder
+            member.since_ms = before.since_ms
+            member.wishes = before.wishes
+            member.holder = before.holder
             member.first_heard = before.first_heard
             self._broadcasters -= before.broadcasts
         self._broadcasters += member.broadcasts
@@ -159,7 +168,8 @@ class ConsumerGroup(Generic[C]):
     def note_wishes(self, member: ClientMembership[C], wishes: Wishes) -> None:
         if wishes != self._wishes:
             self._wishes = wishes
-        has_changed, member.wishes = member.wishes.digest != wishes.digest, self._wishes
+        has_changed = member.wishes.digest != wishes.digest
+        member.wishes = self._wishes
         if has_changed and self.conflicts and all(one.wishes.digest == wishes.digest for one in self.members.values()):
             self.conflicts = ""  # running members change their subscriptions one after the other, and this was the last
 
@@ -184,12 +194,16 @@ class ConsumerGroup(Generic[C]):
             for topic in wanted.keys() | known.keys()
             if topic not in wanted or topic not in known or not wanted[topic].selects_like(known[topic])
         )
-        return ", ".join(topic[:TOPIC_LENGTH_MAX] for topic in topics[:NAMED_MAX]) + ", ..." * (len(topics) > NAMED_MAX)
+        named = [topic[:TOPIC_LENGTH_MAX] for topic in topics[:NAMED_MAX]]
+        if len(topics) > NAMED_MAX:
+            named.append("...")
+        return ", ".join(named)
 
 
 def weight(data: ConsumerData) -> int:
     """The memory that a consumer's subscriptions need, in units of 100 to 200 bytes."""
-    texts, count = [data.consume_type, data.message_model, data.consume_from_where], 0
+    texts = [data.consume_type, data.message_model, data.consume_from_where]
+    count = 0
     for one in data.subscription_data_set:
         texts += one.topic, one.sub_string, one.expression_type or "", one.filter_class_source or "", *one.tags_set
         count += 4 + len(one.tags_set) + len(one.code_set)
@@ -299,11 +313,13 @@ class Clients(Generic[C]):
             group = ConsumerGroup(data.group_name, data.consume_type, data.message_model, data.consume_from_where)
             self.consumers[data.group_name] = group
             self.changes += 1
-        self.changes += group.message_model != data.message_model
+        if group.message_model != data.message_model:
+            self.changes += 1
         group.consume_type = data.consume_type
         group.message_model = data.message_model
         group.consume_from_where = data.consume_from_where
-        member.since_ms, member.broadcasts = since_ms(data), group.broadcasting
+        member.since_ms = since_ms(data)
+        member.broadcasts = group.broadcasting
         changed = group.add(member)
         self.weight += after - before
         group.weight = after
@@ -311,7 +327,8 @@ class Clients(Generic[C]):
             group.note_wishes(member, wishes_of(data.subscription_data_set))
             former = dict(group.subscriptions)
             changed |= group.subscribe((from_heartbeat(one) for one in data.subscription_data_set), member.conn)
-            self.changes += group.subscriptions != former
+            if group.subscriptions != former:
+                self.changes += 1
         return changed
 
     def unregister_producer(self, group: str, conn: C) -> None:

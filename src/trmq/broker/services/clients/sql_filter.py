@@ -43,7 +43,8 @@ def _compile(expression: str) -> Filter:
         selector = read_selector(expression)
     except BadSelector as error:
         raise RemoteProtocolError(f"the SQL92 filter is refused {error}", ResponseCode.SUBSCRIPTION_PARSE_FAILED) from None
-    value, names = selector.value, selector.names
+    value = selector.value
+    names = selector.names
     marks = {name: f"\x02{name}\x01".encode() for name in names}
     program = cache(lambda: kernel.native.Program(selector.steps))
 
@@ -60,7 +61,10 @@ def _compile(expression: str) -> Filter:
         left = in_python([record for record, verdict in zip(records, verdicts, strict=True) if verdict is None])
         return (next(left) if verdict is None else verdict for verdict in verdicts)
 
-    return Filter(accepts=accepts, cost=RECORD_COST + selector.cost + len(names) * 2 * (len(names) > SEARCHED_NAMES_MAX), program=program)
+    cost = RECORD_COST + selector.cost
+    if len(names) > SEARCHED_NAMES_MAX:
+        cost += 2 * len(names)
+    return Filter(accepts=accepts, cost=cost, program=program)
 
 
 def _searched(texts: list[bytes], marks: dict[str, bytes]) -> list[dict[str, str]]:

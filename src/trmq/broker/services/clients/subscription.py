@@ -25,8 +25,10 @@ REMEMBERED_CHARS_MAX = 200
 """Expressions up to this length are cached, because each pull repeats them."""
 TAG_CHARS_MAX = 32_767
 """The limit for all properties of a message, and so for its tag."""
-HASHED_A_STEP, TAG_COST = 32_768, 16
-"""The number of characters that one step hashes, and the overhead of one tag in characters."""
+
+# The number of characters that one step hashes, and the overhead of one tag in characters.
+HASHED_A_STEP = 32_768
+TAG_COST = 16
 
 
 @attrs.frozen

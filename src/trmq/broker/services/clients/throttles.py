@@ -47,7 +47,9 @@ class Throttle:
     """Of one group. A handler asks for its `allowance`. With none, it holds the request and calls `line_up`."""
 
     def __init__(self, driver: HoldDriver[Connection], now_ms: Callable[[], int], places: Iterator[int]) -> None:
-        self._driver, self._now_ms, self._places = driver, now_ms, places
+        self._driver = driver
+        self._now_ms = now_ms
+        self._places = places
         self.limit = NO_LIMIT
         self.waits = 0
         """The requests that had to wait for a turn, or for the end of a pause."""
@@ -119,7 +121,8 @@ class Throttle:
             self.line_up(hold)
 
     def _keep_place(self, hold: Hold[Connection]) -> None:
-        reader, now = (hold.conn.peer, hold.key), trio.current_time()
+        reader = (hold.conn.peer, hold.key)
+        now = trio.current_time()
         while self._kept and next(iter(self._kept.values())).until < now:
             self._kept.popitem(last=False)
         if hold.place and reader not in self._kept:
@@ -158,7 +161,9 @@ class Throttles:
     """`table` has the groups with a rate or a pause. Without one, it is empty, and nothing here runs for a message."""
 
     def __init__(self, groups: GroupTable, driver: HoldDriver[Connection], now_ms: Callable[[], int]) -> None:
-        self._groups, self._driver, self._now_ms = groups, driver, now_ms
+        self._groups = groups
+        self._driver = driver
+        self._now_ms = now_ms
         self.table: dict[str, Throttle] = {}
         self._changed_ms: dict[str, int] = {}
         self._places = count(1)
@@ -182,7 +187,8 @@ class Throttles:
 
     def _follow(self, group: str) -> None:
         """The group's attributes may have changed."""
-        config, throttle = self._groups.get(group), self.table.get(group)
+        config = self._groups.get(group)
+        throttle = self.table.get(group)
         limit = NO_LIMIT if config is None else GroupLimit.of(config.attributes)
         if throttle is None and limit.at(self._now_ms()) != NO_LIMIT:
             throttle = self.table[group] = Throttle(self._driver, self._now_ms, self._places)

@@ -40,7 +40,8 @@ async def refuse_old_rights(client: RemotingClient, config: BrokerConfig, last_s
 
 async def _ask_name_servers(client: RemotingClient, config: BrokerConfig, code: int, **more: str) -> list[str]:
     """The values in the answers."""
-    fields, values = {"namespace": NAMESPACE, "key": config.broker_name, **more}, []
+    fields = {"namespace": NAMESPACE, "key": config.broker_name, **more}
+    values = []
 
     async def ask(name_server: str) -> None:
         with suppress(TrmqError, OSError):

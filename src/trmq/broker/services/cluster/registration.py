@@ -42,8 +42,10 @@ from trmq.wire.headers.route import DeleteTopicFromNamesrv, RegisterBroker, Regi
 
 logger = logging.getLogger("trmq.broker")
 
-PERIOD_MIN_S, PERIOD_MAX_S = 10.0, 60.0
-RETRY_MIN_S, RETRY_MAX_S = 0.25, 5.0
+PERIOD_MIN_S = 10.0
+PERIOD_MAX_S = 60.0
+RETRY_MIN_S = 0.25
+RETRY_MAX_S = 5.0
 UNREGISTER_S = 3.0
 TELL_S = 3.0
 LATE_S = 1.0
@@ -160,7 +162,8 @@ class Link:
             if not self.registered:
                 logger.info("registered at name server %s", self.address)
             self.registered = True
-        self.waits_since, self.accepted_at = math.inf, trio.current_time()
+        self.waits_since = math.inf
+        self.accepted_at = trio.current_time()
         self.last_error = None
         return True
 
@@ -203,7 +206,8 @@ class Link:
             owner.topics.set_order(decode_body(answer.body, KVTable).table)
 
     def _note_generation(self, generation: int) -> None:
-        before, self.generation = self.generation, generation
+        before = self.generation
+        self.generation = generation
         if generation == before:
             return
         if generation < before:  # the name server may have ignored this broker's topics so far
@@ -235,7 +239,8 @@ class Link:
 def parts(wrapper: TopicConfigSerializeWrapper, *, known: bool) -> Iterator[TopicConfigSerializeWrapper]:
     """Split a large registration. A name server reads the topics only if their version differs from the previous one. Only the last part
     has the real version, so all parts are read again after a loss. `known`: the name server already has this version."""
-    table, version = wrapper.topic_config_table, wrapper.data_version
+    table = wrapper.topic_config_table
+    version = wrapper.data_version
     names = list(table)
     for first in range(0, len(names) - TOPICS_A_PART, TOPICS_A_PART):
         some = {name: table[name] for name in names[first : first + TOPICS_A_PART]}
@@ -304,8 +309,11 @@ class Registration:
     def begin_round(self, config: BrokerConfig) -> None:
         """The next `run` registers everything again, with the role and id of `config`."""
         if config.is_slave != self.config.is_slave:
-            self.master, self.answered = None, trio.Event()
-        self.config, self.replaced, self._registering = config, False, trio.CancelScope()
+            self.master = None
+            self.answered = trio.Event()
+        self.config = config
+        self.replaced = False
+        self._registering = trio.CancelScope()
         self.expiry_ms = None
         self.has_unfinished = None
         self.missed_master = ""

@@ -65,7 +65,8 @@ class Routes:
     def __init__(self) -> None:
         self._kept: dict[str, _Kept] = {}
         self.has_standbys = False
-        self._preferred, self._preferred_until = "", -math.inf
+        self._preferred = ""
+        self._preferred_until = -math.inf
         self.unchecked: set[str] = set()
         """The static topics whose mapping a new master has not compared with their route yet; see `moved_queues`."""
         self.sends_wait_until = float("-inf")
@@ -106,7 +107,8 @@ class Routes:
                 if answer.code == ResponseCode.SUCCESS:
                     found.append(Queues(topic, decode_body(answer.body, TopicRouteData)))
                     if name_server != first:
-                        self._preferred, self._preferred_until = name_server, trio.current_time() + GOOD_FOR_S
+                        self._preferred = name_server
+                        self._preferred_until = trio.current_time() + GOOD_FOR_S
                     nursery.cancel_scope.cancel()
             ended.set()
 

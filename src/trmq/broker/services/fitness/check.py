@@ -32,8 +32,11 @@ PROBING_S = 3.0
 """After a call of `probe`, a slow disk is probed again and again for this long."""
 TICK_S = 0.1
 LATE_MIN_S = min(LIMITS_S.values())
-QUICK_S, SILENT_S = 1.0, 3.0
-"""A name server is proven by answers within the first time, and missing after the second. The gap keeps slow ones from moving the role."""
+
+# A name server is proven by answers within the first time, and missing after the second. The gap keeps slow ones from moving the role.
+QUICK_S = 1.0
+SILENT_S = 3.0
+
 REFUSED_S = 40.0
 """One that answers is missing if it has taken no registration for this long. That covers a timeout and the next attempt."""
 
@@ -84,7 +87,9 @@ class FitnessCheck:
     # --- measures
 
     def measure(self) -> Measures:
-        broker, now, links = self._broker, trio.current_time(), self._broker.registration.links
+        broker = self._broker
+        now = trio.current_time()
+        links = self._broker.registration.links
         return replace(
             disk_measures(broker.host.disk_meter, self._loop_delay_s(now), sync_flush=broker.store.config.sync_flush),
             name_servers=len(links),

@@ -17,7 +17,8 @@ from .rule import HANGS_S, WINDOW_S, Measures, Timing
 LIMITS_S = {Work.WRITE: 0.09, Work.FLUSH: 0.18, Work.READ: 0.18, Work.SAVE: 0.9}
 BACKGROUND_FLUSH_S = 0.9
 """The limit under ASYNC_FLUSH, where no send waits for a flush."""
-BUSY_PIECES_PER_S, BUSY_FACTOR = 20, 5
+BUSY_PIECES_PER_S = 20
+BUSY_FACTOR = 5
 LOOP_DELAYS = 3
 """A call may wait for a processor this often."""
 ENDED_S = 0.75
@@ -27,10 +28,12 @@ REMEMBERED_S = 60.0
 
 
 def disk_measures(meter: DiskMeter, loop_delay_s: float, *, sync_flush: bool) -> Measures:
-    now, excused_s = meter.clock(), LOOP_DELAYS * loop_delay_s
+    now = meter.clock()
+    excused_s = LOOP_DELAYS * loop_delay_s
     is_busy = meter.bulk_since(now - WINDOW_S) >= BUSY_PIECES_PER_S * WINDOW_S
     limits_s = LIMITS_S if sync_flush else LIMITS_S | {Work.FLUSH: BACKGROUND_FLUSH_S}
-    timings, late = dict[Work, Timing](), list[TimedCall]()
+    timings = dict[Work, Timing]()
+    late = list[TimedCall]()
     for work, limit_s in limits_s.items():
         timings[work], calls = _timing(meter, work, limit_s * (BUSY_FACTOR if is_busy else 1) + excused_s, now)
         late += calls
@@ -50,7 +53,8 @@ def _timing(meter: DiskMeter, work: Work, limit_s: float, now: float) -> tuple[T
     def is_late(call: TimedCall) -> bool:
         return took_s(call) > limit_s and call.ended > now - REMEMBERED_S
 
-    running, noted = [call for call in meter.running() if call.work is work], meter.noted(work)
+    running = [call for call in meter.running() if call.work is work]
+    noted = meter.noted(work)
     recent = [call for call in noted + running if call.ended > now - WINDOW_S]
     late = list(filter(is_late, recent))
     row = [*filter(is_late, running), *takewhile(is_late, noted[::-1][: meter.in_a_row[work]])]
@@ -65,7 +69,8 @@ def _timing(meter: DiskMeter, work: Work, limit_s: float, now: float) -> tuple[T
 
 def covered_s(calls: Iterable[TimedCall], since: float, until: float) -> float:
     """For how much of this period at least one of the calls ran."""
-    total_s, reached = 0.0, since
+    total_s = 0.0
+    reached = since
     for began, ended in sorted((call.began, min(call.ended, until)) for call in calls):
         total_s += max(0.0, ended - max(began, reached))
         reached = max(reached, ended)

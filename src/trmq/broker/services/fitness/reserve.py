@@ -22,14 +22,16 @@ from trmq.runtime.durable_file import replace_file
 
 logger = logging.getLogger("trmq.broker")
 
-PATH, SPACE_BYTES = "trmq/reserve", 256 << 10
+PATH = "trmq/reserve"
+SPACE_BYTES = 256 << 10
 CHANGE_S = 10.0
 """A change of the role may use the descriptors for this long. Master and slaves connect after their rounds have begun."""
 
 
 class Reserve:
     def __init__(self, host: Host, rounds: Transitions) -> None:
-        self._host, self._rounds = host, rounds
+        self._host = host
+        self._rounds = rounds
         self._lent_until = -inf
 
     def lend_for_vote(self) -> None:

@@ -18,12 +18,16 @@ from trmq.common.disk_meter import Work
 
 WINDOW_S = 6.0
 """The measures cover this time."""
-ALWAYS_LATE_S, MOSTLY_LATE_S = 3.0, 4.0
-"""A disk is slow if all calls of one kind have been late for the first time, or if late calls fill the second time of the window."""
+
+# A disk is slow if all calls of one kind have been late for the first time, or if late calls fill the second time of the window.
+ALWAYS_LATE_S = 3.0
+MOSTLY_LATE_S = 4.0
+
 HANGS_S = 5.0
 CLEARLY = 3
 """A better disk does its slowest call this many times as fast as the slow disk does a usual one."""
-PAUSE_MIN_S, PAUSE_MAX_S = 15.0, 1800.0
+PAUSE_MIN_S = 15.0
+PAUSE_MAX_S = 1800.0
 OUTAGE_PAUSE_MAX_S = 120.0
 """During an outage, a useless move costs little."""
 
@@ -121,7 +125,8 @@ def _longest_late_s(measures: Measures) -> float:
 
 def gain(own: Measures, other: Measures) -> frozenset[Ailment]:
     """The ailments that a move to the other broker ends. Empty unless that one is clearly better."""
-    ended, theirs = cured(own, other), ailments(other)
+    ended = cured(own, other)
+    theirs = ailments(other)
     new = theirs - ailments(own)
     if theirs & CERTAIN and Ailment.HANGING_DISK not in ended:  # it would hand the role back at once
         return frozenset()

@@ -40,7 +40,8 @@ class Admission:
 
     def topic_for(self, header: SendMessage) -> TopicConfig:
         """The topic a message may be sent to, created if need be. Raises the refusal (16, 17, 29) otherwise."""
-        topic, old_routes = header.topic, self._topics.old_routes
+        topic = header.topic
+        old_routes = self._topics.old_routes
         if not self._config().broker_permission & WRITE and not old_routes.lead_to_broker(self._topics.get(topic)):
             remark = f"the broker[{self._config().broker_ip1}] sending message is forbidden: brokerPermission lacks write"
             raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)

@@ -34,7 +34,9 @@ class PlainTopics(dict[str, PlainTopic | None]):
     """Remembers the plain topics. Other names are not kept, because clients can invent them."""
 
     def __init__(self, topics: TopicTable, deleted: DeletedTopics, not_sendable: Container[str]) -> None:
-        self._topics, self._deleted, self._not_sendable = topics, deleted, not_sendable
+        self._topics = topics
+        self._deleted = deleted
+        self._not_sendable = not_sendable
 
     def __missing__(self, topic: str) -> PlainTopic | None:
         config = self._topics.table.get(topic)
@@ -44,7 +46,8 @@ class PlainTopics(dict[str, PlainTopic | None]):
             return None
         if topic[:1] == "%" or topic in self._topics.mappings or topic in self._not_sendable or is_compacted(config):
             return None
-        deleted_below, is_batch_topic = self._deleted.table.get(topic, 0), config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES
+        deleted_below = self._deleted.table.get(topic, 0)
+        is_batch_topic = config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES
         found = self[topic] = PlainTopic(config.write_queue_nums, config.read_queue_nums, deleted_below, is_batch_topic)
         return found
 
@@ -61,10 +64,16 @@ class KernelWriter:
         not_sendable: Container[str],
         stamp: Callable[[], Stamp],
     ) -> None:
-        self._store, self._stats, self._topics, self._deleted = store, stats, topics, deleted
-        self._new_stamp, self._stamp, self._config = stamp, stamp(), store.config
+        self._store = store
+        self._stats = stats
+        self._topics = topics
+        self._deleted = deleted
+        self._new_stamp = stamp
+        self._stamp = stamp()
+        self._config = store.config
         self._plain = PlainTopics(topics, deleted, not_sendable)
-        self._topics_version, self._deletions = topics.version, deleted.changes
+        self._topics_version = topics.version
+        self._deletions = deleted.changes
 
     def target(self) -> Target[Queue] | None:
         """It is valid until the next append or change of a table. None while the store takes no records: Python then words the reason."""
@@ -74,9 +83,11 @@ class KernelWriter:
         except (LogError, WouldBlock):
             return None
         if store.config is not self._config:
-            self._config, self._stamp = store.config, self._new_stamp()
+            self._config = store.config
+            self._stamp = self._new_stamp()
         if self._topics.version is not self._topics_version or self._deleted.changes != self._deletions:
-            self._topics_version, self._deletions = self._topics.version, self._deleted.changes
+            self._topics_version = self._topics.version
+            self._deletions = self._deleted.changes
             self._plain.clear()
         return self._stamp, store.log.next_phy, store.log.room, store_ms, self._plain, store.opened_queue
 

@@ -64,9 +64,20 @@ class PutRequest(msgspec.Struct, frozen=True):
     @classmethod
     def copy_of(cls, message: StoredMessage, topic: str, queue_id: int, properties: Mapping[str, str], **changes: int) -> PutRequest:
         """A stored message for another queue. It keeps its body, flags, born time and host, and retry count, unless `changes` name them."""
-        born = message.born_ms, encode_host(message.born_host)
         times = min(changes.pop("reconsume_times", message.reconsume_times), RECONSUME_TIMES_MAX)
-        kept = cls(topic, queue_id, message.body, properties, message.flag, message.sys_flag, *born, times, 0, True)
+        kept = cls(
+            topic,
+            queue_id,
+            message.body,
+            properties,
+            message.flag,
+            message.sys_flag,
+            message.born_ms,
+            born_host=encode_host(message.born_host),
+            reconsume_times=times,
+            prepared_offset=0,
+            again=True,
+        )
         return replace(kept, **changes) if changes else kept
 
     def via(self, topic: str, queue_id: int, properties: Mapping[str, str]) -> PutRequest:
@@ -147,7 +158,8 @@ class RealTopics:
 
     def deliver(self, message: StoredMessage, properties: Mapping[str, str], **changes: int) -> bool:
         """Append a copy (see `PutRequest.copy_of`). False if the message names no real queue, or if its topic was deleted since."""
-        topic, queue = message.properties.get(REAL_TOPIC), message.properties.get(REAL_QID, "")
+        topic = message.properties.get(REAL_TOPIC)
+        queue = message.properties.get(REAL_QID, "")
         if not topic or not queue.isascii() or not queue.isdigit() or topic == HALF_TOPIC or self.was_deleted(message):
             return False
         self._put(PutRequest.copy_of(message, topic, self.read_queue(topic, int(queue)), properties, **changes))

@@ -52,7 +52,9 @@ class Meter:
 
 class SendLimits:
     def __init__(self, topics: TopicTable, users: UserTable, guard: Guard) -> None:
-        self._topics, self._users, self._guard = topics, users, guard
+        self._topics = topics
+        self._users = users
+        self._guard = guard
         self._meters: dict[tuple[str, str], Meter] = {}  # by "topic" or "user", and name
         self._sweep_at = SWEEP_MIN
 
@@ -65,7 +67,8 @@ class SendLimits:
 
     def admit(self, command: Command, topic: str, *, is_batch: bool) -> None:
         """Count one message. Raises `RemoteProtocolError`, and then counts it for neither limit."""
-        meters, now = self._meters_of(command, topic), trio.current_time()
+        meters = self._meters_of(command, topic)
+        now = trio.current_time()
         for (kind, name), meter in meters.items():
             if not meter.is_open(now, is_batch=is_batch):
                 meter.refused += 1

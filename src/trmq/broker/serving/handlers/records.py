@@ -39,7 +39,8 @@ def permitted_record(
 
     If `group` pops the message from Apache's `%RETRY%GROUP_TOPIC`, it counts as one of TOPIC. A group gives back what it has received, so
     it also gets a message that was purged or has expired since."""
-    view, guard = broker.store.record(offset), broker.guard
+    view = broker.store.record(offset)
+    guard = broker.guard
     may_be_hidden = bool(broker.deleted.table) and not (group or also_hidden)
     if view is None or not (may_be_hidden or guard.limits(command)):
         return view

@@ -81,10 +81,13 @@ class NewMaster(LogHistory, Protocol):
 def note_new_master(broker: NewMaster) -> bool:
     """For a broker that becomes the master: at its start, by a promotion, or by an election. Returns whether it may lack messages or
     queues. The caller must then save the role, which saves the record too, before the broker serves."""
-    identity, failover, end = broker.identity, broker.failover, broker.store.max_phy
+    identity = broker.identity
+    failover = broker.failover
+    end = broker.store.max_phy
     _drop_expired(broker)
     if failover is None:
-        is_forced, is_new_store = False, broker.last_stop == "new" and not identity.succeeds_another_master
+        is_forced = False
+        is_new_store = broker.last_stop == "new" and not identity.succeeds_another_master
     else:
         is_forced = generation_of(failover.serving.epoch) > generation_of(failover.position()[0])
         is_new_store = not end and broker.last_stop in CLEAN and not is_forced
@@ -100,14 +103,16 @@ def note_new_master(broker: NewMaster) -> bool:
 
 
 def _succeeds_another_master(broker: NewMaster) -> bool:
-    identity, failover = broker.identity, broker.failover
+    identity = broker.identity
+    failover = broker.failover
     if failover is None:
         return identity.succeeds_another_master
     return not (identity.was_master and failover.serving.epoch == failover.position()[0] + 1)
 
 
 def _may_lack_messages(broker: NewMaster) -> bool:
-    identity, failover = broker.identity, broker.failover
+    identity = broker.identity
+    failover = broker.failover
     if failover is None:
         # Under SYNC_FLUSH, only a slave can have shown a record that was not flushed here.
         shows_only_flushed = broker.last_stop == "trmq" and broker.store.config.sync_flush and not broker.group_file.known.slaves
@@ -125,7 +130,8 @@ def _may_lack_messages(broker: NewMaster) -> bool:
 def note_lacking_messages(broker: LogHistory, slave_end: int | None = None) -> None:
     """The master of a manual group has learned that another broker has, or had, messages that this log lacks. `slave_end` is the
     end of a slave's log, if that has shown it."""
-    table, start = broker.divergences, broker.phy_at_start
+    table = broker.divergences
+    start = broker.phy_at_start
     is_older_tail = slave_end is not None and slave_end <= start
     is_explained = any(one.end >= start or is_older_tail for one in table.losses)
     if broker.failover is not None or broker.is_slave or is_explained:
@@ -169,7 +175,9 @@ def follow_divergences(broker: LogHistory, told: JoinResponse) -> None:
 
 async def adopt_earlier_releases_doubt(broker: LogHistory) -> None:
     """Such a release keeps a recent loss in the role's file, and finds a forced switch in the epochs."""
-    saved, store, table = broker.identity, broker.store, broker.divergences
+    saved = broker.identity
+    store = broker.store
+    table = broker.divergences
     switches = [] if broker.failover is None or table.latest_ms else broker.failover.epochs.forced_switches()
     if switches and store.min_phy <= (start := switches[-1]) < store.max_phy:
         table.add(Divergence(0, start, await must_read(store.disk, partial(store.stored_from_ms, start))))
@@ -187,6 +195,8 @@ def _recent_point(broker: LogHistory) -> int | None:
 
 
 def _note_in_role_file(broker: LogHistory) -> None:
-    saved, at = broker.identity, _recent_point(broker)
+    saved = broker.identity
+    at = _recent_point(broker)
     saved.parted_at = saved.whole_below = at or 0
-    saved.parted_ms, saved.began_empty = 0 if at is None else broker.divergences.latest_ms, False
+    saved.parted_ms = 0 if at is None else broker.divergences.latest_ms
+    saved.began_empty = False

@@ -86,7 +86,8 @@ def check_pull(broker: OffsetEvidence, conn: Connection, command: Command, heade
     is_tool = header.consumer_group == TOOLS_GROUP and header.last_read is None  # trmq's readers use that group too
     choice = Choice(is_tool or _is_chosen(broker, command), _choice_precedes_topic(broker, command, header))
     verdict = _check(broker, conn, header, header.queue_offset, choice=choice)
-    due, key = conn.states[ConnectionHistory].heartbeat_due, (header.consumer_group, header.topic)
+    due = conn.states[ConnectionHistory].heartbeat_due
+    key = (header.consumer_group, header.topic)
     if verdict is AWAIT_HEARTBEAT and key not in due:
         remember(due, key, trio.current_time() + HEARTBEAT_WAIT_S)
     return verdict
@@ -99,14 +100,15 @@ def checked_commit(broker: OffsetEvidence, conn: Connection, header: Request) ->
     verdict = _check(broker, conn, header, header.commit_offset, is_commit=True)
     if isinstance(verdict, Plain):
         return header.commit_offset
-    note_correction(broker, conn, header, "commit", header.commit_offset, verdict.offset)
+    note_correction(broker, conn, header, kind="commit", asked=header.commit_offset, given=verdict.offset)
     return verdict.offset
 
 
 def note_correction(broker: OffsetEvidence, conn: Connection, header: Request, kind: str, asked: int, given: int) -> None:
     """Count a "pull" or a "commit" that did not get its offset. A consumer repeats its commit every few seconds, which is logged once."""
     broker.stats.offset_corrections += 1
-    corrected, key = conn.states[ConnectionHistory].corrected, _correction(broker, header, kind)
+    corrected = conn.states[ConnectionHistory].corrected
+    key = _correction(broker, header, kind)
     if corrected.get(key) != asked:
         remember(corrected, key, asked)
         logger.warning(
@@ -152,8 +154,10 @@ def _facts(
     is_commit: bool = False,
     choice: Choice = NO_CHOICE,
 ) -> Facts:
-    group, history = header.consumer_group, conn.states[ConnectionHistory]
-    known, is_member = broker.clients.consumers.get(group), broker.clients.member(group, conn) is not None
+    group = header.consumer_group
+    history = conn.states[ConnectionHistory]
+    known = broker.clients.consumers.get(group)
+    is_member = broker.clients.member(group, conn) is not None
     pull = header if isinstance(header, PullMessage) else None
     own_place = pull is not None and bool(pull.own_place)
     # Only a push consumer leaves its subscription out of a pull.
@@ -186,7 +190,8 @@ def _facts(
 
 
 def _subscribed_ms(broker: OffsetEvidence, conn: Connection, header: Request, *, is_push: bool) -> int:
-    group, is_pull = header.consumer_group, isinstance(header, PullMessage)
+    group = header.consumer_group
+    is_pull = isinstance(header, PullMessage)
     if (group, header.topic) in conn.states[ConnectionHistory].heartbeat_due and (is_push or not is_pull):
         # It came with a doubtful pull. Its commits name no time, and a rebalance may have renewed the one in its heartbeat.
         return 1
@@ -204,7 +209,8 @@ def _changes(
     broker: OffsetEvidence, conn: Connection, header: Request, facts: Facts, trail: Compared, first_ms: int | None
 ) -> Iterator[tuple[int, Change]]:
     """The changes of the queue, each with the log offset from which its messages may differ."""
-    table, member = broker.divergences, broker.clients.member(header.consumer_group, conn)
+    table = broker.divergences
+    member = broker.clients.member(header.consumer_group, conn)
     of_client = NEVER_READ if member is None else table.reading(_place(header), member.client_id, facts.offset)
     of_group = table.reading(_place(header), ANY_MEMBER, facts.offset)
     for one in table.known:
@@ -277,7 +283,8 @@ def _first_offset(broker: OffsetEvidence, header: Request, queue: Queue | None, 
 
 def compared(broker: OffsetEvidence, queue: Queue, trail: str) -> Compared:
     """Compare a consumer's trail with this queue. A mark beyond the end is a mismatch on a master, but a slave may only lag."""
-    index, store = queue.index, broker.store
+    index = queue.index
+    store = broker.store
 
     def is_missing(mark: Mark) -> bool:
         with suppress(*UNUSABLE):
@@ -327,7 +334,9 @@ def commits_a_choice(broker: OffsetEvidence, conn: Connection, command: Command,
         return True
     if header.last_read is not None or broker.clients.member(header.consumer_group, conn) is not None or not command.awaits_answer:
         return False
-    offset, key, refused = header.commit_offset, _correction(broker, header, "choice"), broker.divergences.refused
+    offset = header.commit_offset
+    key = _correction(broker, header, "choice")
+    refused = broker.divergences.refused
     if (
         broker.divergences.may_reuse_offsets
         and refused.get(key) != offset
@@ -356,7 +365,8 @@ def mark_served(broker: OffsetEvidence, conn: Connection, header: PullMessage) -
     """Trust this consumer's next offsets: on this connection, and once it has named itself, on each later one and at each later master.
 
     Call this only when a pull is answered. A commit may lag far behind the offset read in another log."""
-    group, history = header.consumer_group, conn.states[ConnectionHistory]
+    group = header.consumer_group
+    history = conn.states[ConnectionHistory]
     queue = broker.store.find_queue(header.topic, header.queue_id)
     if queue is None or history.served.get((group, queue.number)) == (served := as_served(broker, conn, group)):
         return
@@ -368,7 +378,8 @@ def mark_served(broker: OffsetEvidence, conn: Connection, header: PullMessage) -
     facts = _facts(broker, conn, header, queue, 0, Compared())
     changes = _changes(broker, conn, header, facts, Compared(), None)
     if any(may_precede(facts, change._replace(client_has_read=False, group_has_read=False)) for _, change in changes):
-        table, member = broker.divergences, broker.clients.member(group, conn)
+        table = broker.divergences
+        member = broker.clients.member(group, conn)
         rewound_from = history.corrected.get(_correction(broker, header, "pull"))
         reading = Reading(table.latest_ms, broker.deleted.table.get(header.topic), rewound_from)
         if is_first and not (facts.is_push or facts.broadcasting):

@@ -72,7 +72,8 @@ def _of_tables(broker: Limited) -> Iterator[Usage]:
 
 
 def _of_clients(broker: Limited) -> Iterator[Usage]:
-    config, clients = broker.config, broker.clients
+    config = broker.config
+    clients = broker.clients
     running = sum(map(broker.groups.is_automatic, clients.consumers))  # the others make room
     advice = "new groups are refused: raise autoCreateSubscriptionGroupMax"
     yield Usage("running_automatic_groups", running, config.auto_create_subscription_group_max, advice)

@@ -45,16 +45,20 @@ LOOKED_MAX = 5_000
 
 def search_waits(store: Store, search: KeySearch) -> Iterator[Wait]:
     """Run a search. Between two steps, yield a checkpoint or a disk load for the caller to await."""
-    disk, missing, again = store.disk, "", False
+    disk = store.disk
+    missing = ""
+    again = False
     while True:
         disk.memory_only = not again  # data that was evicted right after its load is read on the event loop
         wait: Wait = trio.lowlevel.checkpoint
         try:
             if search.step():
                 return
-            missing, again = "", False
+            missing = ""
+            again = False
         except NotInMemory as error:
-            missing, again = str(error), str(error) == missing
+            again = str(error) == missing
+            missing = str(error)
             wait = partial(disk.load, error)
         finally:
             disk.memory_only = False
@@ -70,7 +74,8 @@ def with_key(
     times_ms: tuple[int, int] = (0, FOR_EVER),
 ) -> Work[list[StoredMessage]]:
     """The `wanted` records of a topic with this key, newest first and without their bodies."""
-    found, looked = list[StoredMessage](), 0
+    found = list[StoredMessage]()
+    looked = 0
     if store.index is None:
         return found
     search = KeySearch(store, store.index.candidates(topic, key, *times_ms), topic, key, LOOKED_MAX)

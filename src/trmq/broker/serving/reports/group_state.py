@@ -48,8 +48,10 @@ class StateReader:
     """One for each look. With `all_queues`, it also lists the queues without a lag, and reads every age."""
 
     def __init__(self, broker: BrokerState, *, all_queues: bool = False) -> None:
-        self._broker, self._all_queues = broker, all_queues
-        self._reads, self._pace = 0, Pace()
+        self._broker = broker
+        self._all_queues = all_queues
+        self._reads = 0
+        self._pace = Pace()
         self._timers: Census | None = None
         self._has_counted = False
 
@@ -58,7 +60,8 @@ class StateReader:
         return self._all_queues or self._reads < READS_MAX
 
     def group(self, name: str, known_topics: Iterable[str]) -> Work[GroupState]:
-        broker, retries = self._broker, retry_topic(name)
+        broker = self._broker
+        retries = retry_topic(name)
         state = yield from self.in_topics(name, topics := consumed_topics(broker, name, known_topics))
         if retries in broker.topics and retries not in topics:  # a retry may come before the group's first commit there
             uncommitted = yield from self._topic(name, retries, broker.topics.table[retries].read_queue_nums)
@@ -77,8 +80,10 @@ class StateReader:
             self._timers = await census_of(self._broker, "timers", COUNT_S)
 
     def in_topics(self, name: str, topics: Iterable[str]) -> Work[GroupState]:
-        broker, now = self._broker, trio.current_time()
-        state, settings = GroupState(name, broker.config.broker_name), broker.groups.get(name)
+        broker = self._broker
+        now = trio.current_time()
+        state = GroupState(name, broker.config.broker_name)
+        settings = broker.groups.get(name)
         state.retries_max = 0 if settings is None else settings.retry_max_times
         state.rate_limit, state.paused_until_ms = broker.throttles.limit_of(name)
         state.refusal = broker.guard.of_groups.recent(name, now)
@@ -97,8 +102,11 @@ class StateReader:
         return state
 
     def _topic(self, group: str, topic: str, queue_count: int) -> Work[TopicState]:
-        broker, key, may_read = self._broker, f"{topic}@{group}", self.may_read
-        state, track = TopicState(topic, queue_count), broker.housekeeping.offset_watch.track(key, trio.current_time())
+        broker = self._broker
+        key = f"{topic}@{group}"
+        may_read = self.may_read
+        state = TopicState(topic, queue_count)
+        track = broker.housekeeping.offset_watch.track(key, trio.current_time())
         is_popped = False
         for queue_id in range(queue_count):
             found = yield from self._read(partial(_owed, broker, group, topic, queue_id))
@@ -121,7 +129,9 @@ class StateReader:
         return state
 
     def _queue(self, group: str, queue: Queue, its: Owed, track: Track, *, may_read: bool) -> Work[QueueState]:
-        broker, topic, queue_id = self._broker, queue.topic, queue.queue_id
+        broker = self._broker
+        topic = queue.topic
+        queue_id = queue.queue_id
         state = QueueState(queue_id, its.end, its.oldest, its.in_flight, its.ready, owner=_puller(broker, group, topic, queue_id))
         lock = broker.locks.lease(group, MessageQueue(topic, broker.config.broker_name, queue_id), broker.clock_ms())
         state.lock_holder, state.lock_left_ms = lock or ("", 0)
@@ -145,7 +155,8 @@ class StateReader:
         return state
 
     def _age_ms(self, track: Track, queue: Queue, offset: int, *, is_unfetched: bool, may_read: bool) -> Work[int]:
-        broker, known = self._broker, track.ages.get((queue.queue_id, is_unfetched))
+        broker = self._broker
+        known = track.ages.get((queue.queue_id, is_unfetched))
         if known is not None and (known.queue_number, known.offset) == (queue.number, offset):
             stored_ms = known.stored_ms
         elif may_read:
@@ -191,20 +202,24 @@ def _still_ms(broker: BrokerState, group: str, topic: str, queue: QueueState, tr
         return 0
     if (committed := broker.offsets.query(group, topic, queue.queue_id)) is not None:
         return int(1000 * track.still_s(queue.queue_id, committed, trio.current_time()))
-    subscribed_ms, watched_ms = broker.now_ms() - (broker.offsets.since_ms(group, topic) or 0), 1000 * (trio.current_time() - track.began)
+    subscribed_ms = broker.now_ms() - (broker.offsets.since_ms(group, topic) or 0)
+    watched_ms = 1000 * (trio.current_time() - track.began)
     return max(0, min(queue.age_ms, subscribed_ms, int(watched_ms)))
 
 
 def _add_members(state: GroupState, online: ConsumerGroup[Connection]) -> None:
     for member in islice(online.members.values(), MEMBERS_MAX):
-        address, wishes = address_text(*member.conn.peer), member.wishes
+        address = address_text(*member.conn.peer)
+        wishes = member.wishes
         state.members.append(MemberState(member.client_id, address, member.language, wishes.filters, wishes.digest, member.broadcasts))
     state.member_count = len(online.client_ids)
-    state.pops, state.broadcasts = online.consume_type == "CONSUME_POP", online.all_broadcast
+    state.pops = online.consume_type == "CONSUME_POP"
+    state.broadcasts = online.all_broadcast
 
 
 def _puller(broker: BrokerState, group: str, topic: str, queue_id: int) -> str:
-    conn, online = broker.clients.pullers.get(group, topic, queue_id), broker.clients.consumers.get(group)
+    conn = broker.clients.pullers.get(group, topic, queue_id)
+    online = broker.clients.consumers.get(group)
     if conn is None or conn.closed or online is None:
         return ""
     if (member := online.members.get(conn)) is not None:
@@ -214,20 +229,24 @@ def _puller(broker: BrokerState, group: str, topic: str, queue_id: int) -> str:
 
 
 def _add_oldest_lease(state: QueueState, popped: Progress, online: ConsumerGroup[Connection] | None, now_ms: int) -> None:
-    state.is_popped, state.owner = True, ""
+    state.is_popped = True
+    state.owner = ""
     if (lease := popped.leases.get(popped.floor)) is None or popped.floor in popped.due:
         return
     if lease.holder:
         members = () if online is None else islice(online.members.values(), MEMBERS_MAX)
         state.owner = next((member.client_id for member in members if member.holder == lease.holder), "")
-    state.is_pushed, state.held_ms = bool(lease.holder), 0 if lease.given_back else max(0, now_ms - lease.pop_ms)
+    state.is_pushed = bool(lease.holder)
+    state.held_ms = 0 if lease.given_back else max(0, now_ms - lease.pop_ms)
     if lease.attempt is not None:
         state.attempts = lease.times
 
 
 def _refusal(broker: BrokerState, group: str, topic: str) -> str:
     """Which setting makes `handlers.consume.pull.check` refuse the group."""
-    settings, config, online = broker.groups.get(group), broker.topics.get(topic), broker.clients.consumers.get(group)
+    settings = broker.groups.get(group)
+    config = broker.topics.get(topic)
+    online = broker.clients.consumers.get(group)
     if settings is None and not broker.config.auto_create_subscription_group:
         return f"the group does not exist at {broker.config.broker_name}"
     if not broker.readable:

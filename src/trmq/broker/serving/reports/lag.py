@@ -90,7 +90,8 @@ class LagSource(Protocol):
 
 def consumed_topics(broker: LagSource, group: str, known: Iterable[str]) -> list[str]:
     """The topics in which a group has a lag. `known` are its `known_topics`."""
-    online, settings = broker.clients.consumers.get(group), broker.groups.get(group)
+    online = broker.clients.consumers.get(group)
+    settings = broker.groups.get(group)
     if settings is not None and BIND_TOPIC in settings.attributes:  # its progress is in lite topics, and not in offsets
         return [topic for topic in sorted(known) if topic in broker.topics and broker.offsets.queues_of(group, topic)]
     if online is not None and online.all_broadcast:  # each member keeps its own offsets. Those here are from before.
@@ -107,21 +108,23 @@ def _has_left(clients: Clients[Connection], topics: TopicTable, group: str, topi
 
 def owed(broker: LagSource, group: str, topic: str, queue: Queue) -> Owed:
     """It may read the disk for a group with a filter, or without an offset in the queue."""
-    queue_id, end = queue.queue_id, queue.index.max_offset
+    queue_id = queue.queue_id
+    end = queue.index.max_offset
     is_kept = is_kept_for(broker.topics, group, topic)
     committed = kept_offset(broker.offsets, group, topic, queue_id) if is_kept else broker.offsets.query(group, topic, queue_id)
     first = broker.compaction.min_offset(topic, queue_id)
     oldest = min(end, max(first, _start(broker, group, topic, queue) if committed is None else committed))
     popped = broker.pops.table.get(Place(group, topic, queue_id))
     if popped is not None and popped.floor == oldest:
-        unfetched, due = min(end, popped.next), len(popped.due)
+        unfetched = min(end, popped.next)
+        due = len(popped.due)
         return Owed(oldest, unfetched, end, len(popped.leases) - due, due + end - unfetched, popped)
     unfetched = min(end, max(oldest, broker.offsets.query_pull(group, topic, queue_id) or 0))
     may_shrink = False
     if oldest < unfetched and (unwanted := _unwanted(broker, group, queue, range(oldest, unfetched))) is not None:
         oldest = min(unwanted.offsets.stop, unfetched)
         may_shrink = oldest < unfetched and not unwanted.is_whole and group in broker.clients.consumers
-    return Owed(oldest, unfetched, end, unfetched - oldest, end - unfetched, None, may_shrink)
+    return Owed(oldest, unfetched, end, in_flight=unfetched - oldest, ready=end - unfetched, popped=None, may_shrink=may_shrink)
 
 
 def _unwanted(broker: LagSource, group: str, queue: Queue, fetched: range) -> Unwanted | None:
@@ -129,7 +132,8 @@ def _unwanted(broker: LagSource, group: str, queue: Queue, fetched: range) -> Un
 
     Java's lite pull consumer commits only behind a message that it has returned, so its offset stays before these."""
     by_queue = broker.housekeeping.offset_watch.track(f"{queue.topic}@{group}", trio.current_time()).unwanted
-    known, online = by_queue.get(queue.queue_id), broker.clients.consumers.get(group)
+    known = by_queue.get(queue.queue_id)
+    online = broker.clients.consumers.get(group)
     if known is not None and (known.queue_number, known.offsets.start) != (queue.number, fetched.start):
         known = None
     if online is None:
@@ -159,7 +163,8 @@ def _has_filter(subscription: Subscription) -> bool:
 
 def _start(broker: LagSource, group: str, topic: str, queue: Queue) -> int:
     """A group without an offset gets all of a young queue, and of another one the messages since it has subscribed."""
-    index, since_ms = queue.index, reads_since_ms(broker.topics, broker.offsets, group, topic)
+    index = queue.index
+    since_ms = reads_since_ms(broker.topics, broker.offsets, group, topic)
     first = index.unit(0) if index.min_offset == 0 else None
     if not since_ms or topic.startswith(RETRY_PREFIX) or (first is not None and broker.store.max_phy - first[0] <= YOUNG_BYTES):
         return 0

@@ -92,7 +92,8 @@ def with_audit(handler: Handler, header: type[Header] | None) -> Handler:
 
 
 def _audited(guard: Guard, conn: Connection, command: Command, names: tuple[str, ...], run: Callable[[], Answer]) -> Answer:
-    caller, details = guard.caller(command), fields_in(command, names)
+    caller = guard.caller(command)
+    details = fields_in(command, names)
     if command.code == Code.UPDATE_BROKER_CONFIG:
         details |= settings_in(command, UPDATABLE | ADDRESS_KEYS)
     change = Change(conn, command, caller and caller.user.name, details)

@@ -60,8 +60,12 @@ class Gate:
 
     def __init__(self, broker: Guarded, port: Service, runs: Runs | None, elsewhere: frozenset[int]) -> None:
         self._runs = runs
-        self._broker, self._guard, self._port, self._elsewhere = broker, broker.guard, port, elsewhere
-        self.finish, self.disk_failed = port.finish, port.disk_failed
+        self._broker = broker
+        self._guard = broker.guard
+        self._port = port
+        self._elsewhere = elsewhere
+        self.finish = port.finish
+        self.disk_failed = port.disk_failed
         self._unsigned = self._guard.unsigned_codes | {code for code, request in REQUESTS.items() if request.resource == "anyone"}
         self._subscribing = {code for code, request in REQUESTS.items() if request.action == "Sub"}
         cluster = broker.config.broker_cluster_name
@@ -90,7 +94,8 @@ class Gate:
         return encode_response(command, 0, fields)
 
     def handle(self, conn: Connection, command: Command) -> Answer:
-        guard, code = self._guard, command.code
+        guard = self._guard
+        code = command.code
         if guard.authenticates and code not in self._unsigned:
             if code == RequestCode.TRMQ_NONCE:
                 return self._tell_nonce(conn, command)
@@ -113,7 +118,8 @@ class Gate:
 
     def _permits(self, conn: Connection, command: Command) -> bool:
         """Whether `handle` would let a send or a pull pass. If not, `handle` gets it, and words and counts the refusal."""
-        guard, code = self._guard, command.code
+        guard = self._guard
+        code = command.code
         if code in self._unsigned:
             return True
         if not has_proved_user(conn, command):  # `handle` slows down a guess
@@ -135,7 +141,8 @@ class Gate:
         check_body_size(command, self._broker.config.request_body_bytes_max)
         rule = self._rules[command.code]
         assert rule.body is not None
-        needs, pace = rule.needs((yield from decode_in_steps(command.body, rule.body))), Pace()
+        needs = rule.needs((yield from decode_in_steps(command.body, rule.body)))
+        pace = Pace()
         group = ""  # a body names each group before its topics
         for need in needs:
             if need.resource.startswith("Group:"):

@@ -43,7 +43,8 @@ class MainPort:
     """The broker as a `remoting.Service`."""
 
     def __init__(self, broker: BrokerState, forwarder: Forwarder | None = None, pulls: PullRuns | None = None) -> None:
-        self.broker, self._forwarder = broker, forwarder
+        self.broker = broker
+        self._forwarder = forwarder
         self.runs = Runs(broker.config, rare_properties(broker), SendRuns(broker), pulls) if kernel.compiled else None
 
     def handle(self, conn: Connection, command: Command) -> Answer:
@@ -82,7 +83,8 @@ class MainPort:
 
     def opened(self, conn: Connection) -> None:
         if self.runs is not None:
-            conn.decoder.cut_run, conn.take_run = self.runs.cut, self.runs.take
+            conn.decoder.cut_run = self.runs.cut
+            conn.take_run = self.runs.take
         conn.born_host = encode_host(conn.peer)
         self.broker.send_origins.opened(conn)
         conn.states[ConnectionHistory] = self.broker.housekeeping.histories[conn] = ConnectionHistory()
@@ -151,7 +153,8 @@ class Ports:
     """Opens and closes all ports for clients. They run in `nursery`, which outlives the rounds."""
 
     def __init__(self, broker: BrokerState, nursery: trio.Nursery) -> None:
-        self._broker, self._nursery = broker, nursery
+        self._broker = broker
+        self._nursery = nursery
         self._open: tuple[trio.CancelScope, trio.Event] | None = None
         self._pulls = PullRuns(broker) if kernel.compiled else None
 
@@ -173,14 +176,16 @@ class Ports:
     async def close(self) -> None:
         """Returns when all connections and their handlers have ended."""
         if self._open is not None:
-            (scope, closed), self._open = self._open, None
+            scope, closed = self._open
+            self._open = None
             scope.cancel()
             await closed.wait()
 
     async def keep_senders(self, *, also_consuming: bool) -> None:
         """End all that the role has begun, but keep the listeners and the connections of producers. A producer may consume on the same
         connection, and that must end before the log is truncated or gets a new history."""
-        broker, connections = self._broker, dict(self._broker.housekeeping.histories)
+        broker = self._broker
+        connections = dict(self._broker.housekeeping.histories)
         broker.rounds.between = True
         producers = broker.clients.producing(broker.rounds.senders)
         kept = {conn for conn in producers & connections.keys() if also_consuming or not connections[conn].size}
@@ -194,8 +199,10 @@ class Ports:
 
 async def _listen(broker: BrokerState, nursery: trio.Nursery, pulls: PullRuns | None) -> None:
     forwarder = None if broker.failover is None else Forwarder(broker, nursery)
-    config, limits = broker.config, Limits.of(broker.config)
-    ip, port = config.bind_address, broker.address[1]
+    config = broker.config
+    limits = Limits.of(broker.config)
+    ip = config.bind_address
+    port = broker.address[1]
     budget = broker.budget or server_budget(broker.host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
     serve = partial(serve_remoting, meter=broker.stats.requests)
     bound: Address = await nursery.start(serve, broker.host, _guarded(MainPort(broker, forwarder, pulls)), (ip, port), limits, budget)
@@ -208,5 +215,6 @@ async def _listen(broker: BrokerState, nursery: trio.Nursery, pulls: PullRuns | 
         await nursery.start(serve, broker.local_port.host(broker.host), _local(MainPort(broker, forwarder, pulls)), bound, limits, budget)
     if config.admin_listen_port:
         admin = AdminPort(broker, forwarder)
-        address, gate = (config.admin_bind_address or ip, config.admin_listen_port), Gate(broker, admin, admin.runs, frozenset())
+        address = (config.admin_bind_address or ip, config.admin_listen_port)
+        gate = Gate(broker, admin, admin.runs, frozenset())
         await nursery.start(partial(serve, key="adminListenPort"), broker.host, gate, address, limits, budget)

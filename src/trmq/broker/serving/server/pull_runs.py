@@ -40,13 +40,18 @@ if TYPE_CHECKING:
     from trmq._kernel import Decision, Delivered, HeldPulls, Moment
 
 PULL_CODES = frozenset(map(int, (RequestCode.PULL_MESSAGE, RequestCode.LITE_PULL_MESSAGE)))
-SHAPES_MAX, TAGS_MAX = 32_768, 32
-"""A decision takes 2 KiB, and up to 5 KiB with this many tags. At the limit, the oldest is forgotten."""
+
+# A decision takes 2 KiB, and up to 5 KiB with this many tags. At the limit, the oldest is forgotten.
+SHAPES_MAX = 32_768
+TAGS_MAX = 32
+
 FORGOTTEN_A_DECISION = 4
 TALLIES_MAX = 512
 """So many are recorded although nobody looks, which keeps that step short."""
-ANSWER_BYTES_MAX, DECISIONS_MAX = 64 << 10, 16
-"""No further decision is made after this much work, so that the reader can write its answers and let other connections go first."""
+
+# No further decision is made after this much work, so that the reader can write its answers and let other connections go first.
+ANSWER_BYTES_MAX = 64 << 10
+DECISIONS_MAX = 16
 
 Facts: TypeAlias = tuple[object, ...]
 
@@ -60,7 +65,8 @@ class PullRuns:
         self._facts: Facts = ()
         self._now = trio.lowlevel.current_clock().current_time
         self._held: HeldPulls[KnownPull, Connection, Hold[Connection]] = kernel.native.HeldPulls()
-        broker.holds.holds.in_kernel, broker.holds.serve_in_kernel = self._held, self.serve
+        broker.holds.holds.in_kernel = self._held
+        broker.holds.serve_in_kernel = self.serve
 
     def facts(self) -> Facts | None:
         """What a decision depends on. It is the same object until one of them changes. None while the handler takes all pulls.
@@ -89,8 +95,12 @@ class PullRuns:
         return answers or None
 
     def _take_decided(self, conn: Connection, run: FrameRun, facts: Facts, permits: Callable[[int], bool] | None) -> bytes:
-        broker, held, now = self.broker, self._held, self._now()
-        moment, history, holds_max = self._moment(facts), conn.states[ConnectionHistory], broker.holds.holds.kernel_holds_max
+        broker = self.broker
+        held = self._held
+        now = self._now()
+        moment = self._moment(facts)
+        history = conn.states[ConnectionHistory]
+        holds_max = broker.holds.holds.kernel_holds_max
         taken, answers, answered, commits = held.take(run.frames, run.at, self._decided, moment, conn, history, now, holds_max, permits)
         run.at += taken
         broker.holds.wake_by(held.next_deadline)
@@ -136,7 +146,8 @@ class PullRuns:
         self._record(self._held.take_tallies())
 
     def _record(self, delivered: list[Delivered[KnownPull]]) -> None:
-        commit_pull, pulled = self.broker.offsets.commit_pull, self.broker.stats.pulled
+        commit_pull = self.broker.offsets.commit_pull
+        pulled = self.broker.stats.pulled
         for known, next_offset, answers, messages, size in delivered:
             commit_pull(known.name, known.queue_id, next_offset)
             pulled(known.name, messages, size, answers)
@@ -165,7 +176,9 @@ def _decision(broker: BrokerState, command: Command, facts: Facts) -> Decision |
     """A pull becomes known if it is a long poll of an ordinary queue that has had a message, and selects by a few tags at most. None if the
     next pull of this shape may fare otherwise under the same facts."""
     header = command.header(PullMessage)
-    config, group, topic = broker.config, header.consumer_group, header.topic
+    config = broker.config
+    group = header.consumer_group
+    topic = header.topic
     if header.last_read is not None or group not in broker.groups.table or (topic_config := broker.topics.get(topic)) is None:
         return None
     if broker.throttles.get(group) is not None:  # the kernel counts nothing; a pause may end without a change of the table
@@ -248,6 +261,7 @@ class KnownPull(Struct, kw_only=True, eq=False):
         self, conn: Connection, opaque: int, asked_offset: int, commit_offset: int, offset: int, deadline: float
     ) -> Hold[Connection]:
         """The hold as the handler would have it by now."""
-        command, header = replace(self.command, opaque=opaque), replace(self.header, queue_offset=asked_offset, commit_offset=commit_offset)
+        command = replace(self.command, opaque=opaque)
+        header = replace(self.header, queue_offset=asked_offset, commit_offset=commit_offset)
         held = pull.HeldPull(self.broker, command, header, self.deleted_ms, self.divergences)
         return Hold(conn, (self.topic, self.queue_id), offset, deadline, held)

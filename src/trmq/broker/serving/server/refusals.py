@@ -68,7 +68,8 @@ class Refusing(sendback.PassingOn, Protocol):
 
 
 def _refused(broker: Refusing, command: Command, code: ResponseCode, remark: str) -> Answer:
-    broker.stats.put_failed += code != ResponseCode.NO_PERMISSION
+    if code != ResponseCode.NO_PERMISSION:
+        broker.stats.put_failed += 1
     return not_master_answer(command, code, remark)
 
 
@@ -96,7 +97,8 @@ def _refuse_change(broker: Refusing, conn: Connection, command: Command) -> Answ
 
 
 def _refuse_replaced(broker: Refusing, conn: Connection, command: Command) -> Answer:
-    name, there = broker.config.broker_name, broker.replication.newer
+    name = broker.config.broker_name
+    there = broker.replication.newer
     if is_blind_send_back(command):
         return sendback.pass_on(broker, conn, command, there)
     remark = f"service not available now: this broker was replaced, the master of {name} is at {there}"

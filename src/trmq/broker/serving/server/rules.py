@@ -138,7 +138,8 @@ ONLY_SUPER = Rule(lambda _: (SUPER,))
 
 
 def rule_of(request: Request, cluster: str) -> Rule:
-    rule, name = _own_rule(request, cluster), request.code.name
+    rule = _own_rule(request, cluster)
+    name = request.code.name
     if name == "GET_ALL_SUBSCRIPTIONGROUP_CONFIG":
         return Rule(lambda ext: [Need(("Get",), f"Group:{ext[ONLY_GROUP]}", ABOUT_A_GROUP)] if ONLY_GROUP in ext else rule.needs(ext))
     if name == "TRMQ_GET_TOPIC_NUMBERS":  # without a topic, it asks for all

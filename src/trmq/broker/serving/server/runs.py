@@ -36,16 +36,18 @@ class Runs:
     def __init__(self, config: BrokerConfig, rare: tuple[list[bytes], list[bytes]], sends: SendRuns, pulls: PullRuns | None) -> None:
         """`rare` are the `rare_properties`. Without `pulls`, the port leaves all pulls to its handler."""
         limits = Limits.of(config)
-        sizes = limits.frame_bytes_max, limits.header_bytes_max
-        cutter = partial(kernel.native.SendCutter, *sizes, *rare)
-        self.cut, self._cut_only_sends = cutter(cuts_pulls=pulls is not None).cut, cutter(cuts_pulls=False).cut
-        self._sends, self._pulls = sends, pulls
+        cutter = partial(kernel.native.SendCutter, limits.frame_bytes_max, limits.header_bytes_max, *rare)
+        self.cut = cutter(cuts_pulls=pulls is not None).cut
+        self._cut_only_sends = cutter(cuts_pulls=False).cut
+        self._sends = sends
+        self._pulls = pulls
 
     def take(self, conn: Connection, run: FrameRun, permits: Callable[[int], bool] | None = None) -> bytes | Sequence[Deferred] | None:
         """See `Connection.take_run`. `permits` says whether the user may send the request with this number."""
         if self._pulls is None or type(run.frames) is not kernel.native.Pulls:
             return self._sends.take(conn, run, permits)
-        first, misses = run.at, conn.state_of(Misses)
+        first = run.at
+        misses = conn.state_of(Misses)
         answers = self._pulls.take(conn, run, permits)
         misses.count = 0 if run.at > first else misses.count + 1
         if misses.count >= MISSES_MAX:
@@ -54,7 +56,8 @@ class Runs:
 
     def note_handled(self, conn: Connection, *, is_held: bool) -> None:
         """The handler has taken a pull of this connection."""
-        misses, is_left_alone = conn.state_of(Misses), conn.decoder.cut_run is self._cut_only_sends
+        misses = conn.state_of(Misses)
+        is_left_alone = conn.decoder.cut_run is self._cut_only_sends
         if is_held or misses.count >= RETRY_AFTER_PULLS:
             misses.count = 0
             if is_left_alone:

@@ -29,7 +29,8 @@ from .remapping import Remapper, ask, config_at, watch_remapping
 
 logger = logging.getLogger("trmq.broker")
 
-RETRY_S, PERIOD_S = 1.0, 30.0
+RETRY_S = 1.0
+PERIOD_S = 30.0
 SENDS_WAIT_S = 1.5
 """Enough for two tries of the first check."""
 
@@ -74,7 +75,8 @@ def _take_returned(broker: Remapper, topic: str, others: list[QueueMapping]) -> 
     if (own := broker.topics.mappings.get(topic)) is None or (whole := with_returned(own, others)) == own:
         return
     logger.warning("this broker leads the queues %s of the static topic %s, by the mappings of other groups", sorted(whole.led()), topic)
-    config, epoch = broker.topics.table[topic], max(one.epoch for one in (own, *others))
+    config = broker.topics.table[topic]
+    epoch = max(one.epoch for one in (own, *others))
     count = max(config.read_queue_nums, *(part.queue_id + 1 for _, part in whole.own()))
     broker.topics.update(replace(config, read_queue_nums=count, write_queue_nums=count), replace(whole, epoch=epoch))
     watch_remapping(broker, topic)

@@ -94,7 +94,8 @@ async def _finish(broker: Remapper, topic: str, untold: bool) -> None:
 
 async def _try_to_finish(broker: Remapper, mapping: QueueMapping, number: int, failed: set[str]) -> bool:
     """Returns whether it has finished the move. `failed` has the former leaders that this pass need not ask again."""
-    topic, parts = mapping.topic, mapping.hosted_queues[number]
+    topic = mapping.topic
+    parts = mapping.hosted_queues[number]
     if parts[-1].logic_offset >= 0 or parts[-2].bname in failed:
         return False
     try:
@@ -117,7 +118,8 @@ async def _spread_epoch(broker: Remapper, topic: str) -> bool:
     route = await broker.routes.queues(broker.remoting, broker.config.namesrv_addresses, topic)
     if (own := broker.topics.mappings.get(topic)) is None or route is None:
         return own is None
-    name, others = "", dict[str, TopicConfigAndQueueMapping]()
+    name = ""
+    others = dict[str, TopicConfigAndQueueMapping]()
     try:
         for name in sorted(route.masters.keys() - {own.bname}):
             others[name] = await config_at(broker, route.masters[name], topic)
@@ -136,7 +138,8 @@ async def _spread_epoch(broker: Remapper, topic: str) -> bool:
 
 async def _close_part(broker: Remapper, mapping: QueueMapping, number: int, parts: list[Part]) -> int:
     """Make the former leader give up the queue. Returns the physical end of its part."""
-    topic, former = mapping.topic, parts[-2]
+    topic = mapping.topic
+    former = parts[-2]
     address = await broker.routes.master(broker.remoting, broker.config.namesrv_addresses, topic, former.bname)
     there = await config_at(broker, address, topic)
     theirs = there.mapping_detail
@@ -159,8 +162,17 @@ async def config_at(broker: Remapper, address: str | None, topic: str, *, timeou
 
 async def _tell(broker: Remapper, address: str | None, there: TopicConfigAndQueueMapping, told: QueueMapping, *, force: bool) -> None:
     """The group keeps the queues that `told` leaves out."""
-    shape = there.read_queue_nums, there.write_queue_nums, there.perm, there.topic_filter_type, there.order, there.topic_sys_flag
-    header = CreateTopic(told.topic, AUTO_CREATE_TOPIC, *shape, force=force)
+    header = CreateTopic(
+        told.topic,
+        AUTO_CREATE_TOPIC,
+        there.read_queue_nums,
+        there.write_queue_nums,
+        there.perm,
+        there.topic_filter_type,
+        there.order,
+        there.topic_sys_flag,
+        force=force,
+    )
     await ask(broker, address, RequestCode.UPDATE_AND_CREATE_STATIC_TOPIC, fields_of(header), encode_body(told, quoted_keys=True))
 
 

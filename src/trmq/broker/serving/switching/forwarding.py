@@ -75,7 +75,8 @@ class Forwarder:
     """Forwards sends in the order of their arrival. Its tasks run in `nursery`, which ends with the ports."""
 
     def __init__(self, broker: FormerMaster, nursery: trio.Nursery) -> None:
-        self._broker, self._nursery = broker, nursery
+        self._broker = broker
+        self._nursery = nursery
         self._wait_s = client_times.master_wait_s(broker.config.client_send_timeout_s)
         self._line: list[Waiting] = []  # a heap: a refused send gets its place back
         self._numbers = count()
@@ -150,15 +151,18 @@ class Forwarder:
         paused = assignment.rule is not None and assignment.rule.transferring
         if not assignment.master or paused:
             return
-        older, asked_at = broker.remoting.connected(assignment.master), trio.current_time()
+        older = broker.remoting.connected(assignment.master)
+        asked_at = trio.current_time()
         if await is_master(broker.remoting, broker.config, assignment.master):
-            self._master, self._master_epoch = broker.remoting.connected(assignment.master), assignment.epoch
+            self._master = broker.remoting.connected(assignment.master)
+            self._master_epoch = assignment.epoch
         elif older is not None and trio.current_time() > asked_at + ASK_S / 2:
             broker.remoting.abandon(assignment.master)  # the connection may lead to a dead machine whose name the successor has taken
 
     async def _ask(self, master: Connection, send: Waiting, *, task_status: trio.TaskStatus[None]) -> None:
         """A send returns to the line only if it has certainly stored nothing."""
-        config, command = self._broker.config, send.command
+        config = self._broker.config
+        command = send.command
         answer_s = WAIT_S + max(config.slave_timeout, config.sync_flush_timeout) / 1000
         mark = command.remark if (command.remark or "").startswith(REPEATED) else FORWARDED_MARK
         self._asked += 1
@@ -169,9 +173,13 @@ class Forwarder:
             frame = encode_response(command, answer.code, answer.ext, remark=answer.remark, body=answer.body)
             again = lost = master_is_changing(answer.code, answer.remark, answer.ext)
         except (ConnectionLost, RequestTimeout) as error:
-            frame, again, lost = failure(command, error), error.definite, True
+            frame = failure(command, error)
+            again = error.definite
+            lost = True
         except (TrmqError, ValueError) as error:  # a field cannot be encoded
-            frame, again, lost = failure(command, error), False, False
+            frame = failure(command, error)
+            again = False
+            lost = False
         self._asked -= 1
         if lost:
             self._master = None

@@ -35,8 +35,10 @@ from .forwarding import AGAIN_S, WAIT_S
 
 logger = logging.getLogger("trmq.replica")
 
-COPY_S, ELECTION_S = 0.5, 1.0
-"""How long the log pauses for a slow slave, and for the election. Together they are less than the time of a waiting send."""
+# How long the log pauses for a slow slave, and for the election. Together they are less than the time of a waiting send.
+COPY_S = 0.5
+ELECTION_S = 1.0
+
 OWN_CLIENTS_S = 1.0
 """trmq's clients have the new route after this time."""
 LOOK_S = 0.25
@@ -61,7 +63,9 @@ async def transfer(broker: Leader, broker_id: int, *, is_urgent: bool = False, n
     With `needs_whole_log`, it fails unless the slave copies the rest of the log in time.
     """
     assert broker.failover is not None
-    failover, rule, master = broker.failover, broker.failover.serving.rule, broker.replication.master
+    failover = broker.failover
+    rule = broker.failover.serving.rule
+    master = broker.replication.master
     assert rule is not None
     assert master is not None
     if not is_urgent:

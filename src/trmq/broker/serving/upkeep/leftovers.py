@@ -114,7 +114,8 @@ class Leftovers:
     def _scan(self) -> None:
         broker = self._broker
         self._log.note(self._usages())
-        deleted, self._deleted = self._deleted, set()
+        deleted = self._deleted
+        self._deleted = set()
         if not self._may_sweep():
             return
         self._has_rest |= any(group not in broker.groups.table and retry_topic(group) in broker.topics for group in deleted)
@@ -143,8 +144,10 @@ class Leftovers:
     async def _run(self) -> None:
         broker = self._broker
         while self._is_wanted and self._may_sweep():
-            self._is_wanted, self._swept_at = False, trio.current_time()
-            self._has_rest, self._swept_state = True, None
+            self._is_wanted = False
+            self._swept_at = trio.current_time()
+            self._has_rest = True
+            self._swept_state = None
             with suppress(*FAILURES):  # the next scan tries again
                 state = self._state()
                 self._has_rest = await self._new_sweep(self._inherited).run()

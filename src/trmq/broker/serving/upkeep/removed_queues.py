@@ -24,7 +24,8 @@ async def unlisted_queues(
     store: Store, deleted: DeletedTopics, topics: TopicTable, table: Mapping[str, TopicConfig]
 ) -> list[tuple[str, int, int]]:
     """Those with messages after their last known removal: topic, queue id, and the log offset of that removal or 0."""
-    removals, found = deleted.removals(), list[tuple[str, int, int]]()
+    removals = deleted.removals()
+    found = list[tuple[str, int, int]]()
     widths = {topic: width(config) for topic, config in table.items() if topic not in topics.system}
     for topic, queue_id in store.indexes.beyond(widths):
         await trio.lowlevel.checkpoint()
@@ -40,7 +41,8 @@ async def inferred_removals(
     """The names for `DeletedTopics`. The table's master has changed it last at `changed_ms`.
 
     The log below offset `since` may be from another master. This table may never have had the queues that began there."""
-    firsts, removed = dict[str, int](), set[str]()
+    firsts = dict[str, int]()
+    removed = set[str]()
     async for topic, queue_id, removed_at in paced(sorted(await unlisted_queues(store, deleted, topics, table))):
         inherited = removed_at < since and await loaded(store.disk, partial(began_below, store, topic, queue_id, since))
         if not inherited and await loaded(store.disk, partial(_ended_by, store, topic, queue_id, changed_ms)):

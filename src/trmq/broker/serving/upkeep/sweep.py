@@ -78,7 +78,8 @@ class Sweep:
 
     def __init__(self, broker: BrokerState, inherited: Container[str] = ()) -> None:
         """`inherited` has the groups that existed when this broker became the master."""
-        self._broker, self._pace = broker, Pace()
+        self._broker = broker
+        self._pace = Pace()
         self._served_s = trio.current_time() - broker.rounds.serves_since
         self._may_run = inherited if self._served_s < GRACE_S else ()
         """These may have consumers that hold offsets, and have not found this master yet."""
@@ -125,7 +126,8 @@ class Sweep:
     # --- idle groups
 
     async def _expire_idle_groups(self, known: dict[str, list[str]]) -> None:
-        broker, groups = self._broker, self._broker.groups
+        broker = self._broker
+        groups = self._broker.groups
         expiry_s = broker.config.idle_group_expiry_sec
         if self._served_s < min(expiry_s / 2, GRACE_S):
             return
@@ -150,7 +152,8 @@ class Sweep:
 
     def _idle_s(self, group: str) -> float:
         """As for retention, neither a correction of the clock nor an outage counts."""
-        broker, last_phy = self._broker, self._broker.store.max_phy - 1
+        broker = self._broker
+        last_phy = self._broker.store.max_phy - 1
         phy, noted_ms = broker.groups.idle_since[group]
         since_ms = max(noted_ms, broker.store.ages_from(phy, noted_ms))
         # The clock forgets a step with its part of the log, so the mark moves behind it. One at the log's end would count again.
@@ -174,7 +177,9 @@ class Sweep:
         """Whether the start time 0 can replace the group's offsets in this topic.
 
         A group that has missed no message keeps them while there is room: Apache's broker and the lag metric go only by offsets."""
-        broker, table, key = self._broker, self._broker.offsets, f"{topic}@{group}"
+        broker = self._broker
+        table = self._broker.offsets
+        key = f"{topic}@{group}"
         if key not in table.table or key in table.resets or (key not in table.began and len(table.began) >= offsets.BEGAN_MAX):
             return False
         if topic.startswith(RETRY_PREFIX) or is_system_topic(topic):  # pops read a retry topic only where they have an offset
@@ -204,7 +209,8 @@ class Sweep:
             return []
         self._has_rest = True
         self._queue_ids = broker.store.indexes.of_topics(candidates)
-        waiting, found = await census_of(broker, "timers", COUNT_S), list[str]()
+        waiting = await census_of(broker, "timers", COUNT_S)
+        found = list[str]()
         if waiting.uncounted:
             raise RemoteProtocolError("the waiting retries are not counted yet", ResponseCode.SYSTEM_BUSY)
         deletions = 0
@@ -255,7 +261,9 @@ class Sweep:
         """The offsets leave the disk first, as in each deletion. A group that returns meanwhile does not need them: the topic is empty."""
         if not topics:
             return
-        broker, disk, removed = self._broker, self._broker.host.disk, 0
+        broker = self._broker
+        disk = self._broker.host.disk
+        removed = 0
         async for topic in paced(topics, self._pace):
             with suppress(*UNUSABLE):
                 if topic in self._readers and await loaded(disk, partial(self._is_spare, topic)):
@@ -291,7 +299,8 @@ class Sweep:
             # from the log, which keeps that message.
             if not self._is_empty(topic):
                 raise RemoteProtocolError(f"{topic} got a message during its removal", ResponseCode.SYSTEM_BUSY)
-            config, is_wanted = broker.topics.table[topic], not self._is_unused(topic)
+            config = broker.topics.table[topic]
+            is_wanted = not self._is_unused(topic)
             remove_offsets()
             drop_topic(broker, topic, end)
         if is_wanted:  # after the log's pause, so that its record comes before the topic's next message

@@ -66,7 +66,8 @@ async def _delete_committed(broker: TopicRemover, names: list[str]) -> None:
     """The offsets need not leave the disk first: after a crash, the record removes them again.
 
     The task belongs to the round. So it outlives the client's connection, and holds up no change of the role."""
-    done, errors = trio.Event(), list[Exception]()
+    done = trio.Event()
+    errors = list[Exception]()
 
     async def delete() -> None:
         try:

@@ -122,7 +122,8 @@ class ChangeReader:
 
     async def apply(self, end: int, forget: Forget, *, only_deletions: bool = False) -> None:
         """Apply the dispatched records below `end`. Raises `CorruptRecord` or one of `UNUSABLE`: the broker then stops."""
-        store, pace = self._store, Pace()
+        store = self._store
+        pace = Pace()
         if (queue := await must_read(store.disk, partial(store.queue, self.topic, 0))) is None:
             return
 
@@ -138,7 +139,8 @@ class ChangeReader:
             except DiskFull:  # a deletion needs room or a descriptor, and no event reports these
                 await trio.sleep(SPACE_RETRY_S)
                 continue
-            self.applied_end, offset = unit.phy + unit.size, unit.offset + 1
+            self.applied_end = unit.phy + unit.size
+            offset = unit.offset + 1
             self.move_to(self.applied_end)
             if pace.due():
                 await trio.lowlevel.checkpoint()

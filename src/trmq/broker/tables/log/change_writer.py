@@ -252,7 +252,8 @@ class ChangeWriter:
                     self._take_back_refused()
                 for _ in range(2):  # the rest of a failed write, and then the changes since
                     if not self._taken:
-                        self._taken, self._due = self._due, {}
+                        self._taken = self._due
+                        self._due = {}
                     while self._deletions or self._taken or probe:
                         if self._leadership.over:
                             return DEPOSED
@@ -297,7 +298,10 @@ class ChangeWriter:
 
     def _take(self, with_entries: bool) -> tuple[list[Deletion], list[Place], list[bytes]]:
         """The changes for one record, and their texts."""
-        deletions, entries, texts, room = list[Deletion](), list[Place](), list[bytes](), self._record_bytes
+        deletions = list[Deletion]()
+        entries = list[Place]()
+        texts = list[bytes]()
+        room = self._record_bytes
         while self._deletions and room > 0:
             deletions.append(self._deletions.popleft())
             texts.append(msgspec.json.encode(deletions[-1]))

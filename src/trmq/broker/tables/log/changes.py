@@ -35,8 +35,22 @@ def log_topic(config: BrokerConfig) -> str:
 
 def append_changes(service: StoreService, topic: str, texts: list[bytes]) -> Put:
     """Append one record with these encoded changes. Raises the errors of `Store.append`."""
-    body, store = b"[%b]" % b",".join(texts), service.store
-    return store.append(topic, 0, body, b"", 0, 0, service.host.wall_ms(), store.config.store_host, 0, 0, (), again=True)
+    body = b"[%b]" % b",".join(texts)
+    store = service.store
+    return store.append(
+        topic,
+        queue_id=0,
+        body=body,
+        properties=b"",
+        flag=0,
+        sys_flag=0,
+        born_ms=service.host.wall_ms(),
+        born_host=store.config.store_host,
+        reconsume_times=0,
+        tags_code=0,
+        keys=(),
+        again=True,
+    )
 
 
 def has_only_progress(record: StoredMessage) -> bool:

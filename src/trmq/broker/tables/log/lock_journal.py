@@ -116,7 +116,9 @@ class LockJournal:
 
     async def _recent(self) -> list[tuple[LockRecord, int]]:
         """The records that may be younger than a lease, newest first, each with its least age in ms."""
-        store, found, age_ms = self._store, list[tuple[LockRecord, int]](), 0
+        store = self._store
+        found = list[tuple[LockRecord, int]]()
+        age_ms = 0
         queue = await must_read(store.disk, partial(store.queue, self._topic, LOCK_QUEUE))
         if queue is None:
             return found
@@ -136,8 +138,10 @@ class LockJournal:
 
     def renew_silently(self, group: str, client: str, queues: list[MessageQueue]) -> bool:
         """Whether these locks need no record, because each has a young one in the log's last file. Retention may delete earlier files."""
-        now_ms, log = clock_ms(), self._store.log
-        young_from, file_start = self._time_ms - YOUNG * self._locks.lease_ms, log.max_phy - log.max_phy % log.segment_size
+        now_ms = clock_ms()
+        log = self._store.log
+        young_from = self._time_ms - YOUNG * self._locks.lease_ms
+        file_start = log.max_phy - log.max_phy % log.segment_size
         if len(queues) > SILENT_MAX:
             return False
         for queue in queues:
@@ -187,13 +191,26 @@ class LockJournal:
         """Append one record. It leaves out the locks that have changed since the request, or it could undo a newer record.
 
         The disk's limit for sends does not apply: consumers must go on."""
-        now_ms, store = clock_ms(), self._store
+        now_ms = clock_ms()
+        store = self._store
         still = [queue for queue in queues if (self._locks.holder(group, queue, now_ms) != client) == released]
         named = tuple((queue.topic, queue.broker_name, queue.queue_id) for queue in still)
         body = msgspec.json.encode(LockRecord(now_ms - self._last_ms, group, client, named, released))
         with beyond_the_disk_limit(store):
-            born = self._service.host.wall_ms(), store.config.store_host
-            put = store.append(self._topic, LOCK_QUEUE, body, b"", 0, 0, *born, 0, 0, (), again=True)
+            put = store.append(
+                self._topic,
+                queue_id=LOCK_QUEUE,
+                body=body,
+                properties=b"",
+                flag=0,
+                sys_flag=0,
+                born_ms=self._service.host.wall_ms(),
+                born_host=store.config.store_host,
+                reconsume_times=0,
+                tags_code=0,
+                keys=(),
+                again=True,
+            )
         self._time_ms += now_ms - self._last_ms
         self._last_ms = now_ms
         if not released:
@@ -208,7 +225,8 @@ def _parts(queues: list[MessageQueue], chars: int) -> Iterator[list[MessageQueue
         size += CHARS_A_QUEUE + len(queue.topic) + len(queue.broker_name)
         if size >= chars or end == len(queues):
             yield queues[first:end]
-            first, size = end, 0
+            first = end
+            size = 0
 
 
 def lock_refusal(problem: str) -> RemoteProtocolError:

@@ -57,7 +57,8 @@ def create_user(broker: SharedChanges, conn: Connection, command: Command) -> Ha
         raise RemoteProtocolError("username must have 1 to 128 letters, digits or . @ % | + - _", ResponseCode.INVALID_PARAMETER)
     info = yield from decode_in_steps(command.body, UserInfo)
     old = _changeable(broker, conn, command, name)
-    user, password = _with(User(name, entries=old.entries if old else ()), info), _password(info.password)
+    user = _with(User(name, entries=old.entries if old else ()), info)
+    password = _password(info.password)
     if password is None:
         raise invalid("password can not be blank")
     account = broker.users.account(name)
@@ -71,7 +72,8 @@ def copy_user(broker: SharedChanges, conn: Connection, command: Command) -> Hand
     name = command.header(OneUser).username
     _check_size(command)
     given = yield from decode_in_steps(command.body, Users)
-    user, rate = given.users.get(name), (given.send_rates or {}).get(name, 0)
+    user = given.users.get(name)
+    rate = (given.send_rates or {}).get(name, 0)
     if user is None or user.name != name or (rate and rate not in RATES):
         raise invalid("the body lacks the user of the header, or has a wrong limit for it: use `trmq cluster add`")
     if _changeable(broker, conn, command, name) is None:
@@ -179,7 +181,8 @@ def _name_of(subject: str) -> str:
 def _passwords_after(broker: SharedChanges, name: str, change: UserInfo) -> tuple[bytes, ...]:
     if (password := _password(change.password)) is not None:
         return (password,)
-    present, added = _present_passwords(broker, name), _password(change.trmq_added_password)
+    present = _present_passwords(broker, name)
+    added = _password(change.trmq_added_password)
     if added is None:
         return present[:1] if change.trmq_old_password is False else present
     if present == (added,):
@@ -262,9 +265,12 @@ def _when_safe(broker: SharedChanges, command: Command, name: str, warning: str 
 
 
 def get_user(broker: SharedChanges, conn: Connection, command: Command) -> Answer:
-    name, fields = command.header(OneUser).username, command.ext
-    user, account = broker.users.get(name), None if broker.config.signature_nonce_required else broker.users.account(name)
-    time, given = fields.get(GRPC_TIME, ""), fields.get(GRPC_SIGNATURE, "")
+    name = command.header(OneUser).username
+    fields = command.ext
+    user = broker.users.get(name)
+    account = None if broker.config.signature_nonce_required else broker.users.account(name)
+    time = fields.get(GRPC_TIME, "")
+    given = fields.get(GRPC_SIGNATURE, "")
     signed = account is not None and any(is_grpc_signature(secret, time, given) for secret in account.secrets)
     body = b"" if user is None else encode_body(_user_info(broker, user))
     facts = {GRPC_VALID: signed, AWAITS_USERS: broker.topics.is_withheld}
@@ -300,7 +306,8 @@ def list_acls(broker: SharedChanges, conn: Connection, command: Command) -> Hand
 
 def _listed(broker: SharedChanges, shown: Callable[[User], UserInfo | AclInfo | None]) -> fastjson.Steps[bytes]:
     """A JSON array. Like Apache's, it is empty text if there is nothing to show."""
-    texts, pace = [], Pace()
+    texts = []
+    pace = Pace()
     for name in sorted({*broker.users.table, *broker.users.configured}):
         if (user := broker.users.get(name)) is not None:
             if (info := shown(user)) is not None:
@@ -311,7 +318,8 @@ def _listed(broker: SharedChanges, shown: Callable[[User], UserInfo | AclInfo | 
 
 
 def _user_info(broker: SharedChanges, user: User) -> UserInfo:
-    status, kind = "enable" if user.enabled else "disable", "Super" if user.is_super else "Normal"
+    status = "enable" if user.enabled else "disable"
+    kind = "Super" if user.is_super else "Normal"
     configured = broker.users.configured.get(user.name)
     has_two = len(configured.secrets) > 1 if configured else bool(user.sealed_old)
     return UserInfo(None, status, kind, user.name, broker.users.send_rates.get(user.name), trmq_old_password=has_two or None)

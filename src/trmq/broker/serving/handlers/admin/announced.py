@@ -42,7 +42,8 @@ class Announcing(Protocol):
 
 def announce(broker: Announcing, values: Mapping[str, str]) -> None:
     """Apply the `ADDRESS_KEYS` among the checked `values`. Raises `RemoteProtocolError`, and then changes nothing."""
-    config, replication = broker.config, broker.replication
+    config = broker.config
+    replication = broker.replication
     has_slaves = broker.group_file.known.slaves or replication.joined or replication.policy.registered
     if config.elects or broker.is_slave or has_slaves or replication.newer:
         raise RemoteProtocolError(ONLY_ALONE, ResponseCode.NO_PERMISSION)

@@ -82,10 +82,14 @@ def _consumed(broker: BrokerState, group: str, topics: Iterable[str]) -> Iterabl
 
 def _progress(broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int) -> OffsetWrapper:
     """Apache's tools take the difference of two offsets for the lag. So the group's offset is that of its oldest unfinished message."""
-    offset, end, fetched = max(0, broker.offsets.query(group, topic, queue_id) or 0), 0, 0
+    offset = max(0, broker.offsets.query(group, topic, queue_id) or 0)
+    end = 0
+    fetched = 0
     if (queue := broker.store.find_queue(topic, queue_id)) is not None:
         its = owed(broker, group, topic, queue)
-        offset, end, fetched = max(offset, its.oldest), its.end, its.unfetched
+        offset = max(offset, its.oldest)
+        end = its.end
+        fetched = its.unfetched
         conn.states[ConnectionHistory].note_given(queue.number, offset)  # `mqadmin cloneGroupOffset` commits it for another group
     last = broker.store.store_time(topic, queue_id, offset - 1) if offset else None
     return OffsetWrapper(broker_offset=end, consumer_offset=offset, pull_offset=max(offset, fetched), last_timestamp=last or 0)
@@ -117,7 +121,9 @@ def consume_stats(broker: BrokerState, conn: Connection, command: Command) -> Ha
         topics = _consumed(broker, group, [header.topic])
     else:
         topics = consumed_topics(broker, group, (yield from known_topics(broker.offsets, broker.topics, group)).get(group, ()))
-    stats, looks, pace = ConsumeStats(), count(1), Pace()
+    stats = ConsumeStats()
+    looks = count(1)
+    pace = Pace()
     for topic in list(topics):
         config = broker.topics.get(topic)  # it may be deleted between two steps
         if config is not None:
@@ -130,7 +136,8 @@ def broker_consume_stats(broker: BrokerState, conn: Connection, command: Command
     only_ordered = command.header(GetBrokerConsumeStats).is_order
     answer = ConsumeStatsList(broker_addr=broker.public_address)
     topics = yield from known_topics(broker.offsets, broker.topics)
-    looks, pace = count(1), Pace()
+    looks = count(1)
+    pace = Pace()
     for group in list(broker.groups.table):
         yield
         listed = []
@@ -150,7 +157,8 @@ def broker_consume_stats(broker: BrokerState, conn: Connection, command: Command
 def group_state(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """One group with all its queues."""
     header = command.header(GetGroupState)
-    name, reader = header.consumer_group, StateReader(broker, all_queues=True)
+    name = header.consumer_group
+    reader = StateReader(broker, all_queues=True)
     if header.topic:
         state = yield from reader.in_topics(name, [header.topic])
     else:
@@ -163,8 +171,12 @@ def group_state(broker: BrokerState, conn: Connection, command: Command) -> Hand
 
 def group_states(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """All groups, in pages."""
-    after, known = command.header(GetGroupStates).after, (yield from known_topics(broker.offsets, broker.topics))
-    reader, parts, items, has_more = StateReader(broker), [], 0, False
+    after = command.header(GetGroupStates).after
+    known = yield from known_topics(broker.offsets, broker.topics)
+    reader = StateReader(broker)
+    parts = []
+    items = 0
+    has_more = False
     for name in sorted(name for name in broker.groups.table if name > after):
         if has_more := items >= PAGE_ITEMS:
             break
@@ -177,7 +189,8 @@ def group_states(broker: BrokerState, conn: Connection, command: Command) -> Han
 
 def _encoded(state: GroupState) -> Generator[None, None, bytes]:
     """A group may have thousands of topics, so these are encoded in steps."""
-    topics, queues = [], 0
+    topics = []
+    queues = 0
     for topic in state.topics:
         topics.append(msgspec.Raw(msgspec.json.encode(topic)))
         if (queues := queues + 1 + len(topic.queues)) > PAGE_ITEMS:
@@ -193,7 +206,8 @@ def _place(broker: BrokerState, topic: str, queue_id: int, timestamp: int) -> in
 def reset_offset(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Move a group in a topic (or in one queue of it) to an offset or to a time; a negative time means the end."""
     header = command.header(ResetConsumerClientOffset)
-    topic, group = header.topic, header.group
+    topic = header.topic
+    group = header.group
     config = broker.topics.get(topic)
     if config is None:
         raise RemoteProtocolError(f"Topic {topic} does not exist", ResponseCode.TOPIC_NOT_EXIST)
@@ -240,7 +254,8 @@ def _reset(broker: BrokerState, command: Command, group: str, topic: str, moved:
     broker.groups.note_idle(group, None)
     for one, offset in moved.items():
         broker.holds.arrived(topic, one, offset)  # held pulls get the reset at once
-    body, pace = ResetOffsetBody(), Pace()
+    body = ResetOffsetBody()
+    pace = Pace()
     for one, offset in moved.items():
         body.offset_table[MessageQueue(topic, broker.config.broker_name, one)] = offset
         if pace.due():
@@ -315,7 +330,8 @@ def _time_span(broker: BrokerState, group: str, topic: str, queue_id: int) -> Qu
 def consume_time_span(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Per queue: the store times of the first, last and last consumed message, and the group's delay. All in ms."""
     header = command.header(QueryConsumeTimeSpan)
-    spans, pace = [], Pace()
+    spans = []
+    pace = Pace()
     for queue_id in range(_known_topic(broker, header.topic).write_queue_nums):
         span = yield from read_in_steps(broker.host.disk, partial(_time_span, broker, header.group, header.topic, queue_id))
         spans.append(span)

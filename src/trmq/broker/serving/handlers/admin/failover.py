@@ -43,7 +43,8 @@ def role_changed(broker: Elected, conn: Connection, command: Command) -> Answer:
 
 
 def epochs(broker: Elected, conn: Connection, command: Command) -> Answer:
-    config, entries = broker.config, _failover(broker).epochs.entries
+    config = broker.config
+    entries = _failover(broker).epochs.entries
     listed = [EpochEntry(*epoch) for epoch in entries]
     for entry, following in zip(listed, entries[1:], strict=False):
         entry.end_offset = following.start
@@ -99,7 +100,8 @@ def site_state(broker: Elected, conn: Connection, command: Command) -> Answer:
 
 
 def switch_voters(broker: Elected, conn: Connection, command: Command) -> Answer:
-    header, sites = command.header(SwitchVoters), _sites(broker)
+    header = command.header(SwitchVoters)
+    sites = _sites(broker)
     if len(header.voters) > LIST_MAX:
         raise RemoteProtocolError(f"the list has more than {LIST_MAX} characters: give only the ids", ResponseCode.INVALID_PARAMETER)
     members = tuple(sorted(set(header.voters.split(","))))

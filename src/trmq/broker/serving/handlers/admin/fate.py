@@ -83,17 +83,22 @@ class _Inquiry:
     """One request. `may` tells whether its user has a right."""
 
     def __init__(self, broker: FateSource, header: GetMessageFate, may: Callable[[Need], bool]) -> None:
-        self._broker, self._header, self._topic, self._may = broker, header, header.topic, may
+        self._broker = broker
+        self._header = header
+        self._topic = header.topic
+        self._may = may
         self._fate = MessageFate(unknown=[NO_INDEX] if broker.store.index is None else [])
         self._knows_leases = False
 
     def run(self) -> Work[MessageFate]:
-        fate, topic = self._fate, self._topic
+        fate = self._fate
+        topic = self._topic
         original = yield from self._original()
         fate.groups = yield from self._groups(original)
         if original is not None:
             first = yield from self._read(partial(self._broker.compaction.min_offset, topic, original.queue_id))
-            fate.ahead, fate.expired = max(0, original.queue_offset - first), original.queue_offset < first
+            fate.ahead = max(0, original.queue_offset - first)
+            fate.expired = original.queue_offset < first
         shared: dict[str, list[StoredMessage]] = {}  # by the topic to which they go
         for copy in (yield from self._copies(topic, lambda one: DEAD_LETTER_ID in one.properties)):
             shared.setdefault(topic, []).append(copy)
@@ -136,7 +141,8 @@ class _Inquiry:
 
     def _original(self) -> Work[StoredMessage | None]:
         """The message in its own topic, if this broker has it. Notes the detour of one that has not arrived there."""
-        header, topic = self._header, self._topic
+        header = self._header
+        topic = self._topic
         if header.find_original:
             found = yield from self._copies(topic, lambda one: DEAD_LETTER_ID not in one.properties)
             return found[0] if found else None
@@ -160,14 +166,33 @@ class _Inquiry:
 
     def _given(self, stored_in: str) -> StoredMessage:
         """The record that the request names. An expired one has only its place."""
-        store, queue_id, offset = self._broker.store, self._header.queue_id, self._header.offset
+        store = self._broker.store
+        queue_id = self._header.queue_id
+        offset = self._header.offset
         if stored_in != self._topic and stored_in not in WAITING_TOPICS:
             raise RemoteProtocolError("storedIn must be the topic itself, or one in which messages wait", ResponseCode.INVALID_PARAMETER)
         queue = store.queue(stored_in, queue_id)
         if queue is not None and 0 <= offset < queue.max_offset:
             record = record_at(store, stored_in, queue_id, offset) if offset >= queue.min_offset else None
             if record is None and stored_in == self._topic:
-                return StoredMessage(stored_in, queue_id, offset, 0, b"", {}, 0, 0, 0, 0, ("", 0), 0, ("", 0), 0, 0, 0)
+                return StoredMessage(
+                    topic=stored_in,
+                    queue_id=queue_id,
+                    queue_offset=offset,
+                    phy_offset=0,
+                    body=b"",
+                    properties={},
+                    flag=0,
+                    sys_flag=0,
+                    body_crc=0,
+                    born_ms=0,
+                    born_host=("", 0),
+                    store_ms=0,
+                    store_host=("", 0),
+                    reconsume_times=0,
+                    prepared_offset=0,
+                    size=0,
+                )
             if record is not None:
                 message = decode_record(record, check_crc=False)
                 is_named = self._header.key in (None, message.properties.get(UNIQ_KEY))
@@ -180,7 +205,10 @@ class _Inquiry:
 
     def _groups(self, original: StoredMessage | None) -> Work[list[str]]:
         """Those with offsets, and those that have begun without one."""
-        broker, topic, mark, pace = self._broker, self._topic, f"{self._topic}@", Pace()
+        broker = self._broker
+        topic = self._topic
+        mark = f"{self._topic}@"
+        pace = Pace()
         found = set((yield from broker.offsets.groups_of(topic)))
         for key in list(broker.offsets.began):
             if key.startswith(mark):
@@ -201,7 +229,8 @@ class _Inquiry:
 
     def _standings(self, group: str, original: StoredMessage | None, shared: dict[str, list[StoredMessage]]) -> Work[list[Standing]]:
         """With the original, and with the group's newest copy."""
-        broker, topic = self._broker, self._topic
+        broker = self._broker
+        topic = self._topic
         if (doubt := self._doubt(group)) is not None:
             return [Standing(group, "unknown", doubt=doubt)]
         waiting = [one for one in shared.get(RETRY_PREFIX + group, ())[:2] if is_unfinished(broker, one)]
@@ -226,28 +255,37 @@ class _Inquiry:
         return "static" if self._topic in self._broker.topics.mappings else None
 
     def _standing(self, group: str, message: StoredMessage) -> Standing:
-        broker, known = self._broker, self._broker.clients.consumers.get(group)
+        broker = self._broker
+        known = self._broker.clients.consumers.get(group)
         subscription = None if known is None else known.subscriptions.get(self._topic)
         one = Standing(group, "unknown", stored_ms=message.store_ms, log_offset=message.phy_offset, retries=message.reconsume_times)
-        one.online, one.resent = known is not None, DEAD_LETTER_ID in message.properties
+        one.online = known is not None
+        one.resent = DEAD_LETTER_ID in message.properties
         one.pops = known is not None and known.consume_type == "CONSUME_POP"
         one.filter = None if subscription is None else (subscription.data.sub_string or "*")[:FILTER_CHARS_MAX]
         if message.topic in WAITING_TOPICS:
-            one.state, one.at_ms = "retry", due_ms(broker.store, message)
+            one.at_ms = due_ms(broker.store, message)
+            one.state = "retry"
         elif message.topic == DLQ_PREFIX + group != self._topic:
-            one.state, one.at_ms = "dead", message.store_ms
+            one.state = "dead"
+            one.at_ms = message.store_ms
             one.reason = message.properties.get(DEAD_LETTER_REASON) if self._may(on_topic(("Get", "Sub"), message.topic)) else None
         elif (config := broker.groups.get(group)) is not None and BIND_TOPIC in config.attributes and LITE_SINCE in message.properties:
             self._in_lite_topic(one, message)
         elif not self._in_queue(one, message) and message.topic == self._topic and _rejects(subscription, message):
-            one.state, one.behind = "filtered", None
+            one.state = "filtered"
+            one.behind = None
         return one
 
     def _in_queue(self, one: Standing, message: StoredMessage) -> bool:
         """Returns whether the group has a lease of the message."""
-        broker, offsets, offset = self._broker, self._broker.offsets, message.queue_offset
-        place, known = Place(one.group, message.topic, message.queue_id), broker.clients.consumers.get(one.group)
-        first, queue = broker.compaction.min_offset(place.topic, place.queue_id), broker.store.find_queue(place.topic, place.queue_id)
+        broker = self._broker
+        offsets = self._broker.offsets
+        offset = message.queue_offset
+        place = Place(one.group, message.topic, message.queue_id)
+        known = broker.clients.consumers.get(one.group)
+        first = broker.compaction.min_offset(place.topic, place.queue_id)
+        queue = broker.store.find_queue(place.topic, place.queue_id)
         if (moved_ms := offsets.rewound.get(f"{place.topic}@{one.group}", 0)) > message.store_ms:
             one.moved_ms = moved_ms
         from_first = known is not None and known.consume_from_where == "CONSUME_FROM_FIRST_OFFSET"
@@ -260,11 +298,14 @@ class _Inquiry:
         pulled = (offsets.query_pull(*place) or 0) if one.online and not one.pops else 0
         one.state, one.behind = by_offsets(offset, first, offsets.query(*place), pulled)
         if one.pops and not self._knows_leases and one.state == "waiting":
-            one.state, one.behind, one.doubt = "unknown", None, "leases"
+            one.state = "unknown"
+            one.behind = None
+            one.doubt = "leases"
         return False
 
     def _by_leases(self, one: Standing, progress: Progress, offset: int, first: int) -> bool:
-        lease, now = progress.leases.get(offset), trio.current_time()
+        lease = progress.leases.get(offset)
+        now = trio.current_time()
         if lease is None or offset < first:
             one.state, one.behind = by_offsets(offset, first, progress.next if lease is None else offset, 0)
             if one.behind is not None:
@@ -272,16 +313,23 @@ class _Inquiry:
             return False
         one.at_ms = self._broker.store.now_ms() + round((lease.until - now) * 1000)
         if offset in progress.due or lease.given_back or lease.until <= now:
-            one.state, one.retries = "retry", one.retries + lease.counted
+            one.state = "retry"
+            one.retries = one.retries + lease.counted
         else:
-            one.state, one.retries, one.certain = "in_work", one.retries + lease.times - 1, lease.holder != 0
+            one.state = "in_work"
+            one.retries = one.retries + lease.times - 1
+            one.certain = lease.holder != 0
             one.at_ms = None if lease.holder else one.at_ms  # the lease lasts while its holder lives
         return True
 
     def _in_lite_topic(self, one: Standing, message: StoredMessage) -> None:
-        lite, name, offset = self._broker.lite, message.properties.get(LITE_TOPIC, ""), int(message.properties[LITE_OFFSET])
-        head, loan = lite.index.head(self._topic, name), lite.loans.get(loan_place(one.group, self._topic, name))
-        one.pops, one.filter = True, "*"
+        lite = self._broker.lite
+        name = message.properties.get(LITE_TOPIC, "")
+        offset = int(message.properties[LITE_OFFSET])
+        head = lite.index.head(self._topic, name)
+        loan = lite.loans.get(loan_place(one.group, self._topic, name))
+        one.pops = True
+        one.filter = "*"
         if head is None or str(head.since) != message.properties[LITE_SINCE]:
             one.state = "expired"
         elif loan is not None and offset in loan.leases:
@@ -303,8 +351,22 @@ def _rejects(subscription: Subscription | None, message: StoredMessage) -> bool:
     if wanted is None:
         return False
     if wanted.accepts is None:
-        tag, texts = message.properties.get(TAGS), subscription.data.tags_set
+        tag = message.properties.get(TAGS)
+        texts = subscription.data.tags_set
         return tag not in texts if texts else tags_code(tag) not in (wanted.codes or ())
     host = bytes(8)
-    record = encode_record(b"T", 0, 0, 0, b"", encode_properties(message.properties), 0, 0, 0, host, 0, host)
+    record = encode_record(
+        topic=b"T",
+        queue_id=0,
+        queue_offset=0,
+        phy_offset=0,
+        body=b"",
+        properties=encode_properties(message.properties),
+        flag=0,
+        sys_flag=0,
+        born_ms=0,
+        born_host=host,
+        store_ms=0,
+        store_host=host,
+    )
     return not all(wanted.accepts([memoryview(record)]))

@@ -66,7 +66,8 @@ def update_groups(broker: BrokerState, conn: Connection, command: Command) -> Ha
     """Create or change several groups. All are checked before the first is changed."""
     _check_containers(command.body)
     asked = yield from decode_in_steps(command.body, SubscriptionGroupList)
-    wanted, pace = [], Pace()
+    wanted = []
+    pace = Pace()
     for config in asked.group_config_list:
         wanted.append(_checked(broker, conn, command, config))
         if pace.due():
@@ -103,7 +104,8 @@ def _checked(broker: BrokerState, conn: Connection, command: Command, config: Su
     too_much = f"retry policy, subscriptions and attributes of group {config.group_name} may have {REPEATED_BYTES_MAX} bytes together"
     if 2 * _repeated_values(config) > REPEATED_BYTES_MAX:  # each takes a character and a comma
         raise RemoteProtocolError(complaint or too_much, ResponseCode.INVALID_PARAMETER)
-    policy, subscriptions = in_order(config.group_retry_policy), in_order(config.subscription_data_set)
+    policy = in_order(config.group_retry_policy)
+    subscriptions = in_order(config.subscription_data_set)
     repeated = encode_body([policy, subscriptions or [], config.attributes])
     if complaint is None and len(repeated) > REPEATED_BYTES_MAX:
         complaint = too_much
@@ -152,7 +154,9 @@ def delete_group_list(broker: BrokerState, conn: Connection, command: Command) -
 
 def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_offsets: bool) -> HandlerSteps:
     """Delete groups durably, with the retry topics of their pops, and their offsets if requested. The client deletes `%RETRY%group`."""
-    pace, cleaned, removal = Pace(), False, broker.offsets.removals({GROUP + group for group in groups})
+    pace = Pace()
+    removal = broker.offsets.removals({GROUP + group for group in groups})
+    cleaned = False
     for index, group in enumerate(groups):
         if index and pace.due():
             yield
@@ -187,7 +191,9 @@ def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_o
 def all_groups(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Every group with the table's version; slaves copy from this."""
     header = command.header(GetAllSubscriptionGroup)
-    table, version, forbidden = broker.groups.table, broker.groups.version, broker.groups.forbidden
+    table = broker.groups.table
+    version = broker.groups.version
+    forbidden = broker.groups.forbidden
     if (only := command.ext.get(ONLY_GROUP)) is not None:
         table = {only: table[only]} if only in table else {}
     names = page(list(table), version, header.data_version, header.group_seq, header.max_group_num)

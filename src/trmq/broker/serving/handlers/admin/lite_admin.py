@@ -55,7 +55,9 @@ class LiteInspected(LiteReading, RouteFinder, Protocol):
 
 def _survey(broker: LiteInspected, topic: str, count_max: int) -> Work[dict[str, None]]:
     """The lite topics that have not expired. Each queue gives an equal share of `count_max` messages."""
-    store, config, names = broker.store, broker.topics.get(topic), dict[str, None]()
+    store = broker.store
+    config = broker.topics.get(topic)
+    names = dict[str, None]()
     queues = 0 if config is None else width(config)
     pace = Pace()
     for queue_id in range(queues):
@@ -75,7 +77,8 @@ def _survey(broker: LiteInspected, topic: str, count_max: int) -> Work[dict[str,
 
 def _having(table: Mapping[str, TopicConfig | SubscriptionGroupConfig], attribute: str) -> Work[dict[str, str]]:
     """The topics or groups that have an attribute, with its value."""
-    found, pace = {}, Pace()
+    found = {}
+    pace = Pace()
     for name, config in dict(table).items():
         if value := config.attributes.get(attribute):
             found[name] = value
@@ -101,22 +104,40 @@ def _groups(broker: LiteInspected) -> Work[dict[str, list[str]]]:
 
 
 def broker_info(broker: LiteInspected, conn: Connection, command: Command) -> HandlerSteps:
-    lite, counts, groups = broker.lite, (yield from _counts(broker)), (yield from _groups(broker))
-    sizes = lite.subscribers.count, len(lite.loans), len(broker.topics.table), len(broker.offsets.table), len(lite.subscribers.table)
+    lite = broker.lite
+    counts = yield from _counts(broker)
+    groups = yield from _groups(broker)
     expirations = {topic: lite.expiration(topic) for topic in counts}
-    return _answer(command, wire.BrokerLiteInfo("default", (1 << 31) - 1, sum(counts.values()), *sizes, expirations, groups))
+    return _answer(
+        command,
+        wire.BrokerLiteInfo(
+            store_type="default",
+            max_lmq_num=(1 << 31) - 1,
+            current_lmq_num=sum(counts.values()),
+            lite_subscription_count=lite.subscribers.count,
+            order_info_count=len(lite.loans),
+            cq_table_size=len(broker.topics.table),
+            offset_table_size=len(broker.offsets.table),
+            event_map_size=len(lite.subscribers.table),
+            topic_meta=expirations,
+            group_meta=groups,
+        ),
+    )
 
 
 def parent_info(broker: LiteInspected, conn: Connection, command: Command) -> HandlerSteps:
     topic = parent_topic(broker.topics, command.header(GetParentTopicInfo).topic).topic_name
-    counts, groups = (yield from _counts(broker)), (yield from _groups(broker))
+    counts = yield from _counts(broker)
+    groups = yield from _groups(broker)
     found = wire.ParentTopicInfo(topic, broker.lite.expiration(topic), sum(counts.values()), counts.get(topic, 0), groups.get(topic))
     return _answer(command, found)
 
 
 def topic_info(broker: LiteInspected, conn: Connection, command: Command) -> Job:
-    header, lite = command.header(GetLiteTopicInfo), broker.lite
-    topic, name = parent_topic(broker.topics, header.parent_topic).topic_name, header.lite_topic[: wire.NAME_CHARS_MAX + 1]
+    header = command.header(GetLiteTopicInfo)
+    lite = broker.lite
+    topic = parent_topic(broker.topics, header.parent_topic).topic_name
+    name = header.lite_topic[: wire.NAME_CHARS_MAX + 1]
     lite.check()
     head = lite.index.head(topic, name)
     offsets = TopicOffset() if head is None else TopicOffset(lite.index.first(topic, name, head), head.offset + 1, head.store_ms)
@@ -151,7 +172,8 @@ def _lag(broker: LiteInspected, group: str, topic: str, name: str) -> tuple[wire
     if (head := index.head(topic, name)) is None:
         return None
     at = index.first(topic, name, head, index.position(group, topic, name, head) or 0)
-    last, following = index.message(topic, name, head, at - 1) if at else None, index.message(topic, name, head, at)
+    last = index.message(topic, name, head, at - 1) if at else None
+    following = index.message(topic, name, head, at)
     lag = wire.LiteLag(name, head.offset + 1 - at, -1 if following is None else following.store_ms)
     return lag, OffsetWrapper(head.offset + 1, at, 0, 0 if last is None else last.store_ms)
 
@@ -164,16 +186,22 @@ def group_info(broker: LiteInspected, conn: Connection, command: Command) -> Han
     """The total lag counts the lite topics that the group has read from, or subscribes to."""
     header = command.header(GetLiteGroupInfo)
     attributes = bound_group(broker.groups, header.group)
-    topic, wildcard = attributes[wire.BIND_TOPIC], wire.WILDCARD in attributes
-    found, lags = wire.LiteGroupInfo(header.group, topic, header.lite_topic), []
+    topic = attributes[wire.BIND_TOPIC]
+    wildcard = wire.WILDCARD in attributes
+    found = wire.LiteGroupInfo(header.group, topic, header.lite_topic)
+    lags = []
     if header.lite_topic:
         found.total_lag_count = -1
         if (one := _lag(broker, header.group, topic, header.lite_topic[: wire.NAME_CHARS_MAX + 1])) is not None:
             lag, found.lite_topic_offset_wrapper = one
-            found.total_lag_count, found.earliest_unconsumed_timestamp = lag.lag_count, lag.earliest_unconsumed_timestamp
+            found.total_lag_count = lag.lag_count
+            found.earliest_unconsumed_timestamp = lag.earliest_unconsumed_timestamp
         return _answer(command, found)
-    top_k, largest, oldest = max(0, min(header.top_k, 1_000)), list[wire.LiteLag](), list[wire.LiteLag]()
-    names, pace = list((yield from _survey(broker, topic, SURVEY_MAX))), Pace()
+    top_k = max(0, min(header.top_k, 1_000))
+    largest = list[wire.LiteLag]()
+    oldest = list[wire.LiteLag]()
+    names = list((yield from _survey(broker, topic, SURVEY_MAX)))
+    pace = Pace()
     for number, name in enumerate(names, 1):
         one = yield from patiently(partial(_lag, broker, header.group, topic, name))
         if one is not None and one[0].lag_count and (wildcard or one[1].last_timestamp or _is_wanted(broker, header.group, topic, name)):
@@ -185,7 +213,8 @@ def group_info(broker: LiteInspected, conn: Connection, command: Command) -> Han
             lags = []
         if pace.due():
             yield
-    found.lag_count_top_k, found.lag_timestamp_top_k = largest, oldest[:top_k]
+    found.lag_count_top_k = largest
+    found.lag_timestamp_top_k = oldest[:top_k]
     found.earliest_unconsumed_timestamp = oldest[0].earliest_unconsumed_timestamp if oldest else -1
     return _answer(command, found)
 

@@ -67,8 +67,15 @@ def query_message(broker: Searched, conn: Connection, command: Command) -> Answe
         key = f"T#{key}"  # 5.4 asks for a tag by an index type of its own
 
     def begin() -> KeySearch:
-        most, times_ms = min(count, broker.config.max_msgs_num_batch), (header.begin_timestamp, header.end_timestamp)
-        return broker.store.search(header.topic, key, most, *times_ms, broker.deleted.hidden_below(header.topic))
+        most = min(count, broker.config.max_msgs_num_batch)
+        return broker.store.search(
+            header.topic,
+            key,
+            max_count=most,
+            begin_ms=header.begin_timestamp,
+            end_ms=header.end_timestamp,
+            from_phy=broker.deleted.hidden_below(header.topic),
+        )
 
     def answer(search: KeySearch) -> bytes:
         fields = QueryMessageResponse(*broker.store.indexed())
@@ -107,7 +114,8 @@ def _units(broker: Searched, header: QueryConsumeQueue) -> tuple[QueryConsumeQue
             body.filter_data = f"{header.consumer_group}@{header.topic} is not online!"
         else:
             body.subscription_data = subscription.data
-    index, count = header.index or 0, min(max(header.count or 0, 0), UNITS_MAX)
+    index = header.index or 0
+    count = min(max(header.count or 0, 0), UNITS_MAX)
     if not queue.min_offset <= index < queue.max_offset:
         return body, f"Index {index} of {header.queue_id}@{header.topic} is not exist!"
     while len(body.queue_data) < count:

@@ -80,8 +80,10 @@ def producer_connections(broker: Relaying, conn: Connection, command: Command) -
 
 
 def all_producers(broker: Relaying, conn: Connection, command: Command) -> HandlerSteps:
-    now_ms, now = broker.store.now_ms(), trio.current_time()
-    table, pace = {}, Pace()
+    now_ms = broker.store.now_ms()
+    now = trio.current_time()
+    table = {}
+    pace = Pace()
     for group, members in list(broker.clients.producers.items()):
         table[group] = [
             ProducerInfo(
@@ -97,7 +99,7 @@ def all_producers(broker: Relaying, conn: Connection, command: Command) -> Handl
 def running_info(broker: Relaying, conn: Connection, command: Command) -> Answer:
     """Ask a consumer for its running info."""
     header = command.header(GetConsumerRunningInfo)
-    return _relay(broker, command, header.consumer_group, header.client_id, command.ext, b"")
+    return _relay(broker, command, group=header.consumer_group, client_id=header.client_id, fields=command.ext, body=b"")
 
 
 def consume_directly(broker: Relaying, conn: Connection, command: Command) -> HandlerSteps:
@@ -105,7 +107,8 @@ def consume_directly(broker: Relaying, conn: Connection, command: Command) -> Ha
     header = command.header(ConsumeMessageDirectly)
     fields = dict(command.ext)
     fields["brokerName"] = broker.config.broker_name
-    topic, group = broker.topics.get(header.topic or ""), broker.groups.get(header.consumer_group)
+    topic = broker.topics.get(header.topic or "")
+    group = broker.groups.get(header.consumer_group)
     if topic is not None:
         fields["topicSysFlag"] = str(topic.topic_sys_flag)
     if group is not None:
@@ -121,7 +124,7 @@ def consume_directly(broker: Relaying, conn: Connection, command: Command) -> Ha
     if client_id is None:
         known = broker.clients.consumers.get(header.consumer_group)
         client_id = next((member.client_id for member in known.members.values()), None) if known is not None else None
-    return _relay(broker, command, header.consumer_group, client_id or "", fields, bytes(view))
+    return _relay(broker, command, group=header.consumer_group, client_id=client_id or "", fields=fields, body=bytes(view))
 
 
 def _size(fields: Mapping[str, str]) -> int:

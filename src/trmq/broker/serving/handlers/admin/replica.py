@@ -51,10 +51,11 @@ def join(broker: Joined, conn: Connection, command: Command) -> Answer:
     master = broker.replication.master
     if master is None:
         raise RemoteProtocolError(f"the broker at {broker.public_address} is no master", ResponseCode.NO_PERMISSION)
-    log_id, lacks_from = broker.identity.log_id or broker.identity.store_id, broker.group_file.lacks_from
+    log_id = broker.identity.log_id or broker.identity.store_id
+    lacks_from = broker.group_file.lacks_from
     if header.max_offset == header.min_offset and lacks_from is None:
         broker.changes.prepare_for_empty_slave(from_last_file=header.sync_from_last_file)
-    answer = answer_join(master.sessions, header, conn.peer[0], master.refuse, log_id, lacks_from)
+    answer = answer_join(master.sessions, join=header, ip=conn.peer[0], refused=master.refuse, log_id=log_id, lacks_from=lacks_from)
     if answer.token:
         broker.replication.slave_joined(conn, identity_of(header))
         broker.changes.slave_joined()
@@ -99,7 +100,8 @@ def reset_flush_offset(broker: Replica, conn: Connection, command: Command) -> A
 
 def ha_status(broker: Replica, conn: Connection, command: Command) -> Answer:
     """The replication status, in Apache's format."""
-    slave, end = broker.replication.slave, broker.store.max_phy
+    slave = broker.replication.slave
+    end = broker.store.max_phy
     body = _master_status(broker.config, broker.replication, end) if slave is None else _slave_status(slave, end)
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(body))
 

@@ -66,6 +66,7 @@ def request_to_master(
 def check_first_caller(broker: SharedChanges, conn: Connection, command: Command) -> None:
     """Raises `RemoteProtocolError` if a slave passes on a change that its caller may not make. The slave may check less than its master."""
     if ON_BEHALF_OF in command.ext and broker.guard.caller(command) is not None:
-        first, need = broker.users.account(command.ext[ON_BEHALF_OF]), Need(("Update",), f"Cluster:{broker.config.broker_cluster_name}")
+        first = broker.users.account(command.ext[ON_BEHALF_OF])
+        need = Need(("Update",), f"Cluster:{broker.config.broker_cluster_name}")
         if first is None or broker.guard.authorizes:
             broker.guard.require(conn, command, first, need, ip=command.ext.get(CALLERS_IP, "")[:64])

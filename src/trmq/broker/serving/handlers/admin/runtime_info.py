@@ -64,7 +64,8 @@ def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Ans
 
 
 def _about_broker(broker: BrokerState) -> dict[str, str]:
-    put, get = broker.stats.mornings()["put"], broker.stats.mornings()["get"]
+    put = broker.stats.mornings()["put"]
+    get = broker.stats.mornings()["get"]
     return {
         "brokerActive": "true",
         "brokerVersion": str(VERSION),
@@ -83,7 +84,8 @@ def _about_broker(broker: BrokerState) -> dict[str, str]:
 
 
 def _about_store(broker: BrokerState) -> dict[str, str]:
-    store, disk = broker.store, broker.host.disk
+    store = broker.store
+    disk = broker.host.disk
     folder = store.config.commit_log_path
     total, free = disk.space(folder)
     ratio = str(disk.usage(folder))
@@ -107,7 +109,8 @@ def _about_store(broker: BrokerState) -> dict[str, str]:
 def _about_traffic(broker: BrokerState) -> dict[str, str]:
     stats = broker.stats
     latencies = stats.latencies()
-    puts, size = max(1, stats.puts), broker.store.max_phy - broker.phy_at_start
+    puts = max(1, stats.puts)
+    size = broker.store.max_phy - broker.phy_at_start
     transferred = stats.triple("transferred")
     return {
         "putTps": stats.triple("puts"),
@@ -160,7 +163,8 @@ def _readable(count: int) -> str:
     """Bytes as Java's `MixAll.humanReadableByteCount` writes them: `0 B`, `1.5 KiB`, `98.3 GiB`."""
     if count < 1024:
         return f"{count} B"
-    value, unit = float(count), -1
+    value = float(count)
+    unit = -1
     while value >= 1024:
         value /= 1024
         unit += 1

@@ -71,7 +71,8 @@ def get_config(broker: Inspected, conn: Connection, command: Command) -> Answer:
     config = attrs.evolve(broker.config, dleger_peers=voters) if voters else broker.config
     if not config.listen_port:  # a tool behind the proxy recognises the broker by the port that it has got
         config = attrs.evolve(config, listen_port=broker.address[1])
-    version, text = encode_body(broker.config_version).decode(), properties_text(config) + CORES
+    version = encode_body(broker.config_version).decode()
+    text = properties_text(config) + CORES
     return encode_response(command, ResponseCode.SUCCESS, GetBrokerConfigResponse(version), body=text.encode())
 
 
@@ -159,7 +160,9 @@ def _pass_on(broker: Settings, conn: Connection, command: Command, shared: dict[
         raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
     if master.token is None:  # Apache's master gives no token, and shares no settings
         return _set_own(broker, command, shared | own)
-    request = request_to_master(broker, master.name, conn, command, {}, format_properties(shared.items()).encode())
+    request = request_to_master(
+        broker, master=master.name, conn=conn, command=command, fields={}, body=format_properties(shared.items()).encode()
+    )
 
     async def ask() -> bytes | None:
         try:

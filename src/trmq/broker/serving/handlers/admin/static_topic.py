@@ -46,8 +46,9 @@ def update_static_topic(broker: StaticTopics, conn: Connection, command: Command
     if len(command.body) > 2 * BYTES_MAX:
         raise RemoteProtocolError(f"a mapping may have {BYTES_MAX} bytes: use fewer queues", ResponseCode.INVALID_PARAMETER)
     asked = yield from decode_in_steps(command.body, QueueMapping)
-    counts = header.read_queue_nums, header.write_queue_nums
-    config = TopicConfig(header.topic, *counts, header.perm, header.topic_filter_type, header.topic_sys_flag or 0)
+    config = TopicConfig(
+        header.topic, header.read_queue_nums, header.write_queue_nums, header.perm, header.topic_filter_type, header.topic_sys_flag or 0
+    )
     if (known := broker.topics.get(header.topic)) is not None:
         config.attributes = known.attributes
     check_config(broker.config, broker.topics, config)
@@ -72,7 +73,8 @@ def update_static_topic(broker: StaticTopics, conn: Connection, command: Command
 def _problem(
     settings: BrokerConfig, store: Store, topics: TopicTable, config: TopicConfig, mapping: QueueMapping, *, new: bool
 ) -> str | None:
-    topic, name = config.topic_name, settings.broker_name
+    topic = config.topic_name
+    name = settings.broker_name
     size_max = min(BYTES_MAX, store.log.segment_size // 2, settings.max_message_size // 2)  # it may become a record
     if (mapping.topic, mapping.bname) != (topic, name):
         return f"it must name the topic {topic} and the broker {name}"

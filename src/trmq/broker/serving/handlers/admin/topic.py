@@ -88,7 +88,8 @@ def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Ans
 def update_topics(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Create or change several topics. All are checked before the first is changed."""
     asked = yield from decode_in_steps(command.body, CreateTopicListBody)
-    wanted, pace = [], Pace()
+    wanted = []
+    pace = Pace()
     for config in asked.topic_config_list:
         if pace.due():
             yield
@@ -187,7 +188,8 @@ def names_to_delete(names: list[str], kind: str) -> list[str]:
 
 def _delete_with_retries(broker: BrokerState, command: Command, topics: list[str]) -> HandlerSteps:
     """Delete topics, their queues and the offsets of their consumers, and the retry topics that pop consumers made for them."""
-    names, pace = dict.fromkeys(topics), Pace()
+    names = dict.fromkeys(topics)
+    pace = Pace()
     for topic in topics:
         if not topic.strip():
             raise RemoteProtocolError("The specified topic is blank.", ResponseCode.INVALID_PARAMETER)
@@ -214,14 +216,16 @@ def page(names: list[str], version: DataVersion, asked: str | None, first: int |
 def all_topics(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
     """Every topic with the table's version; slaves copy from this."""
     header = command.header(GetAllTopicConfig)
-    table, version = broker.topics.table, broker.topics.version
+    table = broker.topics.table
+    version = broker.topics.version
     names = page(list(table), version, header.data_version, header.topic_seq, header.max_topic_num)
     found = dict(table) if len(names) == len(table) else {name: table[name] for name in names}
     body = TopicConfigSerializeWrapper(data_version=version, topic_config_table=found)
     if WITH_DELETED in command.ext:
         body = TopicsAndDeleted(data_version=version, topic_config_table=found, deleted_topics=broker.deleted.table, notes_removals=True)
     if static := {name: mapping for name, mapping in broker.topics.mappings.items() if name in found}:
-        body.topic_queue_mapping_detail_map, body.mapping_data_version = static, version
+        body.topic_queue_mapping_detail_map = static
+        body.mapping_data_version = version
     text = yield from encode_in_steps(body, quoted_keys=True)
     return encode_response(command, ResponseCode.SUCCESS, GetAllTopicConfigResponse(len(table)), body=text)
 

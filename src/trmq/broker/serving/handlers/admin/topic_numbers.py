@@ -30,10 +30,15 @@ from trmq.wire.names import is_system_group
 from trmq.wire.retention import RetentionRule
 from trmq.wire.topic_numbers import GetTopicNumbers, TopicNumbers, TopicNumbersPage
 
-PAGE_TOPICS, PAGE_QUEUES, PAGE_GROUPS = 1_000, 4_000, 20_000
-"""A page ends when it has this many topics, queues, or names of groups. So it comes within a client's timeout, and fits into a frame."""
-TOPIC_RUNS, QUEUE_RUNS_MIN = 32, 2
-"""The runs of units that are read to find a topic's bytes. Its queues share them."""
+# A page ends when it has this many topics, queues, or names of groups. So it comes within a client's timeout, and fits into a frame.
+PAGE_TOPICS = 1_000
+PAGE_QUEUES = 4_000
+PAGE_GROUPS = 20_000
+
+
+# The runs of units that are read to find a topic's bytes. Its queues share them.
+TOPIC_RUNS = 32
+QUEUE_RUNS_MIN = 2
 
 
 class Counted(LagSource, Protocol):
@@ -44,13 +49,18 @@ class Counted(LagSource, Protocol):
 
 
 def topic_numbers(broker: Counted, conn: Connection, command: Command) -> HandlerSteps:
-    header, pace = command.header(GetTopicNumbers), Pace()
+    header = command.header(GetTopicNumbers)
+    pace = Pace()
     if header.topic is not None and header.topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{header.topic}] not exist", ResponseCode.TOPIC_NOT_EXIST)
     names = [header.topic] if header.topic is not None else (yield from _first_names(broker.topics, header.after, PAGE_TOPICS + 1))
     wanted = set(names)
-    groups, out_rates = (yield from _groups(broker.clients, broker.offsets, wanted)), (yield from _out_rates(broker.stats, wanted))
-    page, queues, named, last = TopicNumbersPage(), 0, 0, ""
+    groups = yield from _groups(broker.clients, broker.offsets, wanted)
+    out_rates = yield from _out_rates(broker.stats, wanted)
+    page = TopicNumbersPage()
+    queues = 0
+    named = 0
+    last = ""
     for name in names:
         if len(page.topics) >= PAGE_TOPICS or queues >= PAGE_QUEUES or named >= PAGE_GROUPS:
             page.next_after = last
@@ -60,9 +70,12 @@ def topic_numbers(broker: Counted, conn: Connection, command: Command) -> Handle
         numbers = page.topics[name] = yield from _stored(broker.store, broker.compaction, name, width(config), pace)
         numbers.in_per_s = broker.stats.minute_rate(TOPIC_PUT_NUMS, name)
         numbers.bytes_in_per_s = broker.stats.minute_rate(TOPIC_PUT_SIZE, name)
-        numbers.out_per_s, numbers.groups = out_rates[name], list(groups[name])
+        numbers.out_per_s = out_rates[name]
+        numbers.groups = list(groups[name])
         _add_retention(broker.retention, config, numbers)
-        queues, named, last = queues + numbers.queues, named + len(numbers.groups) + len(numbers.until_read), name
+        queues = queues + numbers.queues
+        named = named + len(numbers.groups) + len(numbers.until_read)
+        last = name
         if pace.due():
             yield
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(page)))
@@ -70,13 +83,15 @@ def topic_numbers(broker: Counted, conn: Connection, command: Command) -> Handle
 
 def _add_retention(retention: TopicRetention, config: TopicConfig, numbers: TopicNumbers) -> None:
     rule = RetentionRule.of(config.attributes)
-    numbers.keep_hours, numbers.until_read = rule.hours, list(rule.groups)
+    numbers.keep_hours = rule.hours
+    numbers.until_read = list(rule.groups)
     numbers.held_bytes = retention.held_by(config.topic_name)
 
 
 def _first_names(topics: TopicTable, after: str, count: int) -> Steps[list[str]]:
     """The first `count` topics after `after`, by name. To sort the whole table would be one long step."""
-    names, found = list(topics.table), list[str]()
+    names = list(topics.table)
+    found = list[str]()
     for start in range(0, len(names), count):
         found = sorted([*found, *(name for name in names[start : start + count] if name > after)])[:count]
         yield
@@ -85,7 +100,8 @@ def _first_names(topics: TopicTable, after: str, count: int) -> Steps[list[str]]
 
 def _groups(clients: Clients[Connection], offsets: OffsetTable, topics: Container[str]) -> Steps[defaultdict[str, set[str]]]:
     """The groups of each topic: those that subscribe to it now, and those that have offsets in it and have not moved to other topics."""
-    found, pace = defaultdict[str, set[str]](set), Pace()
+    found = defaultdict[str, set[str]](set)
+    pace = Pace()
     subscribed = ((topic, name) for name, group in list(clients.consumers.items()) for topic in list(group.subscriptions))
     committed = (key.rpartition("@")[::2] for key in list(offsets.table))
     for pairs in subscribed, committed:
@@ -99,7 +115,8 @@ def _groups(clients: Clients[Connection], offsets: OffsetTable, topics: Containe
 
 def _out_rates(stats: BrokerStats, topics: Container[str]) -> Steps[defaultdict[str, float]]:
     """The messages per second that each topic delivers to all its readers."""
-    found, pace = defaultdict[str, float](float), Pace()
+    found = defaultdict[str, float](float)
+    pace = Pace()
     for name, key, _ in stats.items():
         if name == GROUP_GET_NUMS and (topic := key.rpartition("@")[0]) in topics:
             found[topic] += stats.minute_rate(name, key)
@@ -109,7 +126,9 @@ def _out_rates(stats: BrokerStats, topics: Container[str]) -> Steps[defaultdict[
 
 
 def _stored(store: Store, compaction: Compaction, topic: str, queues: int, pace: Pace) -> Generator[Any, None, TopicNumbers]:
-    numbers, disk, runs = TopicNumbers(queues), store.disk, max(QUEUE_RUNS_MIN, TOPIC_RUNS // max(queues, 1))
+    numbers = TopicNumbers(queues)
+    disk = store.disk
+    runs = max(QUEUE_RUNS_MIN, TOPIC_RUNS // max(queues, 1))
     for queue_id in range(queues):
         try:
             index = yield from read_in_steps(disk, partial(store.queue, topic, queue_id))

@@ -46,8 +46,10 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.waiting import ROWS_MAX, GetWaiting, WaitingCounts, WaitingList, WaitingRow
 
-COUNT_S, LIST_S = 0.3, 3.0
-"""How long a request waits for the census. Its answer then says how many records are not counted yet."""
+# How long a request waits for the census. Its answer then says how many records are not counted yet.
+COUNT_S = 0.3
+LIST_S = 3.0
+
 FOUND_BYTES_MAX = 6 << 20
 KEYS_CHARS_MAX = 1_000
 
@@ -73,7 +75,8 @@ def list_waiting(broker: WaitingSearched, conn: Connection, command: Command) ->
 
 def count_waiting(broker: WaitingSearched, conn: Connection, command: Command) -> Answer:
     async def count() -> bytes:
-        timers, transactions = await census_of(broker, "timers", COUNT_S), await census_of(broker, "transactions", COUNT_S)
+        timers = await census_of(broker, "timers", COUNT_S)
+        transactions = await census_of(broker, "transactions", COUNT_S)
         uncounted = timers.uncounted + transactions.uncounted
         body = WaitingCounts(await timers.counts(), await transactions.counts(), uncounted)
         return encode_response(command, ResponseCode.SUCCESS, body=await finished(encode_in_steps(body)))
@@ -99,12 +102,15 @@ def _read(store: Store, found: Found) -> StoredMessage | None:
 
 
 def _row(store: Store, message: StoredMessage, shows_content: bool) -> WaitingRow:
-    properties, own_id = message.properties, message_id(encode_host(message.store_host), message.phy_offset)
+    properties = message.properties
+    own_id = message_id(encode_host(message.store_host), message.phy_offset)
     row = WaitingRow(message.born_ms, properties.get(UNIQ_KEY, own_id)[:KEYS_CHARS_MAX], own_id, message.born_ms)
     if shows_content:
-        row.keys, row.tag = properties.get(KEYS, "")[:KEYS_CHARS_MAX].split(), properties.get(TAGS, "")[:KEYS_CHARS_MAX] or None
+        row.keys = properties.get(KEYS, "")[:KEYS_CHARS_MAX].split()
+        row.tag = properties.get(TAGS, "")[:KEYS_CHARS_MAX] or None
     if message.topic == HALF_TOPIC:
-        row.producer_group, row.checks = properties.get(PRODUCER_GROUP, "")[:KEYS_CHARS_MAX], half.checks_of(message)
+        row.producer_group = properties.get(PRODUCER_GROUP, "")[:KEYS_CHARS_MAX]
+        row.checks = half.checks_of(message)
     else:
         row.at_ms = due_ms(store, message)
     return row
@@ -117,7 +123,9 @@ def _find(broker: WaitingSearched, command: Command, header: GetWaiting, key: st
         is_own = message.properties.get(REAL_TOPIC) == header.topic and not broker.deleted.covers(header.topic, message.phy_offset)
         return is_own and TIMER_DEL_UNIQKEY not in message.properties
 
-    body, room, pace = WaitingList(none_has_waited=broker.store.index is not None), FOUND_BYTES_MAX, Pace()
+    body = WaitingList(none_has_waited=broker.store.index is not None)
+    room = FOUND_BYTES_MAX
+    pace = Pace()
     for topic in (SCHEDULE_TOPIC, TIMER_TOPIC) if broker.guard.limits(command) else (SCHEDULE_TOPIC, TIMER_TOPIC, HALF_TOPIC):
         for message in (yield from with_key(broker.store, broker.deleted, topic, key, waits, (header.begin_ms, header.end_ms))):
             body.none_has_waited = False

@@ -109,7 +109,9 @@ def change_invisible_time(broker: Acknowledging, conn: Connection, command: Comm
         broker.pops.check_master("lite topics")
         return change_lite(broker.store, broker.groups, broker.lite, broker.pops, command, header, header.lite_topic)
     progress, handle = _named(broker, header)
-    offset, now, now_ms = header.offset, trio.current_time(), broker.store.now_ms()
+    offset = header.offset
+    now = trio.current_time()
+    now_ms = broker.store.now_ms()
     _check_handle(progress, offset, handle)
     pop_ms = handle.pop_ms if handle.revive_qid == ORDERLY else max(now_ms, handle.pop_ms + 1)
     invisible_ms = changed_invisible_ms(broker.pops, header, progress.leases[offset])
@@ -132,7 +134,9 @@ def batch_ack(broker: Acknowledging, conn: Connection, command: Command) -> Hand
     assert isinstance(body, BatchAckBody)
     if not body.acks:
         raise RemoteProtocolError("the batch has no acks: send at least one", ResponseCode.NO_MESSAGE)
-    pops, gathered, stale = broker.pops, GatheredAcks(broker), 0
+    pops = broker.pops
+    gathered = GatheredAcks(broker)
+    stale = 0
     pace = Pace() if len(body.acks) > UNPACED_ENTRIES else None
     _check_state(broker)
     for one in body.acks:
@@ -145,7 +149,8 @@ def batch_ack(broker: Acknowledging, conn: Connection, command: Command) -> Hand
         try:
             if broker.is_slave:
                 _check_unordered(broker, one.revive_qid)
-            offsets, place = _offsets(one), (one.group, topic, one.queue_id)
+            offsets = _offsets(one)
+            place = (one.group, topic, one.queue_id)
             progress = (pops.unchanged(place) or _find_progress(broker, Place(*place))) if topic in broker.topics.table else None
         except Exception:
             gathered.apply()
@@ -196,7 +201,8 @@ class GatheredAcks:
         written = _record(self._broker, _finished(self.entries))
         self.end = None if self.end is None else written
         _finish(self._broker, self.entries)
-        self.entries, self._offset_count = [], 0
+        self.entries = []
+        self._offset_count = 0
 
 
 def _offsets(ack: BatchAck) -> list[int]:
@@ -215,7 +221,8 @@ def _offsets(ack: BatchAck) -> list[int]:
 
 def _valid(progress: Progress, offsets: list[int], ack: BatchAck) -> list[int]:
     """Those that are finished, or lent under this handle."""
-    valid, lender = [], ack.revive_qid if ack.revive_qid >= OF_A_SLAVE else 0
+    valid = []
+    lender = ack.revive_qid if ack.revive_qid >= OF_A_SLAVE else 0
     for at in offsets:
         if (lease := progress.leases.get(at)) is None:
             if at < progress.next:
@@ -251,21 +258,26 @@ def _check_state(broker: Leases) -> None:
 
 
 def _find_progress(broker: Leases, place: Place) -> Progress | None:
-    pops, find, (_, topic, queue_id) = broker.pops, broker.store.find_queue, place
+    pops = broker.pops
+    find = broker.store.find_queue
+    _, topic, queue_id = place
     queue = find(topic, queue_id) if place in pops.table else read_nowait(broker.store.disk, partial(find, topic, queue_id))
     return None if queue is None else pops.progress(place, queue)
 
 
 def _named(broker: Acknowledging, header: PoppedMessage) -> tuple[Progress, Handle]:
     """Raises the refusal of the first rule that fails."""
-    topic, queue_id, offset = header.topic, header.queue_id, header.offset
+    topic = header.topic
+    queue_id = header.queue_id
+    offset = header.offset
     config = broker.topics.table.get(topic)
     if config is None:
         raise RemoteProtocolError(f"topic[{topic}] not exist, apply first please!", ResponseCode.TOPIC_NOT_EXIST)
     if not 0 <= queue_id < config.read_queue_nums:
         complaint = f"queueId[{queue_id}] is illegal, topic:[{topic}] topicConfig.readQueueNums:[{config.read_queue_nums}]"
         raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
-    handle, progress = Handle.parse(header.extra_info), current_progress(broker, Place(header.consumer_group, topic, queue_id))
+    handle = Handle.parse(header.extra_info)
+    progress = current_progress(broker, Place(header.consumer_group, topic, queue_id))
     _check_unordered(broker, handle.revive_qid)
     if progress is None or not 0 <= offset < progress.next:
         complaint = f"offset is illegal: group {header.consumer_group} has not popped offset {offset} in queue {queue_id} of {topic}"
@@ -303,7 +315,8 @@ def _record(broker: Acknowledging, spans: list[Span]) -> int | None:
 
 
 def _finish(broker: Acknowledging, entries: list[Acked]) -> None:
-    pops, most = broker.pops, leases_max(broker.config)
+    pops = broker.pops
+    most = leases_max(broker.config)
     for progress, offsets, revive_qid in entries:
         was_full = len(progress.leases) >= most
         pops.finish(progress, offsets)

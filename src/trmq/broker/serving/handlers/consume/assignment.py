@@ -74,9 +74,11 @@ def share(
     broker: Assigning, asked: QueryAssignmentRequestBody, queues: Queues, mode: SetMessageRequestModeRequestBody
 ) -> list[MessageQueue] | None:
     """The queues of the requesting client, or None if they cannot be computed now."""
-    group, strategy = broker.clients.consumers.get(asked.consumer_group), STRATEGIES.get(asked.strategy_name)
+    group = broker.clients.consumers.get(asked.consumer_group)
+    strategy = STRATEGIES.get(asked.strategy_name)
     if asked.message_model == BROADCASTING:
-        members, strategy = [asked.client_id], average
+        members = [asked.client_id]
+        strategy = average
     elif group is None or strategy is None or not queues.count:
         return None
     else:
@@ -93,7 +95,8 @@ def _popped(queues: Queues, members: list[str], client_id: str, strategy: Strate
         return queues.any_of_each_broker()
     if client_id not in members:
         return []
-    own, places = members.index(client_id), range(queues.count)
+    own = members.index(client_id)
+    places = range(queues.count)
     if len(members) > queues.count:
         return [queues.at(own % queues.count)]
     _check_share(queues.count * (shared + 1), len(members))

@@ -80,7 +80,9 @@ def heart_beat(broker: Registering, conn: Connection, command: Command) -> Handl
     data = yield from decode_in_steps(command.body, HeartbeatData)
     if len(data.client_id) > NAME_CHARS_MAX or any(len(one.group_name) > NAME_CHARS_MAX for one in data.producer_data_set):
         raise RemoteProtocolError(f"a client's id and its groups may have {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
-    changed, pace, refusal = False, Pace(), None
+    changed = False
+    pace = Pace()
+    refusal = None
     for consumer in data.consumer_data_set:
         try:
             yield from add_codes(consumer.subscription_data_set)
@@ -172,7 +174,8 @@ def _join_group(broker: Registering, consumer: ConsumerData, member: ClientMembe
 
 
 def _note_start_times(broker: Registering, consumer: ConsumerData, language: str) -> None:
-    group, retries = consumer.group_name, retry_topic(consumer.group_name)
+    group = consumer.group_name
+    retries = retry_topic(consumer.group_name)
     if not (broker.is_slave or broker.clients.consumers[group].broadcasting):
         for one in consumer.subscription_data_set:
             if one.topic in broker.topics and one.topic != retries:
@@ -269,7 +272,9 @@ def unlock_queues(broker: Locking, conn: Connection, command: Command) -> Handle
     request = yield from decode_in_steps(command.body, UnlockBatchRequestBody)
     if broker.is_slave:  # the next master has inherited the locks
         raise NeedsMaster("this broker is a slave: release the locks at its master", ResponseCode.SERVICE_NOT_AVAILABLE)
-    group, client_id, released = request.consumer_group, request.client_id, list[MessageQueue]()
+    group = request.consumer_group
+    client_id = request.client_id
+    released = list[MessageQueue]()
     for first in range(0, len(request.mq_set), QUEUES_A_STEP):
         if first:
             yield

@@ -82,7 +82,10 @@ class Keeping:
 
     def __init__(self, broker: KeptLeases, header: KeepLeases) -> None:
         self.pace = Pace()
-        self._broker, self._group, self._holder, self._alive_ms = broker, header.consumer_group, header.holder, header.alive_ms
+        self._broker = broker
+        self._group = header.consumer_group
+        self._holder = header.holder
+        self._alive_ms = header.alive_ms
 
     def may_hold(self) -> bool:
         return self._broker.holders.may_hold(self._group, self._holder, trio.current_time())
@@ -130,11 +133,13 @@ class Keeping:
 
     def _held(self, progress: Progress, offsets: Iterable[int]) -> list[tuple[int, Lease]]:
         """The holder's leases that have not ended."""
-        now, leases = trio.current_time(), [(offset, progress.leases[offset]) for offset in offsets if offset in progress.leases]
+        now = trio.current_time()
+        leases = [(offset, progress.leases[offset]) for offset in offsets if offset in progress.leases]
         return [(offset, lease) for offset, lease in leases if lease.holder == self._holder and lease.until > now]
 
     def _lend(self, progress: Progress, leases: list[tuple[int, Lease]], *, lite: bool) -> None:
-        pops, now = self._broker.pops, trio.current_time()
+        pops = self._broker.pops
+        now = trio.current_time()
         for offset, lease in leases:
             (self._broker.lite.loans if lite else pops.table).lend(progress, (offset,), lease)
         if not lite:  # loans of lite topics have no journal

@@ -65,7 +65,8 @@ def parent_topic(topics: TopicTable, topic: str) -> TopicConfig:
 
 def bound_group(groups: GroupTable, group: str, topic: str | None = None) -> Mapping[str, str]:
     """The attributes of a group that is bound to `topic`, or to any topic."""
-    config, remedy = groups.get(group), f"the attribute {wire.BIND_TOPIC}={(topic or 'TOPIC')[:127]}"
+    config = groups.get(group)
+    remedy = f"the attribute {wire.BIND_TOPIC}={(topic or 'TOPIC')[:127]}"
     if config is None:
         complaint = f"subscription group {group[:255]} does not exist: create it with {remedy}"
         raise RemoteProtocolError(complaint, ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
@@ -90,7 +91,8 @@ class LiteReading(Protocol):
 
 def _check_reader(broker: LiteReading, group: str, topic: str, client_id: str, code: ResponseCode) -> Mapping[str, str]:
     """`code` is the refusal for a reader without permission."""
-    config, attributes = parent_topic(broker.topics, topic), bound_group(broker.groups, group, topic)
+    config = parent_topic(broker.topics, topic)
+    attributes = bound_group(broker.groups, group, topic)
     if not 0 < len(client_id) <= CLIENT_ID_CHARS_MAX:
         raise invalid(f"clientId must have 1 to {CLIENT_ID_CHARS_MAX} characters")
     may_read = broker.readable and config.perm & READ and not broker.groups.forbids_reading(group, topic)
@@ -117,15 +119,19 @@ def control(broker: LiteReading, conn: Connection, command: Command) -> HandlerS
 
 def _subscribe(broker: LiteReading, conn: Connection, entry: LiteSubscription) -> Work[None]:
     attributes = _check_reader(broker, entry.group, entry.topic, entry.client_id, ResponseCode.ILLEGAL_OPERATION)
-    wildcard, complete = wire.WILDCARD in attributes, entry.action == "COMPLETE_ADD"
+    wildcard = wire.WILDCARD in attributes
+    complete = entry.action == "COMPLETE_ADD"
     if wildcard and not complete:
         complaint = f"group {entry.group} gets all lite topics ({wire.WILDCARD}): use the action COMPLETE_ADD"
         raise RemoteProtocolError(complaint, ResponseCode.ILLEGAL_OPERATION)
-    subscribers, count_max = broker.lite.subscribers, broker.config.max_lite_subscription_count
+    subscribers = broker.lite.subscribers
+    count_max = broker.config.max_lite_subscription_count
     names = {} if wildcard else _with_times(entry)
     one = yield from _subscriber(broker, conn, entry, wildcard=wildcard)
-    pace, exclusive = Pace(), attributes.get(wire.MODEL) == "Exclusive"
-    reset, was_in_step = attributes.get(wire.RESET_ON_TAKEOVER) == "true", one.in_step
+    pace = Pace()
+    exclusive = attributes.get(wire.MODEL) == "Exclusive"
+    reset = attributes.get(wire.RESET_ON_TAKEOVER) == "true"
+    was_in_step = one.in_step
     one.in_step |= complete
     for name in list(one.names) if complete else ():
         if name not in names:
@@ -154,7 +160,8 @@ def _subscribe(broker: LiteReading, conn: Connection, entry: LiteSubscription) -
 
 
 def _with_times(entry: LiteSubscription) -> dict[str, int]:
-    names, times = entry.lite_topic_set or [], entry.trmq_since_ms
+    names = entry.lite_topic_set or []
+    times = entry.trmq_since_ms
     if times is None:
         return dict.fromkeys(names, 0)
     if len(times) != len(names):
@@ -212,7 +219,8 @@ def _take_over(broker: LiteReading, one: Subscriber, name: str, since_ms: int, e
 
 
 def _unsubscribe(broker: LiteReading, conn: Connection, entry: LiteSubscription) -> Work[None]:
-    subscribers, config = broker.lite.subscribers, broker.groups.get(entry.group)
+    subscribers = broker.lite.subscribers
+    config = broker.groups.get(entry.group)
     if (one := subscribers.table.get((entry.group, entry.client_id))) is None:
         return
     while entry.action == "COMPLETE_REMOVE" and not subscribers.leave(one, A_STEP):
@@ -228,11 +236,13 @@ def _unsubscribe(broker: LiteReading, conn: Connection, entry: LiteSubscription)
 
 def _move(broker: LiteReading, one: Subscriber, name: str, option: OffsetOption) -> None:
     """Set the group's position. A lite topic without messages needs none, because every group begins at its start."""
-    lite, (group, topic) = broker.lite, (one.group, one.topic)
+    lite = broker.lite
+    group, topic = (one.group, one.topic)
     lite.check()
     if (head := lite.index.head(topic, name)) is None:
         return
-    end, position = head.offset + 1, lite.index.position(group, topic, name, head)
+    end = head.offset + 1
+    position = lite.index.position(group, topic, name, head)
     if option.type == "POLICY":
         target = {wire.POLICY_MIN: 0, wire.POLICY_MAX: end}.get(option.value)
     elif option.type == "TAIL_N":
@@ -266,7 +276,8 @@ def pop_lite(broker: LitePopping, conn: Connection, command: Command) -> Answer:
         raise invalid(f"maxMsgNum is {header.max_msg_num}: a pop may ask for 1 to {MESSAGES_MAX} messages")
     check_invisible_time(header.invisible_time)
     poll = LitePoll(broker, lean(command), header)
-    (search, waits_for), wait_ms = poll.search(conn), min(header.poll_time, broker.config.hold_ms_max)
+    search, waits_for = poll.search(conn)
+    wait_ms = min(header.poll_time, broker.config.hold_ms_max)
     broker.pops.stranded.popped(header.consumer_group, orderly=True)
     if search.unfinished and not search.records and wait_ms <= 0:
         raise WouldBlock(trio.lowlevel.checkpoint)
@@ -295,17 +306,26 @@ class LitePoll:
     loading: bool = False
 
     def _new_search(self) -> LiteSearch:
-        broker, header = self.broker, self.header
+        broker = self.broker
+        header = self.header
         size_max = broker.config.max_transfer_bytes_on_message_in_memory
-        times = header.invisible_time, broker.now_ms()
-        return LiteSearch(broker.lite, header.max_msg_num, size_max, *times, header.trmq_holder or 0)
+        return LiteSearch(
+            broker.lite,
+            count_max=header.max_msg_num,
+            size_max=size_max,
+            invisible_ms=header.invisible_time,
+            pop_ms=broker.now_ms(),
+            holder=header.trmq_holder or 0,
+        )
 
     def search(self, conn: Connection, hold: Hold[Connection] | None = None) -> tuple[LiteSearch, Throttle | None]:
         """With a throttle, nothing was searched: the pop must wait for its turn there."""
-        broker, (group, topic, client_id) = self.broker, (self.header.consumer_group, self.header.topic, self.header.client_id)
+        broker = self.broker
+        group, topic, client_id = (self.header.consumer_group, self.header.topic, self.header.client_id)
         attributes = _check_reader(broker, group, topic, client_id, ResponseCode.NO_PERMISSION)
         broker.check_committed()
-        self.key, search = hold_key(group, topic, client_id, wildcard=wire.WILDCARD in attributes), self._new_search()
+        self.key = hold_key(group, topic, client_id, wildcard=wire.WILDCARD in attributes)
+        search = self._new_search()
         if (one := broker.lite.subscribers.heard(group, client_id, trio.current_time())) is None or one.topic != topic:
             return search, None
         if (throttle := broker.throttles.get(group)) is not None:
@@ -361,7 +381,9 @@ class LitePoll:
 
 def ack_lite(store: Store, groups: GroupTable, lite: LiteTopics, command: Command, header: AckMessage, name: str) -> AckAnswer:
     """An ack of a finished message succeeds, so that a client can repeat it. The answer waits for the position's record."""
-    group, topic, offset = header.consumer_group, header.topic, header.offset
+    group = header.consumer_group
+    topic = header.topic
+    offset = header.offset
     loan, position, acked = _named(groups, lite, header, name)
     if loan is not None and offset > loan.floor and offset not in acked:  # also at a repeat, because the disk may have refused the record
         acked = *acked, offset
@@ -384,7 +406,8 @@ def change_lite(
     store: Store, groups: GroupTable, lite: LiteTopics, pops: Pops, command: Command, header: ChangeInvisibleTime, name: str
 ) -> bytes:
     """With `suspend`, the change applies to all popped messages of the lite topic."""
-    (loan, _, _), pop_ms = _named(groups, lite, header, name), Handle.parse(header.extra_info).pop_ms
+    loan, _, _ = _named(groups, lite, header, name)
+    pop_ms = Handle.parse(header.extra_info).pop_ms
     invisible_ms = header.invisible_time
     if loan is not None and header.offset in loan.leases:
         invisible_ms = changed_invisible_ms(pops, header, loan.leases[header.offset])
@@ -397,14 +420,17 @@ def change_lite(
 
 def _named(groups: GroupTable, lite: LiteTopics, header: PoppedMessage, name: str) -> tuple[Progress | None, int, tuple[int, ...]]:
     """The loan, the position and the acks beyond it. Raises NO_MESSAGE unless the message is finished, or was lent with this handle."""
-    group, topic, offset = header.consumer_group, header.topic, header.offset
+    group = header.consumer_group
+    topic = header.topic
+    offset = header.offset
     bound_group(groups, group, topic)
     handle = Handle.parse(header.extra_info)
     if (complaint := wire.check_lite_topic(name)) is not None or header.queue_id or handle.revive_qid != ORDERLY:
         raise invalid(complaint or "queueId and extraInfo are not those of a lite topic: send 0 and the POP_CK of the popped message")
     lite.check()
     if (head := lite.index.head(topic, name)) is not None:
-        position, acked = lite.index.position(group, topic, name, head) or 0, lite.index.acked(group, topic, name, head)
+        position = lite.index.position(group, topic, name, head) or 0
+        acked = lite.index.acked(group, topic, name, head)
         loan = lite.loan(loan_place(group, topic, name), head, position)
         lease = None if loan is None else loan.leases.get(offset)
         is_finished = lease is None and (offset in acked or 0 <= offset < (position if loan is None else loan.next))

@@ -71,7 +71,10 @@ def query_consumer_offset(broker: BrokerState, conn: Connection, command: Comman
     Apache always lets the client choose. A group that starts at the end then skips the messages that arrived while it was offline."""
     header = command.header(QueryConsumerOffset)
     refuse_at_standby(broker, header.consumer_group)
-    group, topic, queue_id, began = header.consumer_group, header.topic, header.queue_id, command.ext.get(BEGAN_MS)
+    group = header.consumer_group
+    topic = header.topic
+    queue_id = header.queue_id
+    began = command.ext.get(BEGAN_MS)
     if (earlier := command.ext.get(EARLIER_MS, "")[:18]).isdecimal():
         return Job(partial(_start_earlier, broker, conn, command, header, int(earlier)))
     if began == "":
@@ -106,7 +109,8 @@ def _start(broker: BrokerState, group: str, topic: str, queue_id: int) -> int | 
         return 0
     if broker.offsets.began.get(f"{topic}@{group}") == 0:  # its offsets have expired, and it may ask before its heartbeat
         return broker.compaction.min_offset(topic, queue_id)
-    known, queue = broker.clients.consumers.get(group), broker.store.queue(topic, queue_id)
+    known = broker.clients.consumers.get(group)
+    queue = broker.store.queue(topic, queue_id)
     since_ms = reads_since_ms(broker.topics, broker.offsets, group, topic)
     if queue is None or since_ms is None:
         return None
@@ -118,7 +122,8 @@ def _start(broker: BrokerState, group: str, topic: str, queue_id: int) -> int | 
 
 def _may_skip(broker: BrokerState, header: QueryConsumerOffset, start: int | None) -> bool:
     """Whether the queue has messages below this result of `_start`."""
-    known, queue = broker.clients.consumers.get(header.consumer_group), broker.store.queue(header.topic, header.queue_id)
+    known = broker.clients.consumers.get(header.consumer_group)
+    queue = broker.store.queue(header.topic, header.queue_id)
     if queue is None or (known is not None and known.consume_from_where == "CONSUME_FROM_FIRST_OFFSET"):
         return False
     return (queue.max_offset if start is None else start) > broker.compaction.min_offset(header.topic, header.queue_id)
@@ -134,7 +139,8 @@ async def _start_earlier(broker: BrokerState, conn: Connection, command: Command
     """The group consumes the topic since `earlier_ms`. Reset each queue whose provisional start has skipped messages of that time.
 
     The reset makes the start final. So this happens once, whichever member asks. 0 means that another broker does not know the time."""
-    group, topic = header.consumer_group, header.topic
+    group = header.consumer_group
+    topic = header.topic
     if not _may_move(broker, conn, header):
         raise RemoteProtocolError("only a subscriber can tell a master its group's age: send a heartbeat first", ResponseCode.SYSTEM_BUSY)
     if earlier_ms and topic in broker.topics and topic not in broker.topics.mappings:  # a static topic's group has logical offsets
@@ -159,7 +165,9 @@ def _young(broker: BrokerState, topic: str, queue_id: int) -> bool:
 
 def finished_by(broker: BrokerState, header: PullMessage) -> int | None:
     """The offset below which this consumer has handled all messages. None if it keeps its own position and does not say so."""
-    group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
+    group = header.consumer_group
+    topic = header.topic
+    queue_id = header.queue_id
     known = broker.clients.consumers.get(group)
     if header.sys_flag & PULL_COMMIT_OFFSET:
         return max(0, header.commit_offset)
@@ -175,7 +183,8 @@ def finished_by(broker: BrokerState, header: PullMessage) -> int | None:
 
 def _has_queue(broker: BrokerState, header: UpdateConsumerOffset) -> bool:
     """Whether the topic has the queue, or once had it."""
-    config, queue_id = broker.topics.table[header.topic], header.queue_id
+    config = broker.topics.table[header.topic]
+    queue_id = header.queue_id
     return (
         queue_id < max(config.read_queue_nums, config.write_queue_nums)
         or broker.store.find_queue(header.topic, queue_id) is not None
@@ -213,7 +222,8 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
     chosen = not broker.is_slave and not handed_back and commits_a_choice(broker, conn, command, header)
     offset = header.commit_offset if chosen else _offset_to_store(broker, conn, header, handed_back)
     before = broker.offsets.query(header.consumer_group, header.topic, header.queue_id) or 0
-    place, unconfirmed = (f"{header.topic}@{header.consumer_group}", header.queue_id), broker.offsets.unconfirmed
+    place = (f"{header.topic}@{header.consumer_group}", header.queue_id)
+    unconfirmed = broker.offsets.unconfirmed
     if chosen and not command.is_oneway:
         broker.pops.check_offsets()
         broker.offsets.end_told_reset(header.consumer_group, header.topic, header.queue_id)
@@ -243,7 +253,8 @@ def _check_slave_knows_choices(table: offsets.OffsetTable, command: Command, hea
 
 def _offset_to_store(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset, handed_back: bool) -> int:
     """The slave that hands a commit back has checked it."""
-    offset, topic = header.commit_offset if handed_back else checked_commit(broker, conn, header), header.topic
+    offset = header.commit_offset if handed_back else checked_commit(broker, conn, header)
+    topic = header.topic
     if not (broker.is_slave or handed_back):
         return offset
     # The commit was made at a slave, whose log may be shorter or longer than the master's. It counts only up to this queue's end, which
@@ -257,7 +268,7 @@ def _offset_to_store(broker: BrokerState, conn: Connection, header: UpdateConsum
         end = 0
     stored = offset if offset <= end else max(end, committed_here(broker, header, offset))
     if stored < offset and not broker.is_slave:  # a slave may only lag
-        note_correction(broker, conn, header, "commit", offset, stored)
+        note_correction(broker, conn, header, kind="commit", asked=offset, given=stored)
     return stored
 
 
@@ -265,7 +276,8 @@ def _note_owner(broker: BrokerState, conn: Connection, header: UpdateConsumerOff
     """A member's commit names the owner of a queue that nobody has pulled here.
 
     After a restart of the broker, a member that hangs with a full cache pulls nothing, but still commits its queues."""
-    place, online = (header.consumer_group, header.topic, header.queue_id), broker.clients.consumers.get(header.consumer_group)
+    place = (header.consumer_group, header.topic, header.queue_id)
+    online = broker.clients.consumers.get(header.consumer_group)
     if online is None or online.broadcasting or conn not in online.members:
         return
     # What a former member has fetched still counts as in flight. Its successor would be blamed for a message that it never got.

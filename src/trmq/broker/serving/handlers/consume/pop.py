@@ -60,8 +60,11 @@ QUEUES_MAX = 1_024
 """The most queues that one request looks through."""
 QUEUE_LEASES_MAX = 50_000
 """Of one group in one queue."""
-REMEMBERED_TOPICS_MAX, REMEMBERED_QUEUES_MAX = 2048, 32
-"""Making the places of a topic costs more than looking through them. Within these limits, they take at most 6 MB."""
+
+# Making the places of a topic costs more than looking through them. Within these limits, they take at most 6 MB.
+REMEMBERED_TOPICS_MAX = 2048
+REMEMBERED_QUEUES_MAX = 32
+
 NOTHING = "NO_MESSAGE_IN_QUEUE"
 _shape_of = attrgetter("consumer_group", "topic", "queue_id", "max_msg_nums", "invisible_time", "init_mode", "exp_type", "exp", "order")
 
@@ -75,7 +78,8 @@ def pop_message(broker: BrokerState, conn: Connection, command: Command) -> Answ
 
 async def _start_after(wait: Callable[[], Awaitable[None]], poll: Poll, conn: Connection) -> bytes | None:
     """Sends and acks on this connection go on meanwhile."""
-    broker, came = poll.broker, trio.current_time()
+    broker = poll.broker
+    came = trio.current_time()
     await wait()
     poll.header.poll_time -= int((trio.current_time() - came) * 1000)
     while True:
@@ -87,7 +91,14 @@ async def _start_after(wait: Callable[[], Awaitable[None]], poll: Poll, conn: Co
 
 def peek_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
     header = command.header(PeekMessage)
-    asked = PopMessage(header.consumer_group, header.topic, header.queue_id, min(header.max_msg_nums, MESSAGES_MAX), 0, 0)
+    asked = PopMessage(
+        header.consumer_group,
+        header.topic,
+        header.queue_id,
+        max_msg_nums=min(header.max_msg_nums, MESSAGES_MAX),
+        invisible_time=0,
+        poll_time=0,
+    )
     return _serve(Peek(broker, lean(command), asked), conn, command)
 
 
@@ -95,14 +106,26 @@ def notification(broker: BrokerState, conn: Connection, command: Command) -> Ans
     if command.ext.get("isLiteConsumer") == "true":  # the answer would be about the parent topic's queues
         raise invalid("a lite consumer cannot ask for a notification: let its pop wait instead")
     header = command.header(Notification)
-    wish = header.exp_type, header.exp, header.order, header.attempt_id
-    asked = PopMessage(header.consumer_group, header.topic, header.queue_id, 1, 0, header.poll_time, 0, FROM_LAST, *wish)
+    asked = PopMessage(
+        header.consumer_group,
+        header.topic,
+        header.queue_id,
+        max_msg_nums=1,
+        invisible_time=0,
+        poll_time=header.poll_time,
+        born_time=0,
+        init_mode=FROM_LAST,
+        exp_type=header.exp_type,
+        exp=header.exp,
+        order=header.order,
+        attempt_id=header.attempt_id,
+    )
     return _serve(Watch(broker, lean(command), asked), conn, command)
 
 
 def polling_info(broker: BrokerState, conn: Connection, command: Command) -> bytes:
     header = command.header(PollingInfo)
-    asked = PopMessage(header.consumer_group, header.topic, header.queue_id, 1, 0, 0)
+    asked = PopMessage(header.consumer_group, header.topic, header.queue_id, max_msg_nums=1, invisible_time=0, poll_time=0)
     poll = Poll(broker, command, asked)
     poll.check()
     waiting = (hold.request for hold in broker.holds.holds.of_queue(poll.key))
@@ -201,7 +224,8 @@ class Poll:
 
     def check(self) -> Terms:
         """Raises the refusal of the first rule that fails. Permissions are those of a pull."""
-        broker, header = self.broker, self.header
+        broker = self.broker
+        header = self.header
         if header.topic in broker.topics.mappings:
             raise invalid(f"{header.topic} is a static topic, and a pop knows no logical queues: use a push or pull consumer")
         if not 0 < header.max_msg_nums <= MESSAGES_MAX:
@@ -209,19 +233,42 @@ class Poll:
         if header.order:
             broker.pops.check_master("orderly groups")
         check_invisible_time(header.invisible_time)
-        place = header.consumer_group, header.topic, max(header.queue_id, 0)
-        pull.check(broker, PullMessage(*place, 0, 1, PULL_SUBSCRIPTION, 0, 0, sub_version=0))
+        pull.check(
+            broker,
+            PullMessage(
+                header.consumer_group,
+                header.topic,
+                queue_id=max(header.queue_id, 0),
+                queue_offset=0,
+                max_msg_nums=1,
+                sys_flag=PULL_SUBSCRIPTION,
+                commit_offset=0,
+                suspend_timeout_millis=0,
+                sub_version=0,
+            ),
+        )
         if is_compacted(broker.topics.get(header.topic)):
             raise invalid(f"topic {header.topic} has cleanup.policy=COMPACTION and cannot be popped: use a consumer that pulls")
         # As in Apache, enablePropertyFilter does not apply to a pop.
         wanted = parse(header.topic, header.exp, header.exp_type).filter if header.exp else None
         size = broker.config.max_transfer_bytes_on_message_in_memory
-        orderly, from_first = bool(header.order), header.init_mode == FROM_FIRST
-        return Terms(header.max_msg_nums, size, wanted, leases_max(broker.config), self.invisible_ms, from_first, orderly)
+        orderly = bool(header.order)
+        from_first = header.init_mode == FROM_FIRST
+        return Terms(
+            count=header.max_msg_nums,
+            size=size,
+            filter=wanted,
+            leases_max=leases_max(broker.config),
+            invisible_ms=self.invisible_ms,
+            from_first=from_first,
+            orderly=orderly,
+        )
 
     def decision(self) -> Decision:
         """Raises like `check`. All that `_decide` reads must be part of the shape or of the facts."""
-        broker, header, pops = self.broker, self.header, self.broker.pops
+        broker = self.broker
+        header = self.header
+        pops = self.broker.pops
         if header.attempt_id and len(header.attempt_id) > ATTEMPT_CHARS_MAX:
             raise invalid(f"attemptId may have {ATTEMPT_CHARS_MAX} characters")
         if broker.is_slave or broker.unsure():
@@ -243,8 +290,12 @@ class Poll:
         return decision
 
     def _decide(self) -> Decision:
-        broker, header, terms = self.broker, self.header, self.check()
-        group, topic, config = header.consumer_group, header.topic, broker.topics.table[header.topic]
+        broker = self.broker
+        header = self.header
+        terms = self.check()
+        group = header.consumer_group
+        topic = header.topic
+        config = broker.topics.table[header.topic]
         if header.queue_id >= 0:
             places: tuple[Place, ...] = (Place(group, topic, header.queue_id),)
         elif (count := config.read_queue_nums) <= QUEUES_MAX:
@@ -267,7 +318,9 @@ class Poll:
     def run(self, search: Search, decision: Decision) -> None:
         """Begin at a random queue, so that none waits for ever. In a priority topic, begin at the highest priority. Retry queues come
         before all others."""
-        broker, header, cursors = self.broker, self.header, decision.cursors
+        broker = self.broker
+        header = self.header
+        cursors = decision.cursors
         broker.pops.check()
         if header.queue_id < 0:
             if not (decision.by_priority and self._obeys_priority()):
@@ -280,8 +333,11 @@ class Poll:
         search.run(decision.name, cursors, header.trmq_holder or 0)
 
     def start(self, conn: Connection) -> bytes | None:
-        broker, header, decision = self.broker, self.header, self.decision()
-        terms, search = decision.terms, Search(broker.pops, decision.terms)
+        broker = self.broker
+        header = self.header
+        decision = self.decision()
+        terms = decision.terms
+        search = Search(broker.pops, decision.terms)
         if self.superseded:  # the client has repeated this pop while it waited for the disk
             return self.answer(search)
         if terms.invisible_ms is not None:
@@ -315,7 +371,7 @@ class Poll:
     def _hold(self, conn: Connection, wait_ms: int) -> Hold[Connection] | None:
         """None at the limit of held requests."""
         weight = 1 + len(self.header.exp or "") // pull.CHARS_A_HOLD
-        hold = Hold(conn, self.key, 0, self.broker.batcher.now() + wait_ms / 1000, self, weight)
+        hold = Hold(conn, self.key, offset=0, deadline=self.broker.batcher.now() + wait_ms / 1000, request=self, weight=weight)
         return hold if self.broker.holds.hold(hold) else None
 
     def _line_up(self, conn: Connection, terms: Terms, throttle: Throttle, wait_ms: int) -> bytes | None:
@@ -327,16 +383,20 @@ class Poll:
         return None
 
     def answer(self, search: Search) -> bytes:
-        header, command = self.header, self.command
+        header = self.header
+        command = self.command
         fields = PopMessageResponse(search.pop_ms, header.invisible_time, ORDERLY if header.order else self.broker.pops.lender, search.rest)
         if not search.count:
             return encode_response(command, ResponseCode.POLLING_TIMEOUT, fields, remark=NOTHING)
-        starts, lists = [], []
+        starts = []
+        lists = []
         for found in search.taken:
-            label, offsets = found.progress.label, sorted(found.offsets) if found.before else found.offsets
+            label = found.progress.label
+            offsets = sorted(found.offsets) if found.before else found.offsets
             starts.append(start := f"{label}{offsets[0]}")
             lists.append(start if len(offsets) == 1 else label + ",".join(map(str, offsets)))
-        fields.start_offset_info, fields.msg_offset_info = ";".join(starts), ";".join(lists)
+        fields.start_offset_info = ";".join(starts)
+        fields.msg_offset_info = ";".join(lists)
         if header.order:
             fields.order_count_info = _order_counts(search.taken)
         self.broker.stats.pulled(f"{header.topic}@{header.consumer_group}", search.count, search.size)
@@ -365,11 +425,14 @@ class Poll:
         self.look(hold, final=True)
 
     def _again(self, hold: Hold[Connection], *, final: bool) -> bytes | None:
-        broker, header, pops = self.broker, self.header, self.broker.pops
+        broker = self.broker
+        header = self.header
+        pops = self.broker.pops
         if self.superseded:
             return self.answer(Search(pops, self.check()))
         if pops.dry_at != broker.holds.holds.marks:
-            pops.dry, pops.dry_at = set(), broker.holds.holds.marks
+            pops.dry = set()
+            pops.dry_at = broker.holds.holds.marks
         alike = header.consumer_group, hold.key, header.order
         if alike in pops.dry and not final and header.poll_time > 0:
             return None

@@ -125,7 +125,8 @@ def _logical(broker: BrokerState, command: Command, header: PullMessage) -> Pull
         check_end(broker.store, header)
         return header
     mapping = broker.topics.mappings[header.topic]
-    last, parts = led_parts(mapping, header.queue_id)[-1], readable_parts(mapping, header.queue_id)
+    last = led_parts(mapping, header.queue_id)[-1]
+    parts = readable_parts(mapping, header.queue_id)
     place = place_of(parts, header.queue_offset)
     if parts[place] is last:
         return PartPull.of(header, last)
@@ -219,7 +220,7 @@ def _rewind(
         # The pull's own commit may be from the lost log too. If the consumer dies now, the next member must begin at the corrected offset.
         broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, offset)
     frame = _moved_answer(broker, command, header, offset, OTHER_HISTORY)
-    note_correction(broker, conn, header, "pull", header.queue_offset, offset)
+    note_correction(broker, conn, header, kind="pull", asked=header.queue_offset, given=offset)
     return frame
 
 
@@ -260,7 +261,8 @@ def check(broker: BrokerState, header: PullMessage, language: str = "") -> Subsc
 
     Apache checks the group's permissions only if the pull has no filter of its own.
     """
-    topic, group = header.topic, header.consumer_group
+    topic = header.topic
+    group = header.consumer_group
     refuse_at_standby(broker, group, ResponseCode.SYSTEM_BUSY)
     if broker.is_slave and not broker.config.slave_read_enable:
         raise RemoteProtocolError(
@@ -361,7 +363,8 @@ def limits(broker: BrokerState, header: PullMessage, offset: int) -> tuple[int, 
 
     Source: `DefaultMessageStore#isTheBatchFull`, which asks this of every message; here the first decides for all.
     """
-    config, log = broker.config, broker.store.log
+    config = broker.config
+    log = broker.store.log
     if log.max_phy - log.min_phy > broker.memory_reach:
         queue = broker.store.queue(header.topic, header.queue_id)
         where = None if queue is None else queue.unit(offset)
@@ -416,11 +419,21 @@ def _look_in_turn(
 ) -> tuple[Pull, int]:
     """`look` for a limited or paused group. It reads also without a turn: so only queues with messages stand in the line, offsets are
     corrected at once, and old messages are in memory when the turn comes."""
-    key, offset = (header.topic, header.queue_id), header.queue_offset if hold is None else hold.offset
+    key = (header.topic, header.queue_id)
+    offset = header.queue_offset if hold is None else hold.offset
     allowed = throttle.allowance(conn, key, hold)
     pull, code = look(broker, replace(header, max_msg_nums=min(header.max_msg_nums, allowed or throttle.share)), subscription, offset)
     if pull.count and not allowed:
-        return Pull(PullStatus.OFFSET_FOUND_NULL, offset, pull.min_offset, pull.max_offset, [], 0, 0, -1), WITHHELD
+        return Pull(
+            status=PullStatus.OFFSET_FOUND_NULL,
+            next_offset=offset,
+            min_offset=pull.min_offset,
+            max_offset=pull.max_offset,
+            slices=[],
+            size=0,
+            count=0,
+            last_phy=-1,
+        ), WITHHELD
     if pull.count:
         throttle.took(conn, key, pull.count)
     return pull, code
@@ -432,7 +445,8 @@ def _resume_at(broker: BrokerState, header: PullMessage, offset: int, changed: i
     if queue is None:
         return 0
     first = broker.compaction.min_offset(header.topic, header.queue_id)
-    finished, known = finished_by(broker, header), broker.clients.consumers.get(header.consumer_group)
+    finished = finished_by(broker, header)
+    known = broker.clients.consumers.get(header.consumer_group)
     if finished is None and header.last_read is None and known is not None and known.broadcasting:
         # A filter may have skipped any number of offsets since the oldest unhandled message.
         has_filter = subscription is not None and subscription.filter is not None
@@ -485,7 +499,9 @@ def answer(broker: BrokerState, conn: Connection, command: Command, header: Pull
 def _told_of_reset(broker: BrokerState, command: Command, header: PullMessage, offset: int, *, held: bool = False) -> bytes | None:
     """The answer that announces a pending reset, or None if there is none or it is complete. A slave sends the consumer to the master. A
     `held` pull is older than the reset, and its consumer may have stopped waiting."""
-    group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
+    group = header.consumer_group
+    topic = header.topic
+    queue_id = header.queue_id
     if not broker.offsets.reset_pending(group, topic, queue_id):
         return None
     known = broker.clients.consumers.get(group)
@@ -588,14 +604,18 @@ def held_refusal(command: Command, error: Exception) -> bytes:
 
 def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes | None:
     """The answer to a held pull, or None if it waits on. With `final` its time is over, and it gets an answer in any case."""
-    broker, command, header = held.broker, held.command, held.header
+    broker = held.broker
+    command = held.command
+    header = held.header
     deleted_ms = broker.deleted.seen.get(header.topic, 0)
     if deleted_ms > held.deleted_ms:
         # The topic was deleted while the pull waited. In a new topic of that name, its offset would skip the first messages.
         if hold.offset and broker.is_slave:
             return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)
         if hold.offset:
-            note_correction(broker, hold.conn, header, "pull", hold.offset, first := _resume_at(broker, header, hold.offset, 0))
+            note_correction(
+                broker, hold.conn, header, kind="pull", asked=hold.offset, given=(first := _resume_at(broker, header, hold.offset, 0))
+            )
             return _moved_answer(broker, command, header, first, OTHER_HISTORY)
         if header.topic not in broker.topics and not final:
             # The offset would skip nothing, so the pull waits on: the topic may be created again.

@@ -166,7 +166,8 @@ async def search(queue: LogicalQueue) -> bytes:
 
 
 async def group_offset(queue: LogicalQueue) -> bytes:
-    command, header = queue.command, queue.command.header(QueryConsumerOffset)
+    command = queue.command
+    header = queue.command.header(QueryConsumerOffset)
     at_start = None
     for part in reversed(queue.parts):
         offset = await queue.committed(part, header.consumer_group)
@@ -193,7 +194,8 @@ def or_logical_commit(handler: HandlerOf[L]) -> HandlerOf[L]:
     def run(broker: L, conn: Connection, command: Command) -> Answer:
         if not broker.topics.mappings or (queue := _queue(broker, conn, command)) is None:
             return handler(broker, conn, command)
-        header, last = command.header(UpdateConsumerOffset), queue.parts[-1]
+        header = command.header(UpdateConsumerOffset)
+        last = queue.parts[-1]
         if header.commit_offset < 0:
             raise RemoteProtocolError(f"commitOffset {header.commit_offset} must not be negative", ResponseCode.INVALID_PARAMETER)
         offset = last.physical(header.commit_offset)
@@ -209,7 +211,9 @@ def or_logical_commit(handler: HandlerOf[L]) -> HandlerOf[L]:
 
 async def _commit_older(queue: LogicalQueue, header: UpdateConsumerOffset) -> bytes:
     """The later parts are set to 0 first, the leader's own at once. So a failure in between leaves no offset that is too high."""
-    group, parts, place = header.consumer_group, queue.parts, place_of(queue.parts, header.commit_offset)
+    group = header.consumer_group
+    parts = queue.parts
+    place = place_of(queue.parts, header.commit_offset)
 
     async def commit(at: int, offset: int, trail: str | None = None) -> None:
         shown = proof(queue.command, trail, parts[at:])

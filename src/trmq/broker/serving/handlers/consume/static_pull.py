@@ -74,7 +74,8 @@ async def pull_older(
     broker: RouteFinder, command: Command, header: PullMessage, subscription: Subscription, parts: Sequence[Part]
 ) -> bytes:
     """Pull from `parts[0]`. At its end, the answer sends the consumer on to `parts[1]`, if there is one."""
-    part, offset = parts[0], parts[0].physical(header.queue_offset)
+    part = parts[0]
+    offset = parts[0].physical(header.queue_offset)
     asked = replace(
         header,
         queue_offset=offset,
@@ -84,7 +85,8 @@ async def pull_older(
     )
     fields = fields_of(asked) | proof(command, header.last_read, parts)
     answer = await forward(broker, header.topic, part, RequestCode.PULL_MESSAGE, fields)
-    code, delta = answer.code, part.logic_offset
+    code = answer.code
+    delta = part.logic_offset
     if code != ResponseCode.SUCCESS and code not in NOTHING:
         raise RemoteRefused(code, f"{part.bname}: {answer.remark}")
     told = answer.header(Response)
@@ -93,9 +95,11 @@ async def pull_older(
         to = min(to, header.commit_offset)  # its unfinished messages may be in an earlier part
     if code in NOTHING and offset >= told.max_offset and answer.remark not in (OFFSET_RESET, OTHER_HISTORY):
         if len(parts) > 1:
-            code, to = ResponseCode.PULL_RETRY_IMMEDIATELY, parts[1].logic_offset
+            code = ResponseCode.PULL_RETRY_IMMEDIATELY
+            to = parts[1].logic_offset
         else:
-            code, to = ResponseCode.PULL_NOT_FOUND, header.queue_offset
+            code = ResponseCode.PULL_NOT_FOUND
+            to = header.queue_offset
             if header.sys_flag & PULL_SUSPEND:
                 await trio.sleep(UNDECIDED_S)
     elif code == ResponseCode.PULL_NOT_FOUND and header.sys_flag & PULL_SUSPEND:  # the group is paused there, and would ask again at once

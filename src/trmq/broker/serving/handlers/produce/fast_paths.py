@@ -70,7 +70,8 @@ def _half(group: str, broker: Waiting, message: Encoded) -> tuple[Put, None]:
 
 
 def _timer(asked: Mapping[str, str], broker: Waiting, message: Encoded) -> tuple[Put, dict[str, str] | None]:
-    config, now_ms = broker.config, broker.now_ms()
+    config = broker.config
+    now_ms = broker.now_ms()
     broker.timers.check_date(asked, message.born_ms)
     if (due_ms := checked_ms(asked, config, now_ms)) <= now_ms:
         return broker.put_encoded(message), None

@@ -42,8 +42,11 @@ from trmq.wire.repeat import FORWARDED_MARK, MARKS, REPEATED, UNIQUE_MARK, read_
 
 FRESH_S = 0.1
 """The repeats of a connection share one look at the log's end for this time. Their first copies are older than the connection."""
-COMPARED_MAX, COMPARED_BYTES_MAX = 256, 16 << 20
-"""The candidates that one message is compared with. They all have its born time, its keys and the checksum of its body."""
+
+# The candidates that one message is compared with. They all have its born time, its keys and the checksum of its body.
+COMPARED_MAX = 256
+COMPARED_BYTES_MAX = 16 << 20
+
 Unmarked = Callable[[Command, SendMessage], Answer]
 """Handles a send without a mark."""
 
@@ -69,8 +72,12 @@ class MarkedSend:
     def __init__(
         self, sends: StoredSends, index: FirstCopies, connections: Origins, conn: Connection, command: Command, header: SendMessage
     ) -> None:
-        self._sends, self._index, self._connections = sends, index, connections
-        self._conn, self._command, self._header = conn, command, header
+        self._sends = sends
+        self._index = index
+        self._connections = connections
+        self._conn = conn
+        self._command = command
+        self._header = header
         self._repeater = conn.state_of(Repeater)
         self._sender = self._repeater, hash(command.ext.get(FORWARDED_FROM))
         self._is_repeat = (command.remark or "").startswith(REPEATED)
@@ -140,7 +147,8 @@ class MarkedSend:
             raise WouldBlock(ended)
 
     def _wait_for_index(self) -> None:
-        repeater, now = self._repeater, trio.current_time()
+        repeater = self._repeater
+        now = trio.current_time()
         follows_a_repeat = self._command.opaque - repeater.last_opaque in (0, 1)
         repeater.last_opaque = self._command.opaque
         if self._is_unique and not follows_a_repeat:  # its first try may have come on this connection, after the last look
@@ -197,7 +205,8 @@ class MarkedSend:
             except StopIteration as end:
                 answer = end.value
         assert isinstance(answer, SendAnswer)
-        printed, origins = self._fingerprint(record), frozenset(self._origins)
+        printed = self._fingerprint(record)
+        origins = frozenset(self._origins)
         self._index.appended(self._header.born_timestamp, printed, _log_offsets(answer), origins, by_repeat=self._is_repeat)
         return answer
 

@@ -17,8 +17,9 @@ from trmq.wire.command import Command
 from trmq.wire.limits import MOVED
 from trmq.wire.recall import MovedTimers, RecallHandle, first_offset
 
-RECORDS_MAX, SEARCH_STEPS_MAX = 16, 4
-"""The limits of the search for a timer that may have moved."""
+# The limits of the search for a timer that may have moved.
+RECORDS_MAX = 16
+SEARCH_STEPS_MAX = 4
 
 
 def check_recall(store: Store, topic: TopicConfig | None, command: Command, handle: RecallHandle) -> None:
@@ -31,7 +32,8 @@ def check_recall(store: Store, topic: TopicConfig | None, command: Command, hand
 def check_sent_recall(store: Store, topic: TopicConfig, config: BrokerConfig, command: Command, request: PutRequest) -> None:
     """`check_recall` for a message with TIMER_DEL_UNIQKEY. Clients without RECALL_MESSAGE cancel a timer so."""
     if (record := timer_request(request, config, store.now_ms())) is not None:
-        key, out_ms = record.properties[TIMER_DEL_UNIQKEY].removeprefix(f"{request.topic}+"), int(record.properties[TIMER_OUT_MS])
+        key = record.properties[TIMER_DEL_UNIQKEY].removeprefix(f"{request.topic}+")
+        out_ms = int(record.properties[TIMER_OUT_MS])
         check_recall(store, topic, command, RecallHandle(request.topic, config.broker_name, out_ms, key))
 
 

@@ -42,8 +42,10 @@ PENDING_BYTES_MAX = 16 << 20
 TASK_BYTES = 8 << 10
 """Each push counts this much more than its size."""
 NAME_CHARS_MAX = 255
-NEW_MASTER_S, REQUESTER_WAIT_S = 5.0, client_times.TIMEOUT_S / 2
-"""For how long a master expects clients to return, and how long a reply waits for one. Java's replier waits 3 s."""
+
+# For how long a master expects clients to return, and how long a reply waits for one. Java's replier waits 3 s.
+NEW_MASTER_S = 5.0
+REQUESTER_WAIT_S = client_times.TIMEOUT_S / 2
 
 
 @attrs.define
@@ -117,7 +119,8 @@ def _store_copy(broker: BrokerState, conn: Connection, command: Command) -> Send
         broker.stats.put_failed += 1
         return None
     assert isinstance(copy, SendAnswer), "only a batch is stored in steps"
-    copy.answer, copy.waits = None, False
+    copy.answer = None
+    copy.waits = False
     return copy
 
 
@@ -174,7 +177,8 @@ def _answer(broker: BrokerState, replier: Connection, command: Command, copy: Se
     """The answer names the copy, also after a failed push. Without a copy it has zeros, because Java's client needs the fields."""
     if not command.is_oneway:
         header = SendMessageResponse("0", 0, 0) if copy is None else SendMessageResponse(copy.message_id, copy.queue_id, copy.queue_offset)
-        fields, rule = fields_of(header), None if broker.failover is None else broker.failover.serving.rule
+        fields = fields_of(header)
+        rule = None if broker.failover is None else broker.failover.serving.rule
         if problem and rule is not None and (rule.over or rule.transferring or rule.is_cut_off):
             fields[IN_DOUBT] = "true"  # the requester may be at the next master already
         replier.post(encode_response(command, ResponseCode.SYSTEM_ERROR if problem else ResponseCode.SUCCESS, fields, remark=problem))

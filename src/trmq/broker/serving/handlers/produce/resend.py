@@ -87,7 +87,10 @@ def resend_records(broker: Resending, conn: Connection, command: Command) -> Han
     yield
     broker.admission.check_replicas()
     broker.admission.wait_for_index()
-    verdicts, at, pace, steps = list[str](), 0, Pace(), 0
+    verdicts = list[str]()
+    at = 0
+    pace = Pace()
+    steps = 0
     for text in counts:
         try:
             message = decode_record(command.body, at)
@@ -111,7 +114,8 @@ def _take(broker: Resending, message: StoredMessage, queue_count: int, tail_star
     if (queue := destination(message)) is None or queue[0] in broker.admission.not_sendable or message.sys_flag & names.INNER_BATCH:
         raise MessageIllegal(f"a record of {message.topic[:255]} is no single message: use the brokers' version of trmq")
     topic, queue_id = queue
-    is_half, due_ms = message.topic in HALF_TOPICS, _due_ms(broker, message)
+    is_half = message.topic in HALF_TOPICS
+    due_ms = _due_ms(broker, message)
     waits = due_ms > broker.store.now_ms()
     places = (topic, *DELAY_TOPICS) if names.REAL_TOPIC in message.properties else (topic,)
     own_half = _find(broker, message, HALF_TOPIC) if names.TRAN_MSG in message.properties else None
@@ -173,7 +177,8 @@ def _check_removals(broker: Resending, message: StoredMessage, topic: str, tail_
     switches = [] if broker.failover is None else broker.failover.epochs.forced_switches()
     switch = max((at for at in switches if at <= tail_start), default=min(switches, default=0))
     stored_at = max(0, switch - 1)
-    is_retry, group = topic.startswith(names.RETRY_PREFIX), topic.removeprefix(names.RETRY_PREFIX).partition("+")[0]
+    is_retry = topic.startswith(names.RETRY_PREFIX)
+    group = topic.removeprefix(names.RETRY_PREFIX).partition("+")[0]
     if is_retry and broker.deleted.covers(GROUP + group, stored_at):
         raise MessageIllegal(f"group {group} was deleted after the switch: if you need them, {EXPORT}")
     is_void = broker.deleted.drops_retry if is_retry or message.topic == topic else broker.deleted.covers
@@ -183,7 +188,8 @@ def _check_removals(broker: Resending, message: StoredMessage, topic: str, tail_
 
 
 def _check_queue(broker: Resending, topic: str, queue_id: int) -> None:
-    config, mapping = broker.topics.get(topic), broker.topics.mappings.get(topic)
+    config = broker.topics.get(topic)
+    mapping = broker.topics.mappings.get(topic)
     if not broker.config.broker_permission & names.WRITE:
         raise MessageIllegal("the master takes no sends: give its brokerPermission the right to write")
     if config is None and topic in broker.deleted.table:

@@ -101,14 +101,18 @@ from .static_send import send_logical
 NOT_COMMON = frozenset({UNIQ_KEY, KEYS, TAGS})
 """Like the rare ones, these properties of a batch are not copied to its messages. Java gives the batch a UNIQ_KEY too."""
 SEND_BATCH_MESSAGE = int(RequestCode.SEND_BATCH_MESSAGE)
-PARTS_A_STEP, PROPERTY_BYTES_A_STEP = 1_000, 64 << 10
-"""The number of messages of a batch, and of bytes of their properties, that one step prepares."""
+
+# The number of messages of a batch, and of bytes of their properties, that one step prepares.
+PARTS_A_STEP = 1_000
+PROPERTY_BYTES_A_STEP = 64 << 10
+
 BATCH_KEYS_MAX = 40_000
 """Keys of all messages of a batch. Each takes a microsecond or two when the message is indexed; without a limit a batch of 4 MB could have
 two million."""
 
-FEW_KEYS, FEW_KEY_CHARS = 8, 512
-"""The key index keeps up with messages that have at most this many keys and key characters."""
+# The key index keeps up with messages that have at most this many keys and key characters.
+FEW_KEYS = 8
+FEW_KEY_CHARS = 512
 
 
 def send_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
@@ -229,7 +233,8 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     if len(stored) > PROPERTIES_BYTES_MAX:
         raise too_long(stored)
     sys_flag = header.sys_flag | MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else header.sys_flag
-    store, duplicates = broker.store, broker.duplicates
+    store = broker.store
+    duplicates = broker.duplicates
     # One call looks the key up and enters it, with the log offset that the record will most likely get.
     if duplicates is not None and not duplicates.window.add(hashed := key_hash((topic, unique)), phy := store.log.next_phy):
         request = _as_sent(header, body, decode_properties(stored), header.flag)
@@ -237,7 +242,8 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
             return first_copy
         # No retry: another message has the same hash, or the first copy is gone. Dropping this one would lose it.
         duplicates.window.add(hashed, phy)
-    born_ms, born_host = header.born_timestamp, conn.born_host
+    born_ms = header.born_timestamp
+    born_host = conn.born_host
     retries = header.reconsume_times or 0
     keys = unique, *summary.keys
     try:
@@ -257,7 +263,8 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     if duplicates is not None and put.phy_offset != phy:
         duplicates.misplaced(hashed, phy, put.phy_offset)
     message_id = broker.message_id_prefix + put.phy_offset.to_bytes(8).hex().upper()
-    queue_offset, end = put.queue_offset, put.phy_offset + put.size
+    queue_offset = put.queue_offset
+    end = put.phy_offset + put.size
     answer = None if command.flag & FLAG_ONEWAY else broker.send_ok(command, 0, message_id, queue_id, queue_offset, unique, more=more)
     return SendAnswer(command, answer, end, summary.waits, message_id, queue_id, queue_offset, unique, broker.send_ok, more)
 
@@ -271,7 +278,9 @@ def _send_marked(broker: BrokerState, conn: Connection, command: Command, header
     """The search comes before the rate limits and the topic's permission, because a first copy has passed them."""
     if len(text := header.properties or "") > PROPERTIES_BYTES_MAX:
         raise too_long(text.encode())
-    marked = MarkedSend(broker.stored_sends, broker.first_copies, broker.send_origins, conn, command, header)
+    marked = MarkedSend(
+        sends=broker.stored_sends, index=broker.first_copies, connections=broker.send_origins, conn=conn, command=command, header=header
+    )
     store = partial(_send, broker, conn, physical=True)
     producers = ((one.conn, one.client_id) for one in broker.clients.producers.get(header.producer_group, {}).values())
     return _begun(marked.steps(_messages_of(broker, command, header), store, broker.admission.check_replicas, producers))
@@ -279,7 +288,8 @@ def _send_marked(broker: BrokerState, conn: Connection, command: Command, header
 
 def _messages_of(broker: BrokerState, command: Command, header: SendMessage) -> Iterator[PutRequest]:
     """The content of each record that this send stores, without what the broker adds."""
-    properties, config = decode_properties(header.properties or ""), broker.topics.get(header.topic)
+    properties = decode_properties(header.properties or "")
+    config = broker.topics.get(header.topic)
     if not header.batch and command.code != SEND_BATCH_MESSAGE:
         yield _as_sent(header, command.body, properties, header.flag)
     elif config is not None and config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES and _can_be_inner(broker.put_hooks, header):
@@ -297,7 +307,8 @@ def _parts_of(command: Command, header: SendMessage, common: bytes) -> Iterator[
 
 
 def _as_sent(header: SendMessage, body: Buffer, properties: Mapping[str, str], flag: int, more_flags: int = 0) -> PutRequest:
-    sys_flag, retries = header.sys_flag | more_flags, header.reconsume_times or 0
+    sys_flag = header.sys_flag | more_flags
+    retries = header.reconsume_times or 0
     return PutRequest(header.topic, header.queue_id, body, properties, flag, sys_flag, header.born_timestamp, reconsume_times=retries)
 
 
@@ -351,8 +362,9 @@ def _send_general(
         properties[UNIQ_KEY] = broker.unique_key()
     properties.update(broker.own_properties)
     sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
-    born = header.born_timestamp, conn.born_host
-    request = PutRequest(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
+    request = PutRequest(
+        topic, queue_id, command.body, properties, header.flag, sys_flag, header.born_timestamp, conn.born_host, header.reconsume_times or 0
+    )
     if TIMER_DEL_UNIQKEY in properties and MOVED_TIMERS in config.attributes:
         check_sent_recall(broker.store, config, broker.config, command, request)
     return _store_request(broker, command, request, RetryCopyAnswer if is_retry_copy else SendAnswer)
@@ -360,7 +372,9 @@ def _send_general(
 
 def _store_request(broker: BrokerState, command: Command, request: PutRequest, kind: type[SendAnswer] = SendAnswer) -> SendAnswer:
     """Append a message with decoded properties, unless it is a producer's retry."""
-    topic, queue_id, properties = request.topic, request.queue_id, request.properties
+    topic = request.topic
+    queue_id = request.queue_id
+    properties = request.properties
     duplicates = broker.duplicates if has_window(topic) else None
     hashed = key_hash((topic, properties[UNIQ_KEY]))
     if duplicates is not None and (first_copy := repeated(broker.stored_sends, duplicates, command, request, hashed)) is not None:
@@ -464,8 +478,9 @@ def _inner_in_steps(
     properties.update(broker.own_properties)
     properties |= {INNER_NUM: str(count), INNER_BASE: str(broker.store.open_queue_nowait(topic, queue_id).next_offset)}
     sys_flag = header.sys_flag | FLAGS | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
-    born = header.born_timestamp, conn.born_host
-    request = PutRequest(topic, queue_id, command.body, properties, header.flag, sys_flag, *born, header.reconsume_times or 0)
+    request = PutRequest(
+        topic, queue_id, command.body, properties, header.flag, sys_flag, header.born_timestamp, conn.born_host, header.reconsume_times or 0
+    )
     stored = _store_request(broker, command, request)
     broker.send_limits.count_batch(command, topic, count)
     return stored
@@ -524,7 +539,9 @@ def _batch_in_steps(
 
 def _store_batch(broker: BrokerState, command: Command, header: SendMessage, batch: Batch, common: bytes, waits: bool) -> HandlerSteps:
     """Append a prepared batch, without the messages that an earlier try of its producer has stored."""
-    topic, copies, hashed = batch.topic, Copies(), None
+    topic = batch.topic
+    copies = Copies()
+    hashed = None
     if (duplicates := broker.duplicates) is not None and has_window(topic) and (unique := _first_key(command)):
         hashed = key_hash((topic, unique))
         search = BatchSearch(broker.stored_sends, duplicates, broker.store, broker.topics, broker.deleted, broker.failover)
@@ -547,7 +564,8 @@ def _store_batch(broker: BrokerState, command: Command, header: SendMessage, bat
     # The ids of all messages, with commas between. Each is the prefix and the log offset in hex.
     offsets = struct.pack(f">{len(batch)}Q", *batch.offsets)
     message_id = prefix + offsets.hex(",", 8).upper().replace(",", "," + prefix)
-    queue_id, queue_offset = batch.queue_id, put.queue_offset
+    queue_id = batch.queue_id
+    queue_offset = put.queue_offset
     answer = None if command.is_oneway else broker.send_ok(command, 0, message_id, queue_id, queue_offset)
     end = put.phy_offset + put.size
     return copies.complete(SendAnswer(command, answer, end, waits, message_id, queue_id, queue_offset, "", broker.send_ok))

@@ -233,9 +233,11 @@ def _store_copy(
     if level is None:
         topic = dlq_topic(header.group)
         broker.topics.create(topic, DEAD_LETTER_QUEUES)
-        queue_id, properties = 0, with_reason(properties, header.trmq_failure or "")
+        queue_id = 0
+        properties = with_reason(properties, header.trmq_failure or "")
     else:
-        topic, queue_id = retry_topic(header.group), broker.admission.any_queue(group.retry_queue_nums)
+        topic = retry_topic(header.group)
+        queue_id = broker.admission.any_queue(group.retry_queue_nums)
         by_policy = not header.delay_level or BY_POLICY in command.ext
         delay_ms = policy_delay_ms(group.group_retry_policy, message.reconsume_times) if by_policy else None
         properties = properties | {DELAY: str(level)} if delay_ms is None else delayed(properties, delay_ms, broker.config)

@@ -36,7 +36,9 @@ def send_logical(
     send: Callable[[SendMessage], Answer],
 ) -> Answer:
     """Send to a logical queue. `send` stores the message in the physical queue that its header names, and `choose` picks at random."""
-    mapping, number, text = topics.mappings[header.topic], header.queue_id, header.properties or ""
+    mapping = topics.mappings[header.topic]
+    number = header.queue_id
+    text = header.properties or ""
     if header.topic in routes.unchecked:
         if trio.current_time() < routes.sends_wait_until:  # a proxy repeats its open sends just after the promotion
             raise WouldBlock(partial(trio.sleep, LOOK_AGAIN_S))
@@ -63,7 +65,8 @@ def _check_properties(topic: str, properties: dict[str, str], refused: tuple[str
 
 def _in_steps(topics: TopicTable, mapping: QueueMapping, number: int, steps: HandlerSteps) -> HandlerSteps:
     """A large batch is appended in its last step. The queue may have moved by then."""
-    first, wait = mapping.hosted_queues[number][-1], None
+    first = mapping.hosted_queues[number][-1]
+    wait = None
     while True:
         yield wait
         mapping = topics.mappings.get(mapping.topic, mapping)
@@ -84,6 +87,7 @@ def _logical(mapping: QueueMapping, number: int, part: Part, stored: Answer) -> 
             number, part = next(
                 (one for one in mapping.own() if one[1].queue_id == stored.queue_id), (number, replace(part, logic_offset=-1))
             )
-        stored.queue_id, stored.queue_offset = number, -1 if part.logic_offset < 0 else part.logic_offset + stored.queue_offset
+        stored.queue_id = number
+        stored.queue_offset = -1 if part.logic_offset < 0 else part.logic_offset + stored.queue_offset
         stored.answer = stored.late(ResponseCode.SUCCESS)
     return stored

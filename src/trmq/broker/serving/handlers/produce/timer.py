@@ -32,7 +32,8 @@ from trmq.wire.recall import CLOCK_ALONE, CLOCK_STEPS, RecallHandle
 from .moved_timers import check_recall
 
 RECALL_TAG = "_RECALL_TAG_"
-ENGINE_FIELD, WHEEL_ENGINE = "E_T", "F"
+ENGINE_FIELD = "E_T"
+WHEEL_ENGINE = "F"
 HANDLE_CHARS_MAX = 4096
 RECALL_SHARE = 2
 """A broker that takes no more timers still takes a recall for each."""

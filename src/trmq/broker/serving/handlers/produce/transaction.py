@@ -61,7 +61,8 @@ def end_transaction(broker: Ending, conn: Connection, command: Command) -> Answe
     if (wanted := OUTCOMES.get(header.commit_or_rollback)) is None:
         remark = f"commitOrRollback={header.commit_or_rollback} must be 8 (commit), 12 (roll back) or 0 (unknown)"
         raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
-    store, offset = broker.store, header.tran_state_table_offset
+    store = broker.store
+    offset = header.tran_state_table_offset
     ledger = broker.transactions.ready(offset)
     recent = broker.transactions.take_recent(offset)
     if recent is not None and wanted == State.COMMITTED and _names(header, recent):
@@ -123,7 +124,8 @@ def _is_for(message: StoredMessage, topic: str | None, system_topic: str) -> boo
 
 
 def resume_check(broker: Ending, conn: Connection, command: Command) -> Answer:
-    header, store = command.header(ResumeCheckHalfMessage), broker.store
+    header = command.header(ResumeCheckHalfMessage)
+    store = broker.store
     _, phy = decode_message_id(header.msg_id or "")
     ledger = broker.transactions.ready()
 
