@@ -207,6 +207,7 @@ nav:
       - internals/README.md
       - Change the code:
           - internals/architecture.md
+          - internals/code-words.md
           - internals/adding-a-feature.md
           - internals/store.md
           - internals/verification.md
