@@ -18,6 +18,16 @@ class ConfigError(TrmqError):
     """A configuration key, file or flag is wrong. The message names it and the remedy."""
 
 
+class NotNow(ConfigError):
+    """The request is right, but the server is busy with another change. It has changed nothing, so the request may be repeated later."""
+
+
+class OutcomeUnknown(ConfigError):
+    """The server has begun a change, and could not confirm it in time. The change may still take place."""
+
+    definite = False
+
+
 class LocalProtocolError(TrmqError):
     """This process was about to break the protocol, because of a wrong argument."""
 

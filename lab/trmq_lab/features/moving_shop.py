@@ -19,7 +19,7 @@ from trmq.client.send.sender import Sender
 from trmq.client.values.messages import Message
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.message import MessageQueue, encode_properties
-from trmq.moving import Session
+from trmq.moving import MoveContext
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.retention import UNTIL_READ
@@ -99,23 +99,23 @@ class Shop:
 
     # --- the operator
 
-    async def repeat(self, command: Callable[[Session], Awaitable[None]], interrupt: Callable[[], float]) -> None:
+    async def repeat(self, command: Callable[[MoveContext], Awaitable[None]], interrupt: Callable[[], float]) -> None:
         """Run a command until it has ended once. `interrupt` gives the seconds that the next run may take."""
         while True:
             try:
                 with trio.move_on_after(interrupt()):
-                    return await command(Session(self._operator, self._lines, self.routes_s))
+                    return await command(MoveContext(self._operator, self._lines, self.routes_s))
             except TrmqError as error:
                 self._lines.say(str(error))
             await trio.sleep(1)
 
-    async def note_added(self, name: str, session: Session) -> None:
+    async def note_added(self, name: str, session: MoveContext) -> None:
         table = await (await session.groups([name]))[name].tables.offsets()
         places = [(group, queue_id) for group in (PULLS, LATE) for queue_id in range(QUEUES)]
         offsets = tuple((group, queue_id, table.get((PLAIN, group), {}).get(queue_id)) for group, queue_id in places)
         self._note(moving.GroupAdded(offsets, (LATE,)))
 
-    async def retire(self, name: str, session: Session) -> None:
+    async def retire(self, name: str, session: MoveContext) -> None:
         """The step of `trmq ha retire`, once the name server has noticed that the group is down."""
         while name in (roster := await session.admin.name_servers.roster()).groups:
             if name in roster.down():

@@ -59,7 +59,7 @@ class Shared(Protocol):
     meter: Meter
 
 
-class Session(Protocol):
+class AskedClient(Protocol):
     """The parts of a session that the answers need."""
 
     channel: Channel
@@ -78,7 +78,7 @@ class Question:
 
 
 class BrokerRequests:
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: AskedClient) -> None:
         self.pushes = self.orderly = False
         """As in the client's settings."""
         self.lite_parent = ""

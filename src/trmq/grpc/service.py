@@ -27,7 +27,7 @@ from .links import RETRY_PAUSE_S
 from .own_user import lacks_right
 from .receive_request import read_receive_request
 from .schema import Code
-from .session import Session, Shared
+from .session import ClientSession, Shared
 from .status import OK, Refused, cause_of, code_of, status_of
 from .topics import Topic
 
@@ -50,7 +50,7 @@ class Rpc(NamedTuple):
 
     name: str
     request: type[Proto]
-    handler: Callable[[Session, Call, Topic, Any], Flow[Proto | None]] | None = None
+    handler: Callable[[ClientSession, Call, Topic, Any], Flow[Proto | None]] | None = None
     """It returns the last response, unless it has ended the call itself. None for a call about the session itself."""
     actions: tuple[str, ...] = SUB
     topic: Callable[[Any], str] = attrgetter("topic.name")
@@ -116,7 +116,7 @@ class Service:
         self._shared = shared
         self._sessions_max = sessions_max
         config = shared.config
-        self.sessions: dict[tuple[str, bytes], Session] = {}
+        self.sessions: dict[tuple[str, bytes], ClientSession] = {}
         """By user and client id."""
         self.methods = {OTHER: Method(lambda requests: None, 0, failed=partial(shared.meter.failed, "unknown"))}
         for rpc in TABLE:
@@ -159,7 +159,7 @@ class Service:
 
         run(serve())
 
-    def _permit(self, rpc: Rpc, session: Session, call: Call, user: User, topic: str, group: str) -> None:
+    def _permit(self, rpc: Rpc, session: ClientSession, call: Call, user: User, topic: str, group: str) -> None:
         if rpc.actions is SUB:
             _check_group(group)
             session.require_sub(call, user, topic, group)
@@ -227,14 +227,14 @@ class Service:
             if code != Code.OK:
                 meter.log(rpc.name, Code(code), cause, call)
 
-    def _session(self, call: Call, user: User) -> Session:
+    def _session(self, call: Call, user: User) -> ClientSession:
         key = user.name, call.metadata[0]
         if (session := self.sessions.get(key)) is None:
             if not 0 < len(key[1]) <= CLIENT_ID_BYTES_MAX:
                 raise Refused(Code.CLIENT_ID_REQUIRED, f"the header x-mq-client-id must have 1 to {CLIENT_ID_BYTES_MAX} bytes")
             if len(self.sessions) >= self._sessions_max:
                 raise Refused(Code.TOO_MANY_REQUESTS, f"there are {self._sessions_max} gRPC clients: raise connectionsMax and ulimit -n")
-            session = self.sessions[key] = Session(self._shared, call, user.name)
+            session = self.sessions[key] = ClientSession(self._shared, call, user.name)
             self._shared.instance.nursery.start_soon(self._keep, key)
         session.heard = call.channel.now
         session.channel = call.channel

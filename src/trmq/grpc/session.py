@@ -1,4 +1,4 @@
-"""`Session`: one gRPC client, as the brokers see it. It sends the client's heartbeats, and passes the brokers' requests on.
+"""`ClientSession`: one gRPC client, as the brokers see it. It sends the client's heartbeats, and passes the brokers' requests on.
 
 A lost connection does not end a session: the client is usually back within a second, and nginx uses a new connection for each call.
 Behind a balancer, a client has a session at each endpoint, and each sees only some of its calls.
@@ -110,7 +110,7 @@ class Chores:
         self.due.set()
 
 
-class Session:
+class ClientSession:
     """`call` is its first. A client has one group at most."""
 
     def __init__(self, shared: Shared, call: Call, user: str) -> None:

@@ -10,6 +10,6 @@ failover, and a command after an interruption. Upholds P-MOV-1 to P-MOV-4.
 from .add import add_group
 from .drain import DrainOptions, drain_groups, undo_drain
 from .order import Ordered
-from .session import Reporter, Session
+from .session import MoveContext, Reporter
 
-__all__ = ["DrainOptions", "Ordered", "Reporter", "Session", "add_group", "drain_groups", "undo_drain"]
+__all__ = ["DrainOptions", "MoveContext", "Ordered", "Reporter", "add_group", "drain_groups", "undo_drain"]

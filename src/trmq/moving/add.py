@@ -26,7 +26,7 @@ from .broker_group import BrokerGroup
 from .drain import finish_moves
 from .order import Ordered
 from .routes import RouteChange, change_routes, check_order
-from .session import Groups, Session, listed
+from .session import Groups, MoveContext, listed
 from .settings import check_access, copy_settings, copy_users, differences
 
 REBALANCE_SHARE = 0.6
@@ -35,7 +35,7 @@ RULES = (SEND_RATE, RESERVE_TIME, UNTIL_READ)
 """The attributes that an operator adds to a topic later."""
 
 
-async def add_group(session: Session, name: str, *, like: str | None = None, ordered: Ordered | None = None) -> None:
+async def add_group(session: MoveContext, name: str, *, like: str | None = None, ordered: Ordered | None = None) -> None:
     """The group gets the topics that all other groups of its cluster have, or those of the group `like`.
 
     Raises `ConfigError` before any change. After another error, repeat the call."""
@@ -179,7 +179,7 @@ async def _has_running_consumers(models: Sequence[BrokerGroup]) -> bool:
     return any(online.client_ids for online in consumers)
 
 
-def _tell_differences(session: Session, new: BrokerGroup, models: Sequence[BrokerGroup]) -> None:
+def _tell_differences(session: MoveContext, new: BrokerGroup, models: Sequence[BrokerGroup]) -> None:
     for warning in differences(new, models):
         session.report.say(warning)
     for model in models:

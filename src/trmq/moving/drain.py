@@ -30,7 +30,7 @@ from .order import Ordered
 from .readers import check_stale_offsets, lags_of, readers_of
 from .remains import BROADCASTS, DEAD_LETTERS, TIMERS, Remains, remains_of, watched_queues
 from .routes import RouteChange, change_routes, check_order
-from .session import LOOK_S, Groups, Session, listed
+from .session import LOOK_S, Groups, MoveContext, listed
 from .settings import check_access
 from .timers import PendingTimers
 
@@ -52,7 +52,7 @@ class DrainOptions:
     force: bool = False
 
 
-async def drain_groups(session: Session, drained: Sequence[str], options: DrainOptions) -> None:
+async def drain_groups(session: MoveContext, drained: Sequence[str], options: DrainOptions) -> None:
     """Returns when the groups can be stopped. Raises `ConfigError` before any change, or from `end_pause`. The call can be repeated."""
     if not options.move_timers_after_s >= MOVE_AFTER_MIN_S:
         raise ConfigError(f"--move-timers-after must be at least {MOVE_AFTER_MIN_S:.0f} s, or a timer may be due while it is moved")
@@ -77,7 +77,7 @@ async def drain_groups(session: Session, drained: Sequence[str], options: DrainO
     await Drain(session, drained, options).run()
 
 
-async def undo_drain(session: Session, names: Sequence[str], ordered: Ordered | None = None) -> None:
+async def undo_drain(session: MoveContext, names: Sequence[str], ordered: Ordered | None = None) -> None:
     """The groups take sends again. What was moved stays where it is."""
 
     async def plan(groups: Groups) -> RouteChange:
@@ -98,7 +98,7 @@ async def undo_drain(session: Session, names: Sequence[str], ordered: Ordered | 
     await finish_moves(session, names)
 
 
-async def finish_moves(session: Session, names: Sequence[str]) -> None:
+async def finish_moves(session: MoveContext, names: Sequence[str]) -> None:
     """For groups that are in use again: recall the timers that an interrupted drain has copied."""
 
     async def step() -> list[str]:
@@ -114,7 +114,7 @@ async def finish_moves(session: Session, names: Sequence[str]) -> None:
         session.report.say(f"warning: if a drain was interrupted, {listed(absent)} may have copies of timers; repeat this when it is back")
 
 
-def _show_scan(session: Session, left: int) -> None:
+def _show_scan(session: MoveContext, left: int) -> None:
     session.report.status(f"reading timers: {left:,} to go")
 
 
@@ -164,7 +164,7 @@ async def _check_countable(broker: BrokerGroup) -> None:
             raise ConfigError(f"nothing was changed: {broker.name} {problem.format(listed(found))}, and give --force")
 
 
-async def _check_offsets(session: Session, name: str) -> None:
+async def _check_offsets(session: MoveContext, name: str) -> None:
     broker = (await session.groups([name]))[name]
     await check_stale_offsets(broker, broker.users_topics)
 
@@ -216,7 +216,7 @@ class Watch:
 class Drain:
     """Looks at the groups again and again, and moves what would not leave by itself."""
 
-    def __init__(self, session: Session, names: Sequence[str], options: DrainOptions) -> None:
+    def __init__(self, session: MoveContext, names: Sequence[str], options: DrainOptions) -> None:
         self._session = session
         self._names = names
         self._options = options

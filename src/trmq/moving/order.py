@@ -27,7 +27,7 @@ from trmq.wire.limits import GroupLimit
 from .broker_group import BrokerGroup, Spans
 from .members import running_info
 from .readers import lags_of, readers_of
-from .session import LOOK_S, Groups, Session, listed
+from .session import LOOK_S, Groups, MoveContext, listed
 
 
 class Ordered(StrEnum):
@@ -113,7 +113,7 @@ class GoWatch:
 
     The groups that take the sends afterwards stay paused until the older messages are finished, or new ones would overtake these."""
 
-    def __init__(self, session: Session, names: Collection[str]) -> None:
+    def __init__(self, session: MoveContext, names: Collection[str]) -> None:
         self._session = session
         self._names = names
         self.seen: set[str] = set()
@@ -173,7 +173,7 @@ def paused_topics(groups: Groups) -> set[str]:
 
 
 async def end_pause(
-    session: Session, names: Collection[str], *, at_once: bool, of_apache: Collection[str] = (), force: bool = False
+    session: MoveContext, names: Collection[str], *, at_once: bool, of_apache: Collection[str] = (), force: bool = False
 ) -> None:
     """End the pause when the producers have the new routes, and the consumers have finished what was sent by the old ones.
 
@@ -201,7 +201,7 @@ async def end_pause(
         )
 
 
-async def _wait_for_readers(session: Session, names: Collection[str], topics: Collection[str], watch: GoWatch, *, force: bool) -> None:
+async def _wait_for_readers(session: MoveContext, names: Collection[str], topics: Collection[str], watch: GoWatch, *, force: bool) -> None:
     """Only what is stored by now counts: timers go on to deliver into these topics, and have no order."""
     ends: dict[str, Spans] = {}
 

@@ -17,7 +17,7 @@ from .dead_letters import forget_progress
 from .marks import remove_mark
 from .order import Ordered
 from .readers import check_stale_offsets, give_offsets, readers_of
-from .session import Groups, Session, listed
+from .session import Groups, MoveContext, listed
 
 
 @attrs.frozen
@@ -48,12 +48,12 @@ Plan = Callable[[Groups], Awaitable[RouteChange]]
 """What is still to change. It may raise `ConfigError`."""
 
 
-async def check_order(session: Session, names: Collection[str], plan: Plan, choice: Ordered | None, *, force: bool = False) -> set[str]:
+async def check_order(session: MoveContext, names: Collection[str], plan: Plan, choice: Ordered | None, *, force: bool = False) -> set[str]:
     """The ordered topics that the change touches. Raises `ConfigError` unless `choice` says what to do with them, and can be done."""
     return await session.patiently(partial(_check_order, session, names, plan, choice, force=force))
 
 
-async def _check_order(session: Session, names: Collection[str], plan: Plan, choice: Ordered | None, *, force: bool) -> set[str]:
+async def _check_order(session: MoveContext, names: Collection[str], plan: Plan, choice: Ordered | None, *, force: bool) -> set[str]:
     groups = await session.groups(names)
     change = await plan(groups)
     ordered = await order.ordered_topics(groups, change.topics(groups))
@@ -79,7 +79,7 @@ async def _check_order(session: Session, names: Collection[str], plan: Plan, cho
 
 
 async def change_routes(
-    session: Session, names: Collection[str], plan: Plan, ordered: Collection[str], choice: Ordered | None, *, force: bool = False
+    session: MoveContext, names: Collection[str], plan: Plan, ordered: Collection[str], choice: Ordered | None, *, force: bool = False
 ) -> None:
     """`names` are all broker groups of the cluster, and `ordered` is the result of `check_order`."""
 
@@ -101,7 +101,7 @@ async def change_routes(
     await order.end_pause(session, names, at_once=choice is Ordered.ignore, of_apache=of_apache, force=force)
 
 
-async def _apply(session: Session, groups: Groups, change: RouteChange, ordered: Collection[str], *, pauses: bool) -> None:
+async def _apply(session: MoveContext, groups: Groups, change: RouteChange, ordered: Collection[str], *, pauses: bool) -> None:
     """The routes pass through states that nobody has asked for. So with a pause, each group refuses the `ordered` topics before it can
     appear in such a state."""
     for name in change.opened:  # before any pause, because this fails while a name server is down

@@ -1,4 +1,4 @@
-"""`Session`: what all steps of one command share. It finds the broker groups, and repeats a step that a failover has interrupted."""
+"""`MoveContext`: what all steps of one command share. It finds the broker groups, and repeats a step that a failover has interrupted."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Reporter(Protocol):
         """What the command waits for. It replaces the former status. `done` lies between 0 and 1."""
 
 
-class Session:
+class MoveContext:
     """`routes_s` is how long clients may keep an old route."""
 
     def __init__(self, mq: Client, report: Reporter, routes_s: float = ROUTES_S) -> None:

@@ -1,4 +1,4 @@
-"""`KeptLink`: drives a `Session` between a client's connection and one broker after another.
+"""`KeptLink`: drives a `RelaySession` between a client's connection and one broker after another.
 
 A broker's connection ends with a reset, so that a former master does not get its last bytes when a partition heals.
 """
@@ -25,7 +25,7 @@ from .channel import channel_of, run_to_end
 from .destination import DIAL_AGAIN_S, DIAL_S, LAST_ANSWERS_S, Destination
 from .frames import FrameCutter
 from .room import READ_BYTES, Intake, Rooms
-from .session import BROKER_LOST, GIVEN_UP_S, Session
+from .session import BROKER_LOST, GIVEN_UP_S, RelaySession
 
 LINK_BYTES_MAX = 32 << 20
 """Of one link's requests. This also bounds the step that puts them back into the line."""
@@ -71,7 +71,7 @@ class KeptLink:
         self._rooms = rooms
         self._destination = destination
         self._reach = reach
-        self._session = Session(lambda: destination.expects_master, config.client_send_timeout_s)
+        self._session = RelaySession(lambda: destination.expects_master, config.client_send_timeout_s)
         self._peer = peer
         self._client = channel_of(host, client)
         self._broker: Channel | None = None

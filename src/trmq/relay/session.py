@@ -1,4 +1,4 @@
-"""`Session`: carries one client's requests from broker to broker. No Trio and no I/O: `kept_link` drives it.
+"""`RelaySession`: carries one client's requests from broker to broker. No Trio and no I/O: `kept_link` drives it.
 
 A request waits in the *line* until a broker is ready, and is then *open* until its answer. When the broker is lost, the open requests go
 back to the head of the line. The next broker first gets the *greeting*, which is the client's `memberships`. Apache's broker handles
@@ -74,7 +74,7 @@ NO_POPS = "this broker is a slave that may skip popped messages, so pops wait fo
 BROKER_LOST = "the proxy has lost its connection to the broker"
 
 
-class Session:
+class RelaySession:
     """After each call, the driver sends and empties `to_client` and `to_broker`. `RemoteProtocolError` must end the link."""
 
     def __init__(self, leads_to_master: Callable[[], bool] = lambda: True, send_timeout_s: float = client_times.TIMEOUT_S) -> None:

@@ -8,7 +8,7 @@ from interop.moving import WITH_TIMERS, site
 from trmq.client.admin.tables import BrokerTables
 from trmq.errors import ConfigError, RemoteRefused
 from trmq.message import MessageQueue
-from trmq.moving import DrainOptions, Ordered, Session, add_group, drain_groups, undo_drain
+from trmq.moving import DrainOptions, MoveContext, Ordered, add_group, drain_groups, undo_drain
 from trmq.survey.waiting import pending_timers
 from trmq.wire.codes import RequestCode
 from trmq_lab.reporter import Lines
@@ -26,7 +26,7 @@ async def pop_and_timer(namesrv, start_trmq):
         return [(row["broker"], *row["keys"]) for row in (await pending_timers(mq, "orders"))["rows"]]
 
     async def drain(name):
-        await drain_groups(Session(mq, lines, ROUTES_S), [name], DrainOptions(Ordered.ignore))
+        await drain_groups(MoveContext(mq, lines, ROUTES_S), [name], DrainOptions(Ordered.ignore))
 
     lines = Lines()
     async with trmq.connect(namesrv) as mq, mq.producer() as producer:
@@ -39,7 +39,7 @@ async def pop_and_timer(namesrv, start_trmq):
         async with mq.simple_consumer("orders", group="workers", from_where="first", invisible=20) as consumer:
             first, forgotten = [(await consumer.receive())[0] for _ in range(2)]
             await first.ack()
-            await add_group(Session(mq, lines, ROUTES_S), "trmq-a", ordered=Ordered.ignore)
+            await add_group(MoveContext(mq, lines, ROUTES_S), "trmq-a", ordered=Ordered.ignore)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(drain, "broker-a")
                 await shows(lines, "popped", "retries")  # on a busy machine the lease ends before the first status
@@ -49,10 +49,10 @@ async def pop_and_timer(namesrv, start_trmq):
         await producer.send("steps", b"Apache would refuse this with order=true", queue=MessageQueue("steps", "broker-a", 0))
         assert await timers() == [("trmq-a", "far")]
 
-        await add_group(Session(mq, lines, ROUTES_S), "broker-a", ordered=Ordered.ignore)
+        await add_group(MoveContext(mq, lines, ROUTES_S), "broker-a", ordered=Ordered.ignore)
         await drain("trmq-a")
         assert await timers() == []
-        await add_group(Session(mq, lines, ROUTES_S), "trmq-a", ordered=Ordered.ignore)
+        await add_group(MoveContext(mq, lines, ROUTES_S), "trmq-a", ordered=Ordered.ignore)
         await drain("broker-a")
         assert await timers() == [("trmq-a", "far")]
 
@@ -63,7 +63,7 @@ async def send_back_and_recall(namesrv, start_trmq):
         await mq.admin.create_topic("orders", queues=1)
         await mq.admin.create_topic("archive", perm=4)
         await mq.admin.create_topic("steps", queues=1, order=True)
-        address, session = (await mq.admin.masters())[0].address, Session(mq, lines := Lines(), ROUTES_S)
+        address, session = (await mq.admin.masters())[0].address, MoveContext(mq, lines := Lines(), ROUTES_S)
         tables = BrokerTables(session.instance, address)
         await mq.admin.update_broker_config(address, {"recallMessageEnable": "true"})
         await mq.admin.create_group("billing")

@@ -1,4 +1,4 @@
-"""The proxy's `Session` before a real pair. The brokers have no window, so only the marks keep a repeated send from being stored twice.
+"""A `RelaySession` before a real pair. The brokers have no window, so only the marks keep a repeated send from being stored twice.
 
 Hypothesis moves the bytes. So a send may be stored without an answer, and may reach its broker after its own repeat.
 """

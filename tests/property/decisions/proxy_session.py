@@ -1,4 +1,4 @@
-"""The proxy's `Session` between one client and one broker after another, without Trio.
+"""The proxy's `RelaySession` between one client and one broker after another, without Trio.
 
 Hypothesis plays the brokers. It answers, holds and refuses single requests, and ends a connection between any two. A broker here stores a
 send when it answers it, so it never has a first copy; `proxied_pair.py` has that case.

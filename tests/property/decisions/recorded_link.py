@@ -1,4 +1,4 @@
-"""One client's `Session`, and the events of the page `proxy` that pass through it. The caller plays the brokers, and moves the bytes."""
+"""One `RelaySession`, and the events of the page `proxy` that pass through it. The caller plays the brokers, and moves the bytes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 from trmq import kernel
 from trmq.relay.frames import FrameCutter
-from trmq.relay.session import Session
+from trmq.relay.session import RelaySession
 from trmq.wire.codes import FLAG_RESPONSE, RequestCode
 from trmq.wire.command import encode_request
 from trmq.wire.frame import FrameDecoder
@@ -28,7 +28,7 @@ class RecordedLink:
         self.opaques = opaques or count(1)
         self.number = next(self.opaques)
         self._path = patch.object(kernel, "compiled", kernel.compiled and uses_kernel)
-        self.session = Session(lambda: self.leads_to_master)
+        self.session = RelaySession(lambda: self.leads_to_master)
         self._requests, self._answers = FrameCutter(), FrameCutter()
         self.leads_to_master, self.may_skip_pops, self.broker_reads = True, False, True
         self.lost_at, self.masters = now, 0

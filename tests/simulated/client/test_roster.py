@@ -11,7 +11,7 @@ from simulated.broker.secured import ROOT, SECURED
 from simulated.client.down_group import restart_names, without_b
 from trmq.client.admin.admin import Admin
 from trmq.errors import ConnectionLost
-from trmq.moving import DrainOptions, Session, add_group, drain_groups
+from trmq.moving import DrainOptions, MoveContext, add_group, drain_groups
 from trmq.route.config_requests import ConfigRequests
 from trmq.route.registry import Registry
 from trmq.survey.changes import preview_group, preview_topic
@@ -34,8 +34,8 @@ CHANGES = {
     "reset": lambda mq: mq.admin.reset_offset("g", "T", to_ms=0),
     "clone": lambda mq: mq.admin.clone_offsets("g", "h", "T"),
     "purge without a route": lambda mq: mq.admin.purge_topic("only_b"),
-    "add": lambda mq: add_group(Session(mq, Lines()), "a"),
-    "drain": lambda mq: drain_groups(Session(mq, Lines()), ["a"], DrainOptions()),
+    "add": lambda mq: add_group(MoveContext(mq, Lines()), "a"),
+    "drain": lambda mq: drain_groups(MoveContext(mq, Lines()), ["a"], DrainOptions()),
     "console topic": lambda mq: preview_topic(mq, "new", {"queues": 1}),
     "console group": lambda mq: preview_group(mq, "new", {}),
 }

@@ -6,7 +6,7 @@ import trio
 
 from simulated.client.lab import running
 from trmq.message import MessageQueue
-from trmq.moving import DrainOptions, Session, drain_groups
+from trmq.moving import DrainOptions, MoveContext, drain_groups
 from trmq.survey.waiting import pending_timers
 from trmq_lab.reporter import Lines
 
@@ -27,7 +27,7 @@ async def drain(mq, name="a", seconds=90, **options):
     """What the command has told, and whether it has ended."""
     lines = Lines()
     with trio.move_on_after(seconds) as scope:
-        await drain_groups(Session(mq, lines), [name], DrainOptions(**options))
+        await drain_groups(MoveContext(mq, lines), [name], DrainOptions(**options))
     return lines, not scope.cancelled_caught
 
 

@@ -9,7 +9,7 @@ from trmq.broker.serving.handlers.admin.runtime_info import runtime_info
 from trmq.client.admin.tables import Connections
 from trmq.errors import ConfigError
 from trmq.message import WRITE
-from trmq.moving import DrainOptions, Ordered, Session
+from trmq.moving import DrainOptions, MoveContext, Ordered
 from trmq.moving.broker_group import BrokerGroup, has_withdrawn_topics
 from trmq.moving.drain import Drain
 from trmq.remoting import Job
@@ -80,7 +80,7 @@ async def test_a_late_message_reopens_the_broker_without_a_wait(autojump_clock, 
     monkeypatch.setattr(Drain, "_look", drained_and_then_not)
     async with two_groups() as (lab, mq, _):
         with trio.CancelScope() as scope:
-            await Drain(Session(mq, Lines()), ["a"], DrainOptions()).run()
+            await Drain(MoveContext(mq, Lines()), ["a"], DrainOptions()).run()
         assert found_late == [True]
         assert lab.brokers["a"].writable
 

@@ -12,7 +12,7 @@ from trmq.client.send.sender import Sender
 from trmq.client.values.messages import Message
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused
 from trmq.message import TIMER_DEL_UNIQKEY, TIMER_DELIVER_MS, UNIQ_KEY, encode_properties
-from trmq.moving import Session, add_group, timers, undo_drain
+from trmq.moving import MoveContext, add_group, timers, undo_drain
 from trmq.wire.codes import RequestCode
 from trmq.wire.recall import MOVED_TIMERS, RecallHandle
 from trmq_lab.reporter import Lines
@@ -79,7 +79,7 @@ async def test_after_an_undone_drain_only_the_moved_timers_cannot_be_recalled(au
     async with two_groups() as (_, mq, producer):
         near, moved, _ = [await producer.send("orders", b"x", queue=OLD, delay=delay, keys="old") for delay in (50, 1000, 3000)]
         await drain(mq, seconds=5)
-        await undo_drain(Session(mq, Lines()), ["a"])
+        await undo_drain(MoveContext(mq, Lines()), ["a"])
         await mq.admin.create_topic("orders", queues=2)
         await producer.recall(near)
         await producer.recall(await producer.send("orders", b"x", queue=OLD, delay=2000, keys="new"))
@@ -95,7 +95,7 @@ async def test_a_timer_stays_single_after_a_drain_that_died_between_copy_and_rec
         await die_before_the_recall(mq, monkeypatch)
         if "target" in then:
             await lab.start_broker("c")
-            await add_group(Session(mq, Lines()), "c")
+            await add_group(MoveContext(mq, Lines()), "c")
         if then == "timer is near":
             await trio.sleep(950)
         elif then == "target was drained":
@@ -109,9 +109,9 @@ async def test_a_timer_stays_single_after_a_drain_that_died_between_copy_and_rec
             await drain(mq, seconds=10)
             await lab.start_broker("b")
         if then == "undone":
-            await undo_drain(Session(mq, Lines()), ["a"])
+            await undo_drain(MoveContext(mq, Lines()), ["a"])
         elif then == "added":
-            await add_group(Session(mq, Lines()), "a")
+            await add_group(MoveContext(mq, Lines()), "a")
         else:
             await drain(mq, seconds=20)
         async with mq.consumer("orders", group="billing", from_where="first") as consumer:
@@ -221,7 +221,7 @@ async def test_a_moved_message_that_dies_again_is_a_new_dead_letter_and_moves_to
         await drain(mq)
         await resend_all(mq, "b")
         await give_up(consumer)
-        await undo_drain(Session(mq, Lines()), ["a"])
+        await undo_drain(MoveContext(mq, Lines()), ["a"])
         await drain(mq, "b")
         assert sorted(await resend_all(mq, "a")) == ["already resent", "already resent", "resent"]
 
@@ -233,7 +233,7 @@ async def test_an_original_is_not_resent_after_the_group_that_resent_its_copy_is
         await drain(mq)
         assert await resend_all(mq, "b") == ["resent"]
         await take(consumer, 1)
-        await undo_drain(Session(mq, Lines()), ["a"])
+        await undo_drain(MoveContext(mq, Lines()), ["a"])
         assert (await drain(mq, "b"))[1]
         lab.crash("b")
         await trio.sleep(1)

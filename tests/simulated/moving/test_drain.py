@@ -11,7 +11,7 @@ from trmq.cli.tools.ha_cluster import forget_group
 from trmq.client.admin.tables import BrokerTables
 from trmq.errors import ConfigError, SendFailed
 from trmq.message import BENCHMARK_TOPIC, TIMER_TOPIC, MessageQueue
-from trmq.moving import DrainOptions, Ordered, Session, add_group, copies, drain_groups, timers, undo_drain
+from trmq.moving import DrainOptions, MoveContext, Ordered, add_group, copies, drain_groups, timers, undo_drain
 from trmq.moving.broker_group import BrokerGroup
 from trmq.moving.lease import Lease
 from trmq.survey.waiting import pending_timers
@@ -24,7 +24,7 @@ async def test_a_drained_group_refuses_sends_and_can_be_retired_until_the_drain_
         assert (await drain(mq))[1]
         with pytest.raises(SendFailed):
             await producer.send("orders", b"late", queue=OLD)
-        await undo_drain(Session(mq, Lines()), ["a"])
+        await undo_drain(MoveContext(mq, Lines()), ["a"])
         await trio.sleep(1)
         assert OLD in (await mq.admin.route("orders")).publish
         await producer.send("orders", b"again", queue=OLD)
@@ -170,10 +170,10 @@ async def test_a_timer_can_move_back_and_forth(autojump_clock):
     async with two_groups() as (_, mq, producer):
         await producer.send("orders", b"x", queue=OLD, delay=DAY_S, keys="far")
         assert (await drain(mq))[1]
-        await add_group(Session(mq, Lines()), "a")
+        await add_group(MoveContext(mq, Lines()), "a")
         assert (await drain(mq, "b"))[1]
         assert await timer_keys(mq) == [("a", "far")]
-        await add_group(Session(mq, Lines()), "b")
+        await add_group(MoveContext(mq, Lines()), "b")
         assert (await drain(mq))[1]
         assert await timer_keys(mq) == [("b", "far")]
 
@@ -320,12 +320,12 @@ async def test_a_dead_letter_that_returns_to_its_first_group_is_there_once_and_m
             await producer.send("orders", b"x", queue=OLD)
             await (await anext(consumer)).nack(delay_level=-1)
         assert (await drain(mq, "a"))[1]
-        await undo_drain(Session(mq, Lines()), ["a"])
+        await undo_drain(MoveContext(mq, Lines()), ["a"])
         assert (await drain(mq, "b"))[1]
         lab.crash("b")
         await lab.start_broker("c")
         await forget_group(mq, "b")
-        await add_group(Session(mq, Lines()), "c")
+        await add_group(MoveContext(mq, Lines()), "c")
         assert (await drain(mq, "a"))[1]
         letters = await mq.admin.topic_stats("%DLQ%billing")
         assert [(stats.queue.broker_name, stats.max_offset) for stats in letters] == [("a", 1), ("c", 1)]
@@ -336,7 +336,7 @@ async def test_in_a_pause_no_group_takes_a_send_under_a_route_between_the_old_an
     async with two_groups() as (lab, mq, _):
         await mq.admin.create_topic("steps", queues=1, order=True)
         await lab.start_broker("c")
-        await add_group(Session(mq, Lines()), "c", ordered=Ordered.later)
+        await add_group(MoveContext(mq, Lines()), "c", ordered=Ordered.later)
         seen, write_topic = set(), BrokerGroup.write_topic
 
         async def slowly(*arguments, **options):
@@ -346,7 +346,7 @@ async def test_in_a_pause_no_group_takes_a_send_under_a_route_between_the_old_an
             seen.update((route, name) for name in route if lab.brokers[name].topics.get("steps").perm & 2)
 
         monkeypatch.setattr(BrokerGroup, "write_topic", slowly)
-        await drain_groups(Session(mq, Lines()), ["a", "b"], DrainOptions(Ordered.pause))
+        await drain_groups(MoveContext(mq, Lines()), ["a", "b"], DrainOptions(Ordered.pause))
         assert {route for route, _ in seen} == {"ab", "c"}
 
 
@@ -369,7 +369,7 @@ async def test_a_drain_can_be_undone_while_the_other_group_is_down(autojump_cloc
         await drain(mq, seconds=1)
         lab.crash("b")
         await trio.sleep(1)
-        await undo_drain(Session(mq, Lines()), ["a"])
+        await undo_drain(MoveContext(mq, Lines()), ["a"])
         await trio.sleep(1)
         assert OLD in (await mq.admin.route("orders")).publish
 

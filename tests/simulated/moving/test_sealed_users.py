@@ -8,7 +8,7 @@ import trio
 from simulated.broker.secured import DENIED, ROOT, SECURED, member, signing
 from simulated.client.lab import pair
 from trmq.errors import ConfigError, RemoteRefused
-from trmq.moving import Session, add_group
+from trmq.moving import MoveContext, add_group
 from trmq.moving.order import Ordered
 from trmq.wire.codes import RequestCode
 from trmq_lab.reporter import Lines
@@ -27,7 +27,7 @@ async def test_a_user_comes_with_both_passwords_its_rights_and_its_limit(autojum
         await mq.admin.access.add_password("shop", "new")
         await mq.admin.access.limit_user("shop", 7)
         new = await lab.start_broker("b", **SECURED)
-        await add_group(Session(mq, Lines()), "b")
+        await add_group(MoveContext(mq, Lines()), "b")
         assert (new.users.table, new.users.send_rates) == (lab.brokers["a"].users.table, {"shop": 7})
 
 
@@ -35,7 +35,7 @@ async def test_a_group_with_another_secret_gets_no_topic(autojump_clock):
     async with in_use() as (lab, mq):
         new = await lab.start_broker("b", **SECURED | {"inner_client_authentication_credentials": '{"accessKey":"inner","secretKey":"x"}'})
         with pytest.raises(RemoteRefused, match="give both groups the same value"):
-            await add_group(Session(mq, Lines()), "b")
+            await add_group(MoveContext(mq, Lines()), "b")
         assert "T" not in new.topics
 
 
@@ -45,7 +45,7 @@ async def test_a_user_about_which_the_others_disagree_is_not_copied(autojump_clo
         await mq.admin.create_topic("T")
         await lab.start_broker("c", **SECURED)
         with pytest.raises(ConfigError, match="lacks the users shop"):
-            await add_group(Session(mq, Lines()), "c")
+            await add_group(MoveContext(mq, Lines()), "c")
 
 
 async def test_only_a_super_user_may_bring_a_sealed_user(autojump_clock):
@@ -85,8 +85,8 @@ async def test_an_ordered_topic_from_the_time_of_waiting_stays_where_it_is(autoj
         await mq.admin.create_topic("ordered", attributes={"message.type": "FIFO"})
         await mq.admin.create_topic("plain")
         with pytest.raises(ConfigError, match="sharding keys"):
-            await add_group(Session(mq, Lines()), "b")
-        await add_group(Session(mq, Lines()), "b", ordered=Ordered.later)
+            await add_group(MoveContext(mq, Lines()), "b")
+        await add_group(MoveContext(mq, Lines()), "b", ordered=Ordered.later)
         await trio.sleep(1)
         assert [await homes(topic) for topic in ("ordered", "plain", "T")] == [{"a"}, {"a", "b"}, {"a", "b"}]
 
@@ -96,7 +96,7 @@ async def test_consumers_find_a_topic_from_the_time_of_waiting_before_producers_
         await lab.start_broker("b", await_users_of="a", **SECURED)
         await mq.admin.create_topic("meanwhile")
         async with mq.consumer("meanwhile", group="g"), trio.open_nursery() as nursery:
-            nursery.start_soon(add_group, Session(mq, Lines()), "b")
+            nursery.start_soon(add_group, MoveContext(mq, Lines()), "b")
             await trio.sleep(10)
             route = await mq.admin.route("meanwhile")
             assert (set(route.brokers), {queue.broker_name for queue in route.publish}) == ({"a", "b"}, {"a"})
@@ -105,7 +105,7 @@ async def test_consumers_find_a_topic_from_the_time_of_waiting_before_producers_
 async def test_a_group_that_has_been_in_the_routes_never_waits_again(autojump_clock):
     async with in_use() as (lab, mq):
         await lab.start_broker("b", await_users_of="a", **SECURED)
-        await add_group(Session(mq, Lines()), "b")
+        await add_group(MoveContext(mq, Lines()), "b")
         assert (await (await signing(lab, ROOT, "b")).ask(RequestCode.AUTH_DELETE_USER, {"username": "shop"})).code == 0
         await trio.sleep(10)
         lab.crash("b")

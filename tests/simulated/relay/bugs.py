@@ -13,7 +13,7 @@ from trmq.relay import numbering, service, session
 from trmq.relay.destination import Destination, Dialler
 from trmq.relay.directory import Directory, Group, Patience
 from trmq.relay.memberships import Memberships
-from trmq.relay.session import Session
+from trmq.relay.session import RelaySession
 from trmq.relay.treatments import TREATMENTS, Treatment
 from trmq.relay.watch import Watch
 from trmq.route.views import MASTER_ID
@@ -61,7 +61,7 @@ def no_slave_stands_in(patch: Patch) -> None:
 
 @bug("P-PXY-5", stories=("no_client_retries/kill",))
 def a_link_ends_with_its_master(patch: Patch) -> None:
-    patch.setattr(Session, "is_portable", False)
+    patch.setattr(RelaySession, "is_portable", False)
 
 
 @bug("P-PXY-5", stories=("no_client_retries/pause",))
@@ -84,14 +84,14 @@ def one_record_stands_for_two_equal_sends(patch: Patch) -> None:
     patch.setattr(FirstCopies, "claim", lambda *_: None)
 
 
-def _before_a_move(patch: Patch, change: Callable[[Session], object]) -> None:
-    disconnected = Session.disconnected
+def _before_a_move(patch: Patch, change: Callable[[RelaySession], object]) -> None:
+    disconnected = RelaySession.disconnected
 
-    def changed(self: Session) -> None:
+    def changed(self: RelaySession) -> None:
         change(self)
         disconnected(self)
 
-    patch.setattr(Session, "disconnected", changed)
+    patch.setattr(RelaySession, "disconnected", changed)
 
 
 @bug("P-PXY-7", stories=("no_client_retries/pause",))
@@ -117,12 +117,12 @@ def a_pull_comes_before_the_first_commit(patch: Patch) -> None:
 @bug("P-PXY-9", stories=("answers_are_lost_for_long",))
 def a_request_is_never_given_up(patch: Patch) -> None:
     patch.setattr(session, "GIVEN_UP_S", 3600.0)
-    patch.setattr(Session, "_patience_s", lambda self, request: 3600.0)
+    patch.setattr(RelaySession, "_patience_s", lambda self, request: 3600.0)
 
 
 @bug("P-PXY-10", stories=(SESSION,))
 def a_given_up_request_gets_no_answer(patch: Patch) -> None:
-    patch.setattr(Session, "_answer", lambda self, request, answer: self._release(request))
+    patch.setattr(RelaySession, "_answer", lambda self, request, answer: self._release(request))
 
 
 @bug("P-PXY-11", stories=(SESSION,))
@@ -137,14 +137,14 @@ def each_slave_gets_pops(patch: Patch) -> None:
 
 @bug("P-PXY-13", stories=(SESSION,))
 def questions_outlive_their_broker(patch: Patch) -> None:
-    disconnected = Session.disconnected
+    disconnected = RelaySession.disconnected
 
-    def keeping(self: Session) -> None:
+    def keeping(self: RelaySession) -> None:
         questions = self._questions
         disconnected(self)
         self._questions = questions
 
-    patch.setattr(Session, "disconnected", keeping)
+    patch.setattr(RelaySession, "disconnected", keeping)
 
 
 @bug("P-PXY-14", stories=("the_masters_machine/power",))

@@ -19,7 +19,7 @@ from trmq.broker.serving.switching.hand_over import drain
 from trmq.errors import ConfigError
 from trmq.relay.kept_link import GREETING_S
 from trmq.relay.room import READ_BYTES
-from trmq.relay.session import Session
+from trmq.relay.session import RelaySession
 from trmq.relay.watch import Watch
 from trmq.tls import client_host
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -65,7 +65,7 @@ async def test_a_message_without_a_key_whose_answer_is_lost_is_stored_once(autoj
     async with cluster() as lab:
         await lab.start_broker(proxy_protocol_trusted_addresses=lab.ip("proxy") if with_header else "")
         await lab.start_proxy(send_proxy_protocol=with_header)
-        monkeypatch.setattr(Session, "from_broker", lose_answer)
+        monkeypatch.setattr(RelaySession, "from_broker", lose_answer)
         code, header, body = many("")
         assert (await answers(await raw(lab, java(code, 1, header, body)), 1))[0].ext["queueOffset"] == "0"
 
@@ -83,7 +83,7 @@ async def test_a_repeat_at_the_same_broker_names_its_own_connection(autojump_clo
     named = []
     async with cluster("a") as lab:
         await lab.start_proxy()
-        monkeypatch.setattr(Session, "from_broker", lose_answer)
+        monkeypatch.setattr(RelaySession, "from_broker", lose_answer)
         await served(lab)
     assert named == [True]
 
@@ -101,7 +101,7 @@ async def test_a_greeting_without_an_answer_does_not_stall_the_link(autojump_clo
     async with cluster("a") as lab:
         await lab.start_proxy()
         await answers(stream := await raw(lab, heartbeat(1, "g")), 1)
-        monkeypatch.setattr(Session, "from_broker", lambda *arguments, **more: None)
+        monkeypatch.setattr(RelaySession, "from_broker", lambda *arguments, **more: None)
         lab.world.net.reset("proxy", "broker-a")
         await trio.sleep(1)
         monkeypatch.undo()
@@ -399,7 +399,7 @@ async def test_a_send_is_answered_although_the_masters_machine_reboots(autojump_
         await lab.start_proxy()
         stream, machine = await served(lab), lab.world.host("broker-a")
         with monkeypatch.context() as patch:
-            patch.setattr(Session, "from_broker", lambda *arguments, **more: None)  # the answer is lost with the machine
+            patch.setattr(RelaySession, "from_broker", lambda *arguments, **more: None)  # the answer is lost with the machine
             await stream.send_all(send(2))
             await trio.sleep(0.1)
         machine.crash("power")

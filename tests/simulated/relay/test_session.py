@@ -1,4 +1,4 @@
-"""`Session` and its parts, without a network."""
+"""`RelaySession` and its parts, without a network."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from trmq.errors import RemoteProtocolError
 from trmq.relay.frames import Frame, FrameCutter
 from trmq.relay.memberships import EXPIRES_S, GROUPS_MAX
 from trmq.relay.room import READ_BYTES, Intake, Room
-from trmq.relay.session import FORGOTTEN_S, GIVEN_UP_S, Session
+from trmq.relay.session import FORGOTTEN_S, GIVEN_UP_S, RelaySession
 from trmq.relay.treatments import Treatment, treatment_of
 from trmq.wire.codes import JSON, ROCKETMQ, RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_request, encode_response
@@ -33,7 +33,7 @@ class Ends:
     """The client and the broker of one session."""
 
     def __init__(self, *requests, is_shadow=False, **options):
-        self.session, self.now = Session(**options), 0.0
+        self.session, self.now = RelaySession(**options), 0.0
         self.session.connected(0, is_shadow=is_shadow)
         self.first = self.ask(*requests)
 
@@ -400,7 +400,7 @@ def state_of(session):
 
 def random_history(random):
     """The state of a session after each read."""
-    session, requests, answers = Session(), FrameCutter(), FrameCutter()
+    session, requests, answers = RelaySession(), FrameCutter(), FrameCutter()
     for turn in range(30):
         now, is_client = turn / 10, random.random() < 0.5
         if turn % 10 == 0:

@@ -15,7 +15,7 @@ from simulated.failover.group import until
 from trmq.config import NamesrvConfig, load_namesrv
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError
-from trmq.moving import DrainOptions, Session, drain_groups
+from trmq.moving import DrainOptions, MoveContext, drain_groups
 from trmq.remoting import RemotingClient
 from trmq.route import NameServer
 from trmq.sim.world import World
@@ -189,10 +189,10 @@ async def test_a_drain_of_another_super_user_is_refused_before_it_changes_a_rout
             await mq.admin.access.create_user("ann", user("ann").secret_key, is_super=True)
         async with lab.connect(credentials=user("ann")) as mq:
             with pytest.raises(ConfigError, match="nothing was changed"):
-                await drain_groups(Session(mq, Lines()), ["a"], DrainOptions())
+                await drain_groups(MoveContext(mq, Lines()), ["a"], DrainOptions())
             assert {queue.broker_name for queue in (await mq.admin.route("orders")).publish} == {"a", "b"}
         async with lab.connect("operator", credentials=ROOT) as mq:
-            await drain_groups(Session(mq, Lines()), ["a"], DrainOptions())
+            await drain_groups(MoveContext(mq, Lines()), ["a"], DrainOptions())
         assert lab.name_servers["names"].kv.get(DRAINED, "a")
 
 

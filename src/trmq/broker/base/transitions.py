@@ -7,7 +7,7 @@ from math import inf
 import attrs
 import trio
 
-from trmq.errors import ConfigError, DiskFailed
+from trmq.errors import DiskFailed, NotNow
 from trmq.remoting import Connection
 from trmq.replica.slave_session import TruncationNeeded
 from trmq.runtime.signals import Signal
@@ -64,9 +64,9 @@ class Transitions:
         self.leaving.set()
 
     def change_role(self, change: RoleChange) -> None:
-        """Raises `ConfigError` if the broker is stopping or changing its role already."""
+        """Raises `NotNow` if the broker is stopping or changing its role already."""
         if self.change is not None or self.stopping.is_set():
-            raise ConfigError("the broker is stopping or is changing its role already: try again later")
+            raise NotNow("the broker is stopping or is changing its role already: try again later")
         self.change = change
         self.leaving.set()
 

@@ -15,7 +15,7 @@ from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.common.plain_text import inert
 from trmq.errors import ConfigError
-from trmq.moving import DrainOptions, Ordered, Session, add_group, drain_groups, undo_drain
+from trmq.moving import DrainOptions, MoveContext, Ordered, add_group, drain_groups, undo_drain
 from trmq.moving.drain import MOVE_AFTER_S
 from trmq.moving.session import ROUTES_S
 
@@ -83,13 +83,13 @@ def drain_cluster(
     return _run(lambda session: drain_groups(session, names, DrainOptions(choice, move_timers_after, force)), route_seconds, namesrv)
 
 
-def _run(work: Callable[[Session], Awaitable[None]], route_seconds: float, namesrv: str | None) -> int:
+def _run(work: Callable[[MoveContext], Awaitable[None]], route_seconds: float, namesrv: str | None) -> int:
     if not 0 < route_seconds <= 3600:
         raise ConfigError(f"--route-seconds is {route_seconds:g}: give more than 0 and at most 3600; Java's clients need {ROUTES_S:g}")
 
     async def run(mq: Client) -> None:
         with progress_line() as show:
-            await work(Session(mq, Progress(show), route_seconds))
+            await work(MoveContext(mq, Progress(show), route_seconds))
 
     return with_client(run, namesrv)
 

@@ -23,7 +23,7 @@ from trmq.grpc.http2 import Call, Requests, framed
 from trmq.grpc.leases import Lease
 from trmq.grpc.links import is_transient
 from trmq.grpc.messages import FIFO, NORMAL, translator
-from trmq.grpc.session import Session
+from trmq.grpc.session import ClientSession
 from trmq.grpc.status import status_of
 from trmq.grpc.topics import Topic
 from trmq.grpc.unanswered import SendName, may_be_stored
@@ -51,7 +51,7 @@ RUN_MAX = 64
 class Run(msgspec.Struct):
     """Requests of one read that have the same session and user. `permit(topic, group)` raises `Refused`. `serve` begins the handler."""
 
-    session: Session
+    session: ClientSession
     requests: Requests
     permit: Callable[[str, str], None]
     serve: Serve

@@ -12,7 +12,7 @@ from trmq.grpc.links import LinkState
 from trmq.grpc.messages import checked_lite_topic
 from trmq.grpc.schema import Code
 from trmq.grpc.schema import LiteSubscriptionAction as Action
-from trmq.grpc.session import Session
+from trmq.grpc.session import ClientSession
 from trmq.grpc.status import OK, Refused
 from trmq.grpc.topics import Topic
 from trmq.wire.bodies import encode_body
@@ -25,7 +25,7 @@ QUOTA = 2000
 _ACTIONS: dict[int, Any] = {action: action.name for action in Action}
 
 
-def sync_lite_subscription(session: Session, call: Call, topic: Topic, request: pb.SyncLiteSubscriptionRequest) -> Flow[pb.Response]:
+def sync_lite_subscription(session: ClientSession, call: Call, topic: Topic, request: pb.SyncLiteSubscriptionRequest) -> Flow[pb.Response]:
     if request.action not in _ACTIONS:
         raise Refused(Code.BAD_REQUEST, f"there is no action {request.action}: give 0 to {len(Action) - 1}")
     known = session.lite_topics or {}
@@ -62,7 +62,7 @@ def _after(action: int, before: dict[str, int], named: dict[str, int]) -> dict[s
     return before | named if action == Action.PARTIAL_ADD else named if action == Action.COMPLETE_ADD else {}
 
 
-def restore_subscriptions(session: Session, topic: str, broker: str, group: str) -> Flow[None]:
+def restore_subscriptions(session: ClientSession, topic: str, broker: str, group: str) -> Flow[None]:
     """Send all the client's lite topics to the master, once for each connection. A restart or a failover gives a new connection."""
     links = session.links
     conn = links.connected(topic, broker) or (yield from links.connect(topic, broker))

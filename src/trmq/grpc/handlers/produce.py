@@ -19,7 +19,7 @@ from trmq.grpc.links import DEADLINE_MARGIN_S, is_transient
 from trmq.grpc.messages import TRANSACTION, checked_id, properties_of, type_of, unzipped
 from trmq.grpc.receipts import CHARS_MAX, TransactionId
 from trmq.grpc.schema import Code, TransactionResolution
-from trmq.grpc.session import Session
+from trmq.grpc.session import ClientSession
 from trmq.grpc.status import OK, Refused, check_count, is_unknown_queue, status_of, summary
 from trmq.grpc.topics import Topic
 from trmq.grpc.unanswered import FirstTry, SendName, may_be_stored
@@ -38,7 +38,7 @@ _OUTCOMES: dict[int, int] = {
 }
 
 
-def send_message(session: Session, call: Call, topic: Topic, request: pb.SendMessageRequest) -> Flow[pb.SendMessageResponse]:
+def send_message(session: ClientSession, call: Call, topic: Topic, request: pb.SendMessageRequest) -> Flow[pb.SendMessageResponse]:
     """The messages are sent one after the other, and those after a failed one fail with it. That keeps their order."""
     messages = request.messages
     entries = []
@@ -61,7 +61,7 @@ def response_of(entries: list[pb.SendResultEntry]) -> pb.SendMessageResponse:
     return pb.SendMessageResponse(status=summary([entry.status for entry in entries]), entries=entries)
 
 
-def _send(session: Session, call: Call, topic: Topic, message: pb.Message) -> Flow[pb.SendResultEntry]:
+def _send(session: ClientSession, call: Call, topic: Topic, message: pb.Message) -> Flow[pb.SendResultEntry]:
     shared = session.shared
     name = topic.name
     system = message.system_properties
@@ -115,7 +115,7 @@ def _send(session: Session, call: Call, topic: Topic, message: pb.Message) -> Fl
 
 
 def _store(
-    session: Session, call: Call, topic: Topic, name: SendName, fields: SendMessageV2, body: bytes
+    session: ClientSession, call: Call, topic: Topic, name: SendName, fields: SendMessageV2, body: bytes
 ) -> Flow[tuple[str, SendMessageResponse]]:
     """Send a message until a master answers. Returns its broker group, and the answer."""
     topics = session.shared.topics
@@ -185,7 +185,7 @@ def _store(
     return broker, answer.header(SendMessageResponse)
 
 
-def end_transaction(session: Session, call: Call, topic: Topic, request: pb.EndTransactionRequest) -> Flow[pb.Response]:
+def end_transaction(session: ClientSession, call: Call, topic: Topic, request: pb.EndTransactionRequest) -> Flow[pb.Response]:
     half = TransactionId.parse(request.transaction_id)
     message_id = checked_id(request.message_id)
     if (outcome := _OUTCOMES.get(request.resolution)) is not None:
@@ -204,7 +204,7 @@ def end_transaction(session: Session, call: Call, topic: Topic, request: pb.EndT
     return pb.Response(status=OK)
 
 
-def recall_message(session: Session, call: Call, topic: Topic, request: pb.RecallMessageRequest) -> Flow[pb.RecallMessageResponse]:
+def recall_message(session: ClientSession, call: Call, topic: Topic, request: pb.RecallMessageRequest) -> Flow[pb.RecallMessageResponse]:
     text = request.recall_handle
     if len(text) > CHARS_MAX or (handle := RecallHandle.decode(text)) is None:
         raise Refused(Code.BAD_REQUEST, f"{text[:80]!r} is no recall handle: give that of the send's response")

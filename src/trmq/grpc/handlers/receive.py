@@ -44,7 +44,7 @@ from trmq.grpc.receipts import Receipt
 from trmq.grpc.receive_plan import ReceivePlan
 from trmq.grpc.receive_request import ReceiveRequest
 from trmq.grpc.schema import Code, MessageType
-from trmq.grpc.session import Session
+from trmq.grpc.session import ClientSession
 from trmq.grpc.status import OK, Refused
 from trmq.grpc.ticker import on_grid
 from trmq.grpc.topics import Topic
@@ -81,12 +81,12 @@ _EMPTY = (ResponseCode.POLLING_TIMEOUT, ResponseCode.PULL_NOT_FOUND, ResponseCod
 """The refusals of a pop that only mean that there is no message."""
 
 
-def receive_message(session: Session, call: Call, topic: Topic, request: ReceiveRequest) -> Flow[pb.ReceiveMessageResponse | None]:
+def receive_message(session: ClientSession, call: Call, topic: Topic, request: ReceiveRequest) -> Flow[pb.ReceiveMessageResponse | None]:
     # A stop of the endpoint waits for this flow, so that it can give back what it has popped.
     return session.work(_receive(session, call, topic, request))
 
 
-def _receive(session: Session, call: Call, topic: Topic, request: ReceiveRequest) -> Flow[pb.ReceiveMessageResponse | None]:
+def _receive(session: ClientSession, call: Call, topic: Topic, request: ReceiveRequest) -> Flow[pb.ReceiveMessageResponse | None]:
     """Write the messages to `call` and end it. If there are none, return the response that says so."""
     if len(session.leases.tracked) >= TRACKED_MAX:
         raise Refused(Code.TOO_MANY_REQUESTS, f"the client holds {TRACKED_MAX} messages: finish some first")
@@ -95,8 +95,8 @@ def _receive(session: Session, call: Call, topic: Topic, request: ReceiveRequest
     return (yield from respond(session, call, search))
 
 
-def respond(session: Session, call: Call, search: Flow[tuple[Receive, Command] | None]) -> Flow[pb.ReceiveMessageResponse | None]:
-    """The rest of a receive, after `Session.begin_receive`."""
+def respond(session: ClientSession, call: Call, search: Flow[tuple[Receive, Command] | None]) -> Flow[pb.ReceiveMessageResponse | None]:
+    """The rest of a receive, after `ClientSession.begin_receive`."""
     try:
         found = yield from search
     finally:
@@ -124,7 +124,7 @@ def respond(session: Session, call: Call, search: Flow[tuple[Receive, Command] |
     return NOTHING
 
 
-def polling_end(session: Session, call: Call, request: ReceiveRequest, now: float) -> float:
+def polling_end(session: ClientSession, call: Call, request: ReceiveRequest, now: float) -> float:
     """When the long polling ends, in Trio's time."""
     # Older clients do not send their long polling time. They add it to their request timeout, so the deadline reveals it.
     wait_s = call.deadline - now - session.request_timeout_s if request.wait_ms is None else request.wait_ms / 1000
@@ -138,7 +138,7 @@ def polling_end(session: Session, call: Call, request: ReceiveRequest, now: floa
 class Search:
     """Chooses the broker groups at which a call pops, and for how long."""
 
-    def __init__(self, session: Session, call: Call, topic: Topic, request: ReceiveRequest) -> None:
+    def __init__(self, session: ClientSession, call: Call, topic: Topic, request: ReceiveRequest) -> None:
         self._session = session
         self._call = call
         self._topic = topic
@@ -216,7 +216,7 @@ class Search:
         return (yield from receive.pop(caller, until))
 
 
-def plan_of(session: Session, topic: Topic, request: ReceiveRequest, broker: str, group: SubscriptionGroupConfig) -> ReceivePlan:
+def plan_of(session: ClientSession, topic: Topic, request: ReceiveRequest, broker: str, group: SubscriptionGroupConfig) -> ReceivePlan:
     """This also tells the session the client's subscription and its kind. Raises `Refused`."""
     _warn_of_disorder(topic, group)
     subscription = session.subscribe(group.group_name, request.topic, request.filter_type, request.expression)
@@ -268,7 +268,7 @@ class Receive:
 
     __slots__ = ("_attempt_id", "_call", "_push_receive", "_session", "answers", "plan")
 
-    def __init__(self, session: Session, call: Call, plan: ReceivePlan, attempt_id: str) -> None:
+    def __init__(self, session: ClientSession, call: Call, plan: ReceivePlan, attempt_id: str) -> None:
         self._session = session
         self._call = call
         self.plan = plan

@@ -16,7 +16,7 @@ from trmq.grpc.http2 import Call
 from trmq.grpc.leases import TRACKED_MAX
 from trmq.grpc.receive_plan import ReceivePlan
 from trmq.grpc.receive_request import REMEMBERED_BYTES_MAX, ReceiveRequest, split_receive_request
-from trmq.grpc.session import Session
+from trmq.grpc.session import ClientSession
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 
@@ -77,7 +77,9 @@ def _plan(run: Run, request: ReceiveRequest, now: float) -> ReceivePlan | None:
     return plan
 
 
-def _answered(session: Session, call: Call, receive: Receive, until: float, size: int, go_on: GoOn, got: Command | ConnectionLost) -> None:
+def _answered(
+    session: ClientSession, call: Call, receive: Receive, until: float, size: int, go_on: GoOn, got: Command | ConnectionLost
+) -> None:
     if isinstance(got, Command) and not got.code and _deliver(session, call, receive, got):
         session.end_receive(call)
         call.channel.finished(size)
@@ -87,7 +89,7 @@ def _answered(session: Session, call: Call, receive: Receive, until: float, size
     session.end_work()
 
 
-def _deliver(session: Session, call: Call, receive: Receive, answer: Command) -> bool:
+def _deliver(session: ClientSession, call: Call, receive: Receive, answer: Command) -> bool:
     """Deliver all messages if each check of `respond` passes at once. Else nothing is sent."""
     now = trio.current_time()
     request = receive.plan.request

@@ -12,7 +12,7 @@ from trmq.grpc import schema as pb
 from trmq.grpc.flow import Flow
 from trmq.grpc.http2 import Call
 from trmq.grpc.schema import AddressScheme, Code, Permission
-from trmq.grpc.session import Session
+from trmq.grpc.session import ClientSession
 from trmq.grpc.status import OK, Refused, check_count, code_of
 from trmq.grpc.topics import Topic
 from trmq.grpc.versions import knows
@@ -24,7 +24,7 @@ ECHO_BYTES_MAX = 4096
 """Each queue of a response repeats the request's topic and endpoints."""
 
 
-def query_route(session: Session, call: Call, topic: Topic, request: pb.QueryRouteRequest) -> Flow[pb.QueryRouteResponse]:
+def query_route(session: ClientSession, call: Call, topic: Topic, request: pb.QueryRouteRequest) -> Flow[pb.QueryRouteResponse]:
     topic = yield from session.shared.topics.get(topic.name, fresh=True)
     endpoints = _endpoints(call, request)
     readable = set(topic.readable)
@@ -45,7 +45,9 @@ def query_route(session: Session, call: Call, topic: Topic, request: pb.QueryRou
     return pb.QueryRouteResponse(status=OK, message_queues=queues)
 
 
-def query_assignment(session: Session, call: Call, topic: Topic, request: pb.QueryAssignmentRequest) -> Flow[pb.QueryAssignmentResponse]:
+def query_assignment(
+    session: ClientSession, call: Call, topic: Topic, request: pb.QueryAssignmentRequest
+) -> Flow[pb.QueryAssignmentResponse]:
     """A push consumer works on one response at a time. So in an orderly group it asks each queue alone, and the queues run in parallel."""
     if not topic.readable:
         raise Refused(Code.FORBIDDEN, f"topic {topic.name} has no readable queue: check its perm, and that of its brokers")
@@ -60,7 +62,7 @@ def query_assignment(session: Session, call: Call, topic: Topic, request: pb.Que
     return pb.QueryAssignmentResponse(status=OK, assignments=[pb.Assignment(message_queue=queue) for queue in queues])
 
 
-def _assigns_each_queue(session: Session, call: Call, topic: Topic, name: str) -> Flow[bool]:
+def _assigns_each_queue(session: ClientSession, call: Call, topic: Topic, name: str) -> Flow[bool]:
     """Whether the consumer group gets an assignment for each queue, instead of one for each broker group."""
     try:
         group = yield from session.group_config(call, topic.name, session.shared.topics.any_broker(topic), name)

@@ -20,7 +20,7 @@ from trmq.grpc.http2 import Call
 from trmq.grpc.leases import Lease
 from trmq.grpc.receipts import Receipt
 from trmq.grpc.schema import Code
-from trmq.grpc.session import Session
+from trmq.grpc.session import ClientSession
 from trmq.grpc.status import OK, Refused, check_count, status_of, summary
 from trmq.grpc.topics import Topic
 
@@ -37,7 +37,7 @@ def checked_invisible_ms(ms: int, least_ms: int) -> int:
     return ms
 
 
-def ack_message(session: Session, call: Call, topic: Topic, request: pb.AckMessageRequest) -> Flow[pb.AckMessageResponse]:
+def ack_message(session: ClientSession, call: Call, topic: Topic, request: pb.AckMessageRequest) -> Flow[pb.AckMessageResponse]:
     """Acknowledge the entries concurrently. Each gets its own status, so one invalid receipt does not fail the others."""
     group = request.group.name
     entries = request.entries
@@ -58,7 +58,7 @@ def ack_message(session: Session, call: Call, topic: Topic, request: pb.AckMessa
 
 
 def change_invisible_duration(
-    session: Session, call: Call, topic: Topic, request: pb.ChangeInvisibleDurationRequest
+    session: ClientSession, call: Call, topic: Topic, request: pb.ChangeInvisibleDurationRequest
 ) -> Flow[pb.ChangeInvisibleDurationResponse]:
     """Set a new invisible time, and return the new receipt. A push consumer uses this call as its nack, to report a failure."""
     ms = checked_invisible_ms(pb.ms_of(request.invisible_duration), 0)
@@ -76,7 +76,7 @@ def change_invisible_duration(
 
 
 def forward_to_dead_letters(
-    session: Session, call: Call, topic: Topic, request: pb.ForwardMessageToDeadLetterQueueRequest
+    session: ClientSession, call: Call, topic: Topic, request: pb.ForwardMessageToDeadLetterQueueRequest
 ) -> Flow[pb.Response]:
     """Move a message to the group's dead-letter topic. An orderly push consumer asks for this after its last attempt."""
     forward = partial(session.leases.dead_letter, call, request.message_id, asked_with=request.receipt_handle)

@@ -15,7 +15,7 @@ from trmq.grpc.flow import Flow, run
 from trmq.grpc.http2 import Call, GrpcStatus
 from trmq.grpc.links import InternalCaller
 from trmq.grpc.schema import ClientType, Code, MessageType, time_of
-from trmq.grpc.session import Session
+from trmq.grpc.session import ClientSession
 from trmq.grpc.status import OK, check_count, code_of
 from trmq.message import DELAY_LEVELS_MS
 from trmq.wire.bodies.group import SubscriptionGroupConfig
@@ -34,7 +34,7 @@ _SEND_RETRIES = pb.RetryPolicy(
 )
 
 
-def take_command(session: Session, call: Call, user: User, command: pb.TelemetryCommand) -> Flow[None]:
+def take_command(session: ClientSession, call: Call, user: User, command: pb.TelemetryCommand) -> Flow[None]:
     """Handle one message of the stream: the client's settings, or its answer to a request of a broker."""
     requests = session.requests  # the session may end during a wait
     if not command.HasField("settings"):
@@ -61,7 +61,7 @@ def take_command(session: Session, call: Call, user: User, command: pb.Telemetry
     call.put(pb.TelemetryCommand(status=OK, settings=settings))
 
 
-def _publish(session: Session, call: Call, user: User, name: str) -> Flow[None]:
+def _publish(session: ClientSession, call: Call, user: User, name: str) -> Flow[None]:
     """Register a producer for the transaction checks of this topic, if the topic takes transactions."""
     try:
         session.shared.access.require(call, user, on_topic(("Pub",), name))
@@ -71,7 +71,7 @@ def _publish(session: Session, call: Call, user: User, name: str) -> Flow[None]:
         session.shared.meter.log_error("Telemetry", error, call)
 
 
-def _may_take_transactions(session: Session, call: Call, name: str) -> Flow[bool]:
+def _may_take_transactions(session: ClientSession, call: Call, name: str) -> Flow[bool]:
     try:
         return MessageType.TRANSACTION in (yield from session.shared.topics.get(name)).types
     except TrmqError as error:
@@ -80,7 +80,7 @@ def _may_take_transactions(session: Session, call: Call, name: str) -> Flow[bool
         return code_of(error) is not Code.ILLEGAL_TOPIC
 
 
-def _subscribe(session: Session, call: Call, user: User, subscription: pb.Subscription) -> Flow[SubscriptionGroupConfig]:
+def _subscribe(session: ClientSession, call: Call, user: User, subscription: pb.Subscription) -> Flow[SubscriptionGroupConfig]:
     """Record a consumer's subscriptions, and return the configuration of its group.
 
     A push consumer that does not get `fifo` in its first settings ignores the order. So this retries while no broker answers.

@@ -8,7 +8,7 @@ from simulated.failover.machines.layout import machines
 from simulated.tls.certificates import Authority
 from trmq import Credentials
 from trmq.errors import RemoteRefused
-from trmq.moving import Session, add_group
+from trmq.moving import MoveContext, add_group
 from trmq.survey.cluster import survey
 from trmq_lab.reporter import Lines
 
@@ -76,7 +76,7 @@ async def test_a_third_group_is_in_no_route_until_it_is_added(autojump_clock, se
         await trio.sleep(12)
         assert [await homes(topic) for topic in ("TBW102", "C_REPLY_TOPIC", "meanwhile")] == [["a", "a-g2"]] * 3
         assert "trmq cluster add a-g3" in (await survey(mq, "a-g3"))[0]["warnings"][0]
-        await add_group(Session(mq, Lines()), "a-g3")
+        await add_group(MoveContext(mq, Lines()), "a-g3")
         assert [await homes(topic) for topic in ("TBW102", "orders", "meanwhile")] == [["a", "a-g2", "a-g3"]] * 3
         assert made.brokers[0]["a-g3"].groups.get("billing").retry_max_times == 3
         async with made.sending() as results:

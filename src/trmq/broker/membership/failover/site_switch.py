@@ -11,7 +11,7 @@ import trio
 
 from trmq.broker.serving.switching import hand_over
 from trmq.broker.serving.switching.hand_over import Leader
-from trmq.errors import ConfigError, TrmqError
+from trmq.errors import ConfigError, OutcomeUnknown, TrmqError
 from trmq.raft.election import PREFERRED_PAUSE, Election
 from trmq.raft.reconfiguration import Reconfiguration
 from trmq.raft.switching import Step, next_step
@@ -90,7 +90,7 @@ class SiteSwitch:
                     if self._driver.advance(voters.roster.members, rule, goal):
                         return
                     await self._driver.next_turn()
-        raise ConfigError("the switch is not confirmed, and may still take place: repeat it when the voters run and have a master")
+        raise OutcomeUnknown("the switch is not confirmed, and may still take place: repeat it when the voters run and have a master")
 
     def go_on(self) -> None:
         """Call this in each turn of the vote."""
@@ -146,4 +146,4 @@ class SiteSwitch:
         )
         with trio.move_on_after(ANSWER_S):
             return await self._driver.save_now()
-        raise ConfigError(f"{self._election.me} has not saved the new voters yet, and may still do so: check its disk, and repeat this")
+        raise OutcomeUnknown(f"{self._election.me} has not saved the new voters yet, and may still do so: check its disk, and repeat this")

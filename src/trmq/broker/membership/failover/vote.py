@@ -21,7 +21,7 @@ from trmq.broker.services.fitness.reserve import Reserve
 from trmq.broker.serving.switching.hand_over import Leader
 from trmq.common.remedies import forget
 from trmq.config.broker import BrokerConfig, is_loopback
-from trmq.errors import ConfigError, DiskFull, StoreMismatch
+from trmq.errors import ConfigError, DiskFull, NotNow, OutcomeUnknown, StoreMismatch
 from trmq.host import Disk, Host
 from trmq.log import StoreService
 from trmq.raft.election import Election, Role, Timeouts
@@ -272,12 +272,12 @@ class GroupVote:
         election = self._election
         member = f"n{broker_id - 1}"
         if election.declines(member):
-            raise ConfigError(
+            raise NotNow(
                 f"{member} takes no transfer now, because it is stopping or unfit, lacks records, or has just failed to take over: "
                 "name another voter, or look at its log and try again later"
             )
         if election.transferring not in (None, member):
-            raise ConfigError(f"{election.me} is handing over to {election.transferring} already: try again later")
+            raise NotNow(f"{election.me} is handing over to {election.transferring} already: try again later")
         if not election.transfer(member, trio.current_time()):
             raise ConfigError(f"{election.me} cannot hand over to {member}: ask the master, and name another voter of dLegerPeers")
         self._failover.wake.set()
@@ -298,20 +298,19 @@ class GroupVote:
         voters = self._voters
         ids = broker_ids(wanted)
         goal = rule.committed if rule else 0
-        unfinished = late = "the change is not finished, and may still take effect: repeat it when the voters run and have a master"
+        behind: list[str] = []
         with trio.move_on_after(CHANGE_S):
             async with self.changing:
                 while rule is not None and not rule.over:
                     if problem := self._objection(wanted):
                         raise ConfigError(problem)
                     behind = [one for one in ids.keys() - voters.roster.members if rule.replicas.identified.get(ids[one], -1) < goal]
-                    late = (
-                        f"{behind[0]} has not copied the log yet: repeat this when `trmq ha status` shows no lag" if behind else unfinished
-                    )
                     if not behind and self.advance(tuple(sorted(ids)), rule):
                         return
                     await self._sent.wait()
-        raise ConfigError(late)
+        if behind:
+            raise ConfigError(f"{behind[0]} has not copied the log yet: repeat this when `trmq ha status` shows no lag")
+        raise OutcomeUnknown("the change is not finished, and may still take effect: repeat it when the voters run and have a master")
 
     def _follow_settings(self) -> None:
         rule = self._failover.assignment.rule

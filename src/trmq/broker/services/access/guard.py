@@ -44,7 +44,7 @@ NOT_AUTHORIZING = "policies have no effect, and every user may do everything: se
 
 
 @attrs.define
-class Session:
+class ConnectionUsers:
     subscribers: set[str] = attrs.Factory(set)
     """The users that have sent heartbeats or consumed on the connection."""
 
@@ -57,7 +57,7 @@ class Guard:
         self.authorizes = config.authorization_enabled
         self.unsigned_codes = parse_codes(config.authentication_whitelist)
         self.open_codes = parse_codes(config.authorization_whitelist)
-        self.sessions: dict[Connection, Session] = {}
+        self.sessions: dict[Connection, ConnectionUsers] = {}
         self.client_ids = ClientIds()
         self.marks_requests = config.bind_replies_to_user
         self._refused = Counter[str]()

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import Protocol
 
-from trmq.broker.services.access.guard import Guard, Session, allows
+from trmq.broker.services.access.guard import ConnectionUsers, Guard, allows
 from trmq.broker.services.access.reply_address import mark_request, may_be_request
+from trmq.broker.services.access.users import Account
 from trmq.broker.services.clients.registry import Clients
 from trmq.broker.services.write.send_limits import SendLimits
 from trmq.config import BrokerConfig
@@ -24,7 +25,7 @@ from trmq.wire.frame import FrameRun
 from trmq.wire.signature import ADMIN_PORT, BROKER_NAME, CONSOLE_LOGIN, FOR_BROKER, NONCE
 
 from .requests import REQUESTS, Request, check_body_size, is_change
-from .rules import rule_of
+from .rules import Rule, rule_of
 from .runs import RUN_CODES, Runs
 from .send_runs import SEND_CODES
 
@@ -73,7 +74,7 @@ class Gate:
         self._rules = {int(request.code): rule_of(request, cluster) for request in checked}
 
     def opened(self, conn: Connection) -> None:
-        self._guard.sessions[conn] = Session()
+        self._guard.sessions[conn] = ConnectionUsers()
         # With a white list, a client without a user may be a real one.
         conn.needs_user = self._guard.authenticates and not self._guard.unsigned_codes
         self._port.opened(conn)
@@ -100,12 +101,11 @@ class Gate:
             if code == RequestCode.TRMQ_NONCE:
                 return self._tell_nonce(conn, command)
             account = guard.authenticate(conn, command)
-            if code in self._subscribing:
-                guard.sessions[conn].subscribers.add(account.user.name)
+            self._note_subscriber(conn, code, account)
             if guard.marks_requests and code in SEND_CODES and may_be_request(command):
                 mark_request(guard, self._broker.clients, command)
-            if not account.user.is_super and code in self._rules and code not in guard.open_codes:
-                rule = self._rules[code]
+            rule = self._rule_for(account, code)
+            if rule is not None:
                 if rule.body is not None:
                     return self._check_body(conn, command)
                 for need in rule.needs(command.ext):
@@ -131,11 +131,19 @@ class Gate:
             return False
         if guard.marks_requests and code in SEND_CODES and may_be_request(command):  # the kernel would store it without its user's mark
             return False
+        self._note_subscriber(conn, code, account)
+        rule = self._rule_for(account, code)
+        return rule is None or all(allows(account, need, conn) for need in rule.needs(command.ext))
+
+    def _rule_for(self, account: Account, code: int) -> Rule | None:
+        """The rule that says which rights this user needs for a request. None if it needs none."""
+        if account.user.is_super or code in self._guard.open_codes:
+            return None
+        return self._rules.get(code)
+
+    def _note_subscriber(self, conn: Connection, code: int, account: Account) -> None:
         if code in self._subscribing:
-            guard.sessions[conn].subscribers.add(account.user.name)
-        if account.user.is_super or code not in self._rules or code in guard.open_codes:
-            return True
-        return all(allows(account, need, conn) for need in self._rules[code].needs(command.ext))
+            self._guard.sessions[conn].subscribers.add(account.user.name)
 
     def _check_body(self, conn: Connection, command: Command) -> HandlerSteps:
         check_body_size(command, self._broker.config.request_body_bytes_max)

@@ -22,7 +22,7 @@ from trmq.broker.services.clients.registry import Clients
 from trmq.broker.services.cluster.cluster_lookup import is_master, registered_master
 from trmq.broker.services.cluster.replication import Replication
 from trmq.config import BrokerConfig
-from trmq.errors import ConfigError, TrmqError
+from trmq.errors import ConfigError, NotNow, TrmqError
 from trmq.host import Host
 from trmq.log import Store
 from trmq.remoting import Connection, RemotingClient
@@ -72,7 +72,7 @@ async def transfer(broker: Leader, broker_id: int, *, is_urgent: bool = False, n
         await broker.changes.write()
         await broker.changes.progress_at_slaves(SLAVES_S)
     if rule.draining:
-        raise ConfigError("this master is handing over already: try again later")
+        raise NotNow("this master is handing over already: try again later")
     rule.set_draining(True)
     try:
         with trio.move_on_after(COPY_S):
