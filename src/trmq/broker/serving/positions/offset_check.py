@@ -48,7 +48,11 @@ HEARTBEAT_WAIT_S = client_times.NEXT_HEARTBEAT_S
 
 
 class Compared(NamedTuple):
-    """A consumer's messages match this queue below offset `same`, the last of them at `phy`. `differs` is the first known mismatch."""
+    """The result of comparing a consumer's trail with a queue.
+
+    The consumer's messages match the queue below offset `same`, and the last of them is at log offset `phy`. `differs` is the offset of
+    the first known mismatch.
+    """
 
     same: int = 0
     phy: int = -1
@@ -58,15 +62,18 @@ class Compared(NamedTuple):
 
 
 class Choice(NamedTuple):
+    """Whether an application or a tool has chosen the offset, instead of reaching it by reading."""
+
     is_made: bool
     is_too_early: bool
+    """A reader has chosen it before the topic was created again, and got the queue's first message."""
 
 
 NO_CHOICE = Choice(False, False)
 
 
 class OffsetEvidence(Protocol):
-    """The parts that know the facts about an offset."""
+    """The parts of the broker that know the facts about an offset."""
 
     clients: Clients[Connection]
     compaction: Compaction
@@ -79,10 +86,12 @@ class OffsetEvidence(Protocol):
 
 
 def in_doubt(broker: OffsetEvidence, topic: str) -> bool:
+    """Whether a divergence of the log, or a deletion of this topic, is recorded."""
     return bool(broker.divergences.known) or topic in broker.deleted.table
 
 
 def check_pull(broker: OffsetEvidence, conn: Connection, command: Command, header: PullMessage) -> Verdict:
+    """Judge the offset of a pull. The first verdict `AWAIT_HEARTBEAT` starts the time for which the heartbeat is awaited."""
     is_tool = header.consumer_group == TOOLS_GROUP and header.last_read is None  # trmq's readers use that group too
     choice = Choice(is_tool or _is_chosen(broker, command), _choice_precedes_topic(broker, command, header))
     verdict = _check(broker, conn, header, header.queue_offset, choice=choice)
@@ -129,6 +138,7 @@ def _correction(broker: OffsetEvidence, header: Request, kind: str) -> Hashable:
 def _check(
     broker: OffsetEvidence, conn: Connection, header: Request, offset: int, *, is_commit: bool = False, choice: Choice = NO_CHOICE
 ) -> Verdict:
+    """Gather the facts about `offset`, find the earliest change that it may precede, and return the rule's verdict."""
     queue = broker.store.find_queue(header.topic, header.queue_id)
     # Nearly every request ends at one of these two shortcuts. A contract proves that the rule would accept it too.
     is_plain = header.last_read is None and not broker.is_slave and not (isinstance(header, PullMessage) and header.own_place)
@@ -154,6 +164,7 @@ def _facts(
     is_commit: bool = False,
     choice: Choice = NO_CHOICE,
 ) -> Facts:
+    """What the broker knows about this request, its consumer and its queue. `Facts` explains each field."""
     group = header.consumer_group
     history = conn.states[ConnectionHistory]
     known = broker.clients.consumers.get(group)
@@ -190,17 +201,18 @@ def _facts(
 
 
 def _subscribed_ms(broker: OffsetEvidence, conn: Connection, header: Request, *, is_push: bool) -> int:
+    """When the consumer subscribed, as far as the broker can tell. 0 means unknown, and 1 means before every change."""
     group = header.consumer_group
     is_pull = isinstance(header, PullMessage)
     if (group, header.topic) in conn.states[ConnectionHistory].heartbeat_due and (is_push or not is_pull):
-        # It came with a doubtful pull. Its commits name no time, and a rebalance may have renewed the one in its heartbeat.
+        # The consumer came with a doubtful pull. Its commits name no time, and a rebalance may have renewed the time in its heartbeat.
         return 1
     if (member := broker.clients.member(group, conn)) is not None:
         # Its clock may be ahead, but it has subscribed no later than its first heartbeat here.
         return min(member.since_ms, broker.store.now_ms() - int((trio.current_time() - member.first_heard) * 1000))
     if isinstance(header, PullMessage):
         return version_ms(header.sub_version)
-    # A commit before the heartbeat. Until somebody has been checked in this queue, another member speaks for it.
+    # A commit before the heartbeat. Until a consumer has been checked in this queue, the time of another member stands in.
     known = None if _place(header) in broker.divergences.readers else broker.clients.consumers.get(group)
     return 0 if known is None else next((one.since_ms for one in known.members.values()), 0)
 
@@ -254,7 +266,10 @@ def may_have_begun_again(broker: OffsetEvidence, header: Request) -> bool:
 
 
 def _is_concerned(broker: OffsetEvidence, header: Request, promotion: Divergence) -> bool:
-    """Whether the topic is older than the promotion, and the queue got its first message after it, or has none."""
+    """Whether this queue may have begun at 0 again at the `promotion` of a master that lacked some queues.
+
+    That is so if the topic is older than the promotion, and the queue got its first message after it, or has none.
+    """
     if broker.divergences.made_at.get(header.topic, -1) >= promotion.end:
         return False
     queue = broker.store.find_queue(header.topic, header.queue_id)
@@ -262,6 +277,7 @@ def _is_concerned(broker: OffsetEvidence, header: Request, promotion: Divergence
 
 
 def _place(header: Request) -> str:
+    """The request's key in `Divergences.readers`."""
     return f"{header.topic}@{header.consumer_group}@{header.queue_id}"
 
 
@@ -282,7 +298,10 @@ def _first_offset(broker: OffsetEvidence, header: Request, queue: Queue | None, 
 
 
 def compared(broker: OffsetEvidence, queue: Queue, trail: str) -> Compared:
-    """Compare a consumer's trail with this queue. A mark beyond the end is a mismatch on a master, but a slave may only lag."""
+    """Compare a consumer's trail with this queue. A *mark* is one message of the trail: its offset, log offset and store time.
+
+    A mark beyond the queue's end is a mismatch on a master, but a slave may only lag.
+    """
     index = queue.index
     store = broker.store
 
@@ -315,6 +334,7 @@ def committed_here(broker: OffsetEvidence, header: Request, end: int) -> int:
 
 
 def _is_chosen(broker: OffsetEvidence, command: Command) -> bool:
+    """Whether the request says that an application or a tool has chosen its offset."""
     claim = command.ext.get(OFFSET_CHOSEN)
     # UNPROVEN comes from another broker, which forwards a request for a static topic. It holds unless this broker knows of a loss.
     return claim is not None and not (claim == UNPROVEN and broker.divergences.may_reuse_offsets)
@@ -327,9 +347,11 @@ def _choice_precedes_topic(broker: OffsetEvidence, command: Command, header: Pul
 
 
 def commits_a_choice(broker: OffsetEvidence, conn: Connection, command: Command, header: UpdateConsumerOffset) -> bool:
-    """Whether a seek or a tool such as `mqadmin cloneGroupOffset` sets this offset. A tool is no member, and waits for the answer.
+    """Whether this commit comes from a seek, or from a tool such as `mqadmin cloneGroupOffset`.
 
-    So may a Java application before its heartbeat. After a loss, a doubtful offset therefore raises `RemoteProtocolError` once."""
+    A tool is recognised because it is no member of the group, and waits for the answer. But a Java application looks the same before its
+    first heartbeat. So after a loss, a doubtful offset raises `RemoteProtocolError` once, and is accepted when it is repeated.
+    """
     if _is_chosen(broker, command):
         return True
     if header.last_read is not None or broker.clients.member(header.consumer_group, conn) is not None or not command.awaits_answer:
@@ -370,7 +392,8 @@ def mark_served(broker: OffsetEvidence, conn: Connection, header: PullMessage) -
     queue = broker.store.find_queue(header.topic, header.queue_id)
     if queue is None or history.served.get((group, queue.number)) == (served := as_served(broker, conn, group)):
         return
-    is_first = not was_served(broker, conn, header, queue)  # or else only its heartbeat is new
+    # False if the connection was served before, and only the consumer's heartbeat is new.
+    is_first = not was_served(broker, conn, header, queue)
     remember(history.served, (group, queue.number), served)
     if broker.is_slave or header.own_place:
         return

@@ -1,6 +1,9 @@
-"""`StateReader`: puts together what a broker knows about a consumer group, for an operator's question or a scrape.
+"""`StateReader`: puts together what a broker knows about a consumer group, for an operator's question or a scrape of metrics.
 
 It reads the tables that consuming keeps anyway. So it adds no work to a message.
+
+One such question is a *look*. It is done in steps (`Work`), so topics and groups may change while it runs. `wire.group_state` explains the
+fields of the result.
 """
 
 from __future__ import annotations
@@ -37,15 +40,19 @@ from .waiting import census_of
 T = TypeVar("T")
 
 READS_MAX = 2500
-"""The ages that one look at all groups reads. Each may open a file. Further groups repeat their last ages."""
+"""The most reads in one look at all groups, for the ages of messages and for filters. Each may open a file. Further groups repeat their
+last ages."""
 COUNT_S = 0.2
-"""How long a look waits for the census of timers. That goes on in the background, so a later look has all retries."""
+"""How long a look waits for the census of timers. The census goes on in the background, so a later look has all retries."""
 MEMBERS_MAX = 1000
 """The members of one group that are listed."""
 
 
 class StateReader:
-    """One for each look. With `all_queues`, it also lists the queues without a lag, and reads every age."""
+    """Reads the states of consumer groups for one look. Its limit of reads and its census of timers serve all groups of that look.
+
+    With `all_queues`, it also lists the queues without a lag, and reads every age.
+    """
 
     def __init__(self, broker: BrokerState, *, all_queues: bool = False) -> None:
         self._broker = broker
@@ -53,17 +60,21 @@ class StateReader:
         self._reads = 0
         self._pace = Pace()
         self._timers: Census | None = None
+        """The counts of waiting timers by topic. None before the census, and if this broker could not make one."""
         self._has_counted = False
 
     @property
     def may_read(self) -> bool:
+        """Whether this look may still read the ages of messages from the store."""
         return self._all_queues or self._reads < READS_MAX
 
     def group(self, name: str, known_topics: Iterable[str]) -> Work[GroupState]:
+        """The group's state in all topics that it consumes, with its retries."""
         broker = self._broker
         retries = retry_topic(name)
         state = yield from self.in_topics(name, topics := consumed_topics(broker, name, known_topics))
-        if retries in broker.topics and retries not in topics:  # a retry may come before the group's first commit there
+        # A retry may arrive before the group's first commit in its retry topic. It is a lag all the same.
+        if retries in broker.topics and retries not in topics:
             uncommitted = yield from self._topic(name, retries, broker.topics.table[retries].read_queue_nums)
             if any(queue.lag for queue in uncommitted.queues):
                 state.topics.append(uncommitted)
@@ -74,12 +85,13 @@ class StateReader:
         return state
 
     async def _count_timers(self) -> None:
-        """A retry waits for its time as a timer does."""
+        """Count the waiting timers and delayed messages, once for each look. The retries that wait for their time are among them."""
         self._has_counted = True
         with suppress(RemoteProtocolError):
             self._timers = await census_of(self._broker, "timers", COUNT_S)
 
     def in_topics(self, name: str, topics: Iterable[str]) -> Work[GroupState]:
+        """The group's settings, members and dead letters, and its state in these topics."""
         broker = self._broker
         now = trio.current_time()
         state = GroupState(name, broker.config.broker_name)
@@ -90,7 +102,8 @@ class StateReader:
         if (online := broker.clients.consumers.get(name)) is not None:
             _add_members(state, online)
             for topic in islice(online.subscriptions if online.all_broadcast else (), SHOWN_TOPICS_MAX):
-                if refusal := _refusal(broker, name, topic):  # it has no lag, so no other topic is listed
+                # A broadcasting group has no lag. So a subscribed topic is listed here only if the broker refuses its pulls.
+                if refusal := _refusal(broker, name, topic):
                     state.topics.append(TopicState(topic, 0, refusal=refusal))
         for topic in topics:
             if (config := broker.topics.get(topic)) is not None:  # it may be deleted between two steps
@@ -102,6 +115,7 @@ class StateReader:
         return state
 
     def _topic(self, group: str, topic: str, queue_count: int) -> Work[TopicState]:
+        """The group's state in one topic: its queues, its rates, and why its pulls are refused."""
         broker = self._broker
         key = f"{topic}@{group}"
         may_read = self.may_read
@@ -110,13 +124,14 @@ class StateReader:
         is_popped = False
         for queue_id in range(queue_count):
             found = yield from self._read(partial(_owed, broker, group, topic, queue_id))
+            # Messages that the group's filter rejects are no lag. Each further read tries the filter on more of the fetched ones.
             while found is not None and found[1].may_shrink and self._reads < READS_MAX:
                 self._reads += 1
                 yield
                 found = yield from self._read(partial(_owed, broker, group, topic, queue_id))
             if found is not None and (self._all_queues or found[1].in_flight or found[1].ready):
                 state.queues.append((yield from self._queue(group, *found, track, may_read=may_read)))
-            elif self._all_queues:  # it has never had a message, or is damaged
+            elif self._all_queues:  # the queue has never had a message, or is damaged
                 state.queues.append(QueueState(queue_id, owner=_puller(broker, group, topic, queue_id)))
             is_popped |= found is not None and found[1].popped is not None
             if self._pace.due():
@@ -129,6 +144,7 @@ class StateReader:
         return state
 
     def _queue(self, group: str, queue: Queue, its: Owed, track: Track, *, may_read: bool) -> Work[QueueState]:
+        """The group's state in one queue: its lag (`its`), its owner, the ages of its messages, and how long its offset stands still."""
         broker = self._broker
         topic = queue.topic
         queue_id = queue.queue_id
@@ -146,7 +162,8 @@ class StateReader:
         elif its.unfetched < its.end:
             state.ready_age_ms = yield from self._age_ms(track, queue, its.unfetched, is_unfetched=True, may_read=may_read)
         state.still_ms = int(min(_still_ms(broker, group, topic, state, track), broker.throttles.unchanged_ms(group)))
-        if group in broker.clients.consumers:  # its members are not to blame for the time in which the group was stopped
+        # The time in which the group was stopped does not count as a standstill of its present members.
+        if group in broker.clients.consumers:
             track.note_online(now := trio.current_time())
             state.still_ms = int(min(state.still_ms, 1000 * (now - track.resumed_at)))
         state.has_moved = queue_id in track.moved
@@ -155,6 +172,11 @@ class StateReader:
         return state
 
     def _age_ms(self, track: Track, queue: Queue, offset: int, *, is_unfetched: bool, may_read: bool) -> Work[int]:
+        """The age of the message at `offset`, or 0 if its store time cannot be read. `track` keeps that time for the next look.
+
+        `is_unfetched` chooses the entry of `track`: for the first message that was never fetched, or for the first unfinished one. If a
+        read is needed without `may_read`, the result is the age that was last reported, or `UNKNOWN`.
+        """
         broker = self._broker
         known = track.ages.get((queue.queue_id, is_unfetched))
         if known is not None and (known.queue_number, known.offset) == (queue.number, offset):
@@ -169,7 +191,7 @@ class StateReader:
         return age_ms
 
     def _read(self, read: partial[T]) -> Work[T | None]:
-        """One damaged queue must not cost the whole answer."""
+        """Call `read`, and wait for the disk if needed. Returns None if it fails: one damaged queue must not cost the whole answer."""
         try:
             return (yield from read_in_steps(self._broker.host.disk, read))
         except (CorruptRecord, DiskFull, *UNUSABLE):
@@ -177,11 +199,13 @@ class StateReader:
 
 
 def _owed(broker: BrokerState, group: str, topic: str, queue_id: int) -> tuple[Queue, Owed] | None:
+    """The queue and the group's lag in it. None if the store has no such queue."""
     queue = broker.store.find_queue(topic, queue_id)
     if queue is None:
         return None
     its = owed(broker, group, topic, queue)
-    if its.popped is None and group not in broker.clients.consumers:  # the next member fetches again what the stopped ones had
+    # The group is offline, so nothing is in flight. The next member fetches again what the stopped ones had.
+    if its.popped is None and group not in broker.clients.consumers:
         its = its._replace(unfetched=its.oldest, in_flight=0, ready=its.in_flight + its.ready)
     return queue, its
 
@@ -197,11 +221,13 @@ def _in_last_minute(broker: BrokerState, name: str, key: str) -> int:
 
 
 def _still_ms(broker: BrokerState, group: str, topic: str, queue: QueueState, track: Track) -> int:
+    """For at least how long the group's offset in the queue has not moved. 0 if a standstill says nothing about the consumers."""
     # A commit of a static topic reaches only its newest part, so the older ones stay behind although they are consumed.
     if track.is_left or broker.topics.was_remapped(topic):
         return 0
     if (committed := broker.offsets.query(group, topic, queue.queue_id)) is not None:
         return int(1000 * track.still_s(queue.queue_id, committed, trio.current_time()))
+    # The group has no offset here. Count only the time in which a message waited, the group had subscribed, and this broker watched.
     subscribed_ms = broker.now_ms() - (broker.offsets.since_ms(group, topic) or 0)
     watched_ms = 1000 * (trio.current_time() - track.began)
     return max(0, min(queue.age_ms, subscribed_ms, int(watched_ms)))
@@ -218,6 +244,7 @@ def _add_members(state: GroupState, online: ConsumerGroup[Connection]) -> None:
 
 
 def _puller(broker: BrokerState, group: str, topic: str, queue_id: int) -> str:
+    """The client id of the member that has pulled this queue last, or the address of a puller that is no member. "" if there is none."""
     conn = broker.clients.pullers.get(group, topic, queue_id)
     online = broker.clients.consumers.get(group)
     if conn is None or conn.closed or online is None:
@@ -229,6 +256,7 @@ def _puller(broker: BrokerState, group: str, topic: str, queue_id: int) -> str:
 
 
 def _add_oldest_lease(state: QueueState, popped: Progress, online: ConsumerGroup[Connection] | None, now_ms: int) -> None:
+    """Fill in which member holds the queue's oldest popped message, for how long, and after how many orderly attempts."""
     state.is_popped = True
     state.owner = ""
     if (lease := popped.leases.get(popped.floor)) is None or popped.floor in popped.due:
@@ -243,7 +271,7 @@ def _add_oldest_lease(state: QueueState, popped: Progress, online: ConsumerGroup
 
 
 def _refusal(broker: BrokerState, group: str, topic: str) -> str:
-    """Which setting makes `handlers.consume.pull.check` refuse the group."""
+    """Which setting makes `handlers.consume.pull.check` refuse the group, as a text for an operator. "" if none does."""
     settings = broker.groups.get(group)
     config = broker.topics.get(topic)
     online = broker.clients.consumers.get(group)

@@ -1,4 +1,11 @@
-"""The two ports for clients. The VIP port is two below the main port and serves no pulls, so that no send queues behind a slow pull.
+"""The broker's ports for clients: they pass each request to its handler, and `Ports` opens and closes them.
+
+    main port     serves all requests
+    VIP port      is two below the main port and serves no pulls, so that no send queues behind a slow pull
+    admin port    with adminListenPort. The main port and the VIP port then refuse admin commands
+    local port    for the clients in this process, such as the gRPC proxy
+
+A `Gate` before a port checks the users, and refuses those admin commands.
 
 Source: `BrokerController#initialize` (remotingServer, fastRemotingServer).
 """
@@ -40,7 +47,7 @@ _UNFINISHED = (GeneratorType, Job)
 
 
 class MainPort:
-    """The broker as a `remoting.Service`."""
+    """The broker as a `remoting.Service`: passes requests to the handlers of its present role, and keeps the tables of connections."""
 
     def __init__(self, broker: BrokerState, forwarder: Forwarder | None = None, pulls: PullRuns | None = None) -> None:
         self.broker = broker
@@ -48,6 +55,7 @@ class MainPort:
         self.runs = Runs(broker.config, rare_properties(broker), SendRuns(broker), pulls) if kernel.compiled else None
 
     def handle(self, conn: Connection, command: Command) -> Answer:
+        """Run the request's handler. Around a hand-over, a send is forwarded to the new master instead."""
         broker = self.broker
         if self._forwarder is not None:
             if command.code in FORWARDED and self._forwarder.takes(conn, command):
@@ -82,6 +90,7 @@ class MainPort:
         return self.broker.batcher.add(conn, batch, self.broker.replication.policy.quorum())
 
     def opened(self, conn: Connection) -> None:
+        """Set up a new connection: the kernel's fast paths, the born host of its messages, and its history of offsets."""
         if self.runs is not None:
             conn.decoder.cut_run = self.runs.cut
             conn.take_run = self.runs.take
@@ -98,6 +107,8 @@ class MainPort:
 
 
 class VipPort(MainPort):
+    """Like the main port, but refuses the requests that `REQUESTS` reserves for that port."""
+
     def handle(self, conn: Connection, command: Command) -> Answer:
         if command.code in REQUESTS and REQUESTS[command.code].port == "main":
             return _not_supported(command)
@@ -105,7 +116,7 @@ class VipPort(MainPort):
 
 
 def _later(command: Command, answer: Answer) -> Answer:
-    """A handler may also raise `NeedsMaster` in a later step, or in its job."""
+    """Wrap a handler's steps or job, so that a later `NeedsMaster` becomes the same answer as one in `MainPort.handle`."""
 
     def in_steps(steps: HandlerSteps) -> HandlerSteps:
         try:
@@ -126,6 +137,8 @@ def _later(command: Command, answer: Answer) -> Answer:
 
 
 class AdminPort(MainPort):
+    """The admin listener. It refuses a request that is meant for another broker: behind a proxy, a client may reach the wrong one."""
+
     def handle(self, conn: Connection, command: Command) -> Answer:
         if (meant := command.ext.get(FOR_BROKER, self.broker.public_address)) != self.broker.public_address:
             remark = f"this is not the admin listener of the broker at {meant[:300]}: send admin commands without a proxy in between"
@@ -140,12 +153,13 @@ def _not_supported(command: Command) -> bytes:
 
 
 def _guarded(port: MainPort) -> Service:
+    """Put a `Gate` before the port if users must authenticate, or if admin commands are left to the admin listener."""
     config = port.broker.config
     return Gate(port.broker, port, port.runs, admin_codes(config)) if config.authentication_enabled or config.admin_listen_port else port
 
 
 def _local(port: MainPort) -> Service:
-    """The proxy asks about users, also if that is left to the admin listener."""
+    """Like `_guarded`, for the local port. It also serves admin commands, because the proxy in this process asks about users."""
     return Gate(port.broker, port, port.runs, frozenset()) if port.broker.config.authentication_enabled else port
 
 
@@ -156,10 +170,11 @@ class Ports:
         self._broker = broker
         self._nursery = nursery
         self._open: tuple[trio.CancelScope, trio.Event] | None = None
+        """While the ports are open: the scope that closes them, and the event that is set when they have closed."""
         self._pulls = PullRuns(broker) if kernel.compiled else None
 
     async def open(self) -> None:
-        """Serve the role of this round. Raises `ConfigError` for a busy port."""
+        """Serve the role of this round, and start the listeners unless they were kept open. Raises `ConfigError` for a busy port."""
         self._broker.rounds.between = False
         if self._open is None:
             self._open = await self._nursery.start(self._run)
@@ -174,7 +189,7 @@ class Ports:
             closed.set()
 
     async def close(self) -> None:
-        """Returns when all connections and their handlers have ended."""
+        """Close all ports. Returns when all connections and their handlers have ended."""
         if self._open is not None:
             scope, closed = self._open
             self._open = None
@@ -182,13 +197,17 @@ class Ports:
             await closed.wait()
 
     async def keep_senders(self, *, also_consuming: bool) -> None:
-        """End all that the role has begun, but keep the listeners and the connections of producers. A producer may consume on the same
-        connection, and that must end before the log is truncated or gets a new history."""
+        """End all handlers and holds of this role, but keep the listeners and the connections of producers, whose sends are forwarded.
+
+        A producer may consume on the same connection, and that must end before the log is truncated or gets a new history. So a
+        connection with a history of offsets is kept only with `also_consuming`.
+        """
         broker = self._broker
         connections = dict(self._broker.housekeeping.histories)
         broker.rounds.between = True
         producers = broker.clients.producing(broker.rounds.senders)
         kept = {conn for conn in producers & connections.keys() if also_consuming or not connections[conn].size}
+        # A connection without a `language` has sent no request yet, and stays open too.
         others = [conn for conn in connections if conn.language and conn not in kept]
         await close_by_turns(others, "this broker has handed over", logging.DEBUG)
         async for conn in paced(connections):
@@ -198,6 +217,7 @@ class Ports:
 
 
 async def _listen(broker: BrokerState, nursery: trio.Nursery, pulls: PullRuns | None) -> None:
+    """Start the listener of each configured port in `nursery`. They share one budget of connections and buffers."""
     forwarder = None if broker.failover is None else Forwarder(broker, nursery)
     config = broker.config
     limits = Limits.of(broker.config)

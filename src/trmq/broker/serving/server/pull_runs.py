@@ -1,13 +1,13 @@
-"""The tuned path of a consumer that keeps up: a pull that follows the last one does only what is new.
+"""The fast path of consumers that keep up: decides which of their pulls the Rust kernel may hold and answer without the Python handler.
 
-Such a consumer repeats one request with other offsets. The kernel cuts these out, and calls the rest the pull's *shape*. A master checks
+Such a consumer repeats one request with other offsets. The request without those numbers is the pull's *shape*. A master checks
 the first pull of a shape, and its `Decision` is valid until a table changes. With it, the kernel holds a pull at the queue's end without a
 check or a read, and answers it from the newest writes of the log. This module makes the decisions, and records what the kernel has done.
 
-Commits apply at once. The statistics are read seldom, so the kernel keeps a *tally* of the answers for each decision until somebody looks.
+Commits apply at once. The statistics are read seldom, so the kernel keeps a *tally* of the answers for each decision until they are read.
 
-Nothing is refused here. Any other pull goes to `handlers.consume.pull`, also while it is held. So that module stays the meaning, and tests
-compare the bytes of both paths.
+Nothing is refused here. Any other pull goes to `handlers.consume.pull`, also while it is held. So that module is the reference
+implementation, and tests compare the bytes of both paths.
 """
 
 from __future__ import annotations
@@ -41,27 +41,31 @@ if TYPE_CHECKING:
 
 PULL_CODES = frozenset(map(int, (RequestCode.PULL_MESSAGE, RequestCode.LITE_PULL_MESSAGE)))
 
-# A decision takes 2 KiB, and up to 5 KiB with this many tags. At the limit, the oldest is forgotten.
 SHAPES_MAX = 32_768
+"""The most decisions that are kept. At the limit, the oldest is forgotten."""
 TAGS_MAX = 32
+"""The most tags of a pull that the kernel serves. A decision takes 2 KiB, and up to 5 KiB with this many tags."""
 
 FORGOTTEN_A_DECISION = 4
+"""Each new decision removes at most this many old ones."""
 TALLIES_MAX = 512
-"""So many are recorded although nobody looks, which keeps that step short."""
+"""At this many tallies, they are recorded although nobody reads the statistics. That keeps the step short which records them."""
 
 # No further decision is made after this much work, so that the reader can write its answers and let other connections go first.
 ANSWER_BYTES_MAX = 64 << 10
 DECISIONS_MAX = 16
 
 Facts: TypeAlias = tuple[object, ...]
+"""The broker's settings, its handlers, and the change counters of its tables. See `PullRuns.facts`."""
 
 
 class PullRuns:
-    """One for each broker that has the kernel. Its ports share it."""
+    """Makes and keeps the kernel's decisions about pulls. A broker with the kernel has one, which its ports share."""
 
     def __init__(self, broker: BrokerState) -> None:
         self.broker = broker
         self._decided: OrderedDict[bytes, Decision | Unusual] = OrderedDict()
+        """By shape, the oldest first. An entry is valid only while its `facts` are the present ones."""
         self._facts: Facts = ()
         self._now = trio.lowlevel.current_clock().current_time
         self._held: HeldPulls[KnownPull, Connection, Hold[Connection]] = kernel.native.HeldPulls()
@@ -82,7 +86,11 @@ class PullRuns:
         return self._facts
 
     def take(self, conn: Connection, run: FrameRun, permits: Callable[[int], bool] | None = None) -> bytes | None:
-        """Hold or answer the next pulls of the run, as far as they are known. `permits` gets the number of each."""
+        """Hold or answer the next pulls of the run, as far as they have or get a decision, and advance `run.at`.
+
+        Returns the frames of the answers, or None if there are none. Under access control, `permits` gets the number of a pull in the
+        run, and says whether its user may send it.
+        """
         if (facts := self.facts()) is None:
             return None
         answers = self._take_decided(conn, run, facts, permits)
@@ -95,6 +103,7 @@ class PullRuns:
         return answers or None
 
     def _take_decided(self, conn: Connection, run: FrameRun, facts: Facts, permits: Callable[[int], bool] | None) -> bytes:
+        """Let the kernel take the next pulls that have a valid decision, and store their commits. Returns the frames of the answers."""
         broker = self.broker
         held = self._held
         now = self._now()
@@ -115,7 +124,10 @@ class PullRuns:
         return answers
 
     def serve(self) -> None:
-        """One step of the holds whose queues have new messages. Those that the kernel gives back are marked as ordinary holds."""
+        """Let the kernel answer some held pulls whose queues have new messages.
+
+        It gives back those that it cannot judge. They become ordinary holds, and are marked so that the handler runs them again.
+        """
         answers, given_back = self._held.serve(self._moment(self.facts()))
         for conn, frames in answers:
             conn.post(frames, soon=False)
@@ -129,13 +141,15 @@ class PullRuns:
                 holds.mark(*hold.key)
 
     def _moment(self, facts: Facts | None) -> Moment:
+        """The present state for the kernel: the facts, the newest writes, the lowest log offset to serve, and pending resets."""
         broker = self.broker
         log = broker.store.log
         return facts, log.blocks.recent, max(log.min_phy, log.max_phy - broker.memory_reach), bool(broker.offsets.resets)
 
     def _record_later(self) -> None:
+        """Arrange that the kernel's tallies are recorded when the statistics or the pulled offsets are read next, or record them now."""
         broker = self.broker
-        # An idle broker takes no samples, so nobody would look.
+        # An idle broker takes no samples of its statistics, so nothing would ask for the tallies.
         if self._held.tally_count >= TALLIES_MAX or broker.stats.is_idle:
             self._record_tallies()
         elif broker.stats.catch_up is None:
@@ -146,6 +160,7 @@ class PullRuns:
         self._record(self._held.take_tallies())
 
     def _record(self, delivered: list[Delivered[KnownPull]]) -> None:
+        """Add the kernel's tallies to the statistics, and note how far each group has pulled."""
         commit_pull = self.broker.offsets.commit_pull
         pulled = self.broker.stats.pulled
         for known, next_offset, answers, messages, size in delivered:
@@ -153,7 +168,7 @@ class PullRuns:
             pulled(known.name, messages, size, answers)
 
     def _decide(self, run: FrameRun, facts: Facts) -> bool:
-        """Whether the next pull of the run has got a new decision."""
+        """Make a decision for the next pull of the run. Returns False if its shape has a valid one already, or can get none now."""
         shape = run.frames.shape(run.at)
         if (former := self._decided.get(shape)) is not None and former.facts is facts:
             return False
@@ -173,15 +188,20 @@ class PullRuns:
 
 
 def _decision(broker: BrokerState, command: Command, facts: Facts) -> Decision | Unusual | None:
-    """A pull becomes known if it is a long poll of an ordinary queue that has had a message, and selects by a few tags at most. None if the
-    next pull of this shape may fare otherwise under the same facts."""
+    """Decide who serves the pulls of this shape. Raises the refusal of `pull.check`.
+
+    The kernel gets a `Decision` for a long poll of an ordinary queue that has had a message, if it selects by a few tags at most.
+    `Unusual` leaves the shape to the handler until the facts change. None leaves only this pull to the handler, because the next one may
+    be judged otherwise under the same facts.
+    """
     header = command.header(PullMessage)
     config = broker.config
     group = header.consumer_group
     topic = header.topic
     if header.last_read is not None or group not in broker.groups.table or (topic_config := broker.topics.get(topic)) is None:
         return None
-    if broker.throttles.get(group) is not None:  # the kernel counts nothing; a pause may end without a change of the table
+    # The group is limited or paused, and the kernel does not count messages for that. A pause may end without a change of the facts.
+    if broker.throttles.get(group) is not None:
         return None
     wait_ms = pull.hold_ms(config, header) if header.sys_flag & PULL_SUSPEND else 0
     if wait_ms <= 0 or header.lite_topic or header.own_place or (header.expression_type or TAG) != TAG:
@@ -232,7 +252,7 @@ class Unusual(Struct, gc=False):
 
 
 class KnownPull(Struct, kw_only=True, eq=False):
-    """Python's part of a `Decision`."""
+    """Python's part of a `Decision`: what is needed to record the kernel's answers, or to turn its hold into an ordinary one."""
 
     broker: BrokerState
     command: Command
@@ -246,10 +266,14 @@ class KnownPull(Struct, kw_only=True, eq=False):
     in_doubt: bool
     queue_number: int
     deleted_ms: int
+    """As in `HeldPull`, and so is `divergences`."""
     divergences: int
 
     def needs_handler(self, conn: Connection) -> bool:
-        """To check a connection's first offset, or to announce a reset. The kernel asks once for a connection, and not for each pull."""
+        """Whether the handler must take this pull, to check the connection's first offset or to announce a reset.
+
+        The kernel asks once for a connection, and not for each pull.
+        """
         pull.note_puller(self.broker, conn, self.header)
         history = conn.states[ConnectionHistory]
         is_checked = history.served.get((self.group, self.queue_number)) == as_served(self.broker, conn, self.group)
@@ -260,7 +284,10 @@ class KnownPull(Struct, kw_only=True, eq=False):
     def ordinary_hold(
         self, conn: Connection, opaque: int, asked_offset: int, commit_offset: int, offset: int, deadline: float
     ) -> Hold[Connection]:
-        """The hold as the handler would have it by now."""
+        """Turn a hold of the kernel into the one that the handler would have by now.
+
+        `asked_offset` is the offset in the request, and `offset` the one at which the pull waits.
+        """
         command = replace(self.command, opaque=opaque)
         header = replace(self.header, queue_offset=asked_offset, commit_offset=commit_offset)
         held = pull.HeldPull(self.broker, command, header, self.deleted_ms, self.divergences)

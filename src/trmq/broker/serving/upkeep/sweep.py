@@ -5,6 +5,7 @@
                                         its retry and dead-letter topics go when they are empty
 
 A group is *gone* if it has neither an entry nor a consumer. If a table is nearly full, other groups without a consumer make room too.
+A group is *automatic* if the broker has created its entry, and would do so again at its next request.
 
 A sweep reads only the tables, so any master finishes the work of an earlier one. A group may return at each checkpoint. So each removal
 checks its reasons in the step that carries it out.
@@ -54,19 +55,20 @@ logger = logging.getLogger("trmq.broker")
 GRACE_S = 2 * (client_times.ROUTE_POLL_S + client_times.HEARTBEAT_S)
 """A new master hears from each running consumer within this time: the consumer polls the route, and then sends its heartbeat."""
 DELETIONS_MAX = 100
-"""The topics with queues that one sweep removes. Each costs the slaves a write of their offsets, for which a promotion would wait."""
+"""The most topics with queues that one sweep removes. Each costs the slaves a write of their offsets, for which a promotion would wait."""
 IDLE_MAX = 100_000
-"""The groups whose idle time runs at once. Slaves copy these times in one frame."""
+"""The most groups whose idle time is measured at once. Slaves copy these times in one frame."""
 COUNT_S = 60.0
 """How long a sweep waits for the census of waiting retries."""
 
 
 def may_sweep(broker: BrokerState) -> bool:
+    """Whether this broker is a working master, and its queues show no records that a failover can remove."""
     return bool(broker.rounds.serving) and broker.delay.working and not broker.unsure()
 
 
 def owner_of(topic: str) -> str | None:
-    """The group that the name of a retry or dead-letter topic has."""
+    """The group in the name of a retry or dead-letter topic. None for any other topic."""
     for prefix in RETRY_PREFIX, DLQ_PREFIX:
         if topic.startswith(prefix):
             return topic.removeprefix(prefix).partition("+")[0]
@@ -74,7 +76,7 @@ def owner_of(topic: str) -> str | None:
 
 
 class Sweep:
-    """One pass through the tables."""
+    """One pass through the tables: it removes idle groups, then expired offsets, then empty retry and dead-letter topics."""
 
     def __init__(self, broker: BrokerState, inherited: Container[str] = ()) -> None:
         """`inherited` has the groups that existed when this broker became the master."""
@@ -82,16 +84,18 @@ class Sweep:
         self._pace = Pace()
         self._served_s = trio.current_time() - broker.rounds.serves_since
         self._may_run = inherited if self._served_s < GRACE_S else ()
-        """These may have consumers that hold offsets, and have not found this master yet."""
+        """These groups may have consumers that hold offsets, and have not found this master yet."""
         self._awaited: set[str] = set()
         """The groups that a rule of retention names."""
         self._readers: dict[str, set[str]] = {}
-        """Of each retry and dead-letter topic."""
+        """For each retry and dead-letter topic: the groups that are known to consume it, or subscribe to it."""
         self._queue_ids: dict[str, list[int]] = {}
+        """For each topic that may be removed: the ids of its queues in the store. A topic without queues has no entry."""
         self._has_rest = False
+        """This sweep has seen offsets or topics that a later one may be able to remove."""
 
     async def run(self) -> bool:
-        """Returns whether a later sweep may find more. Raises `DiskFull` or `RemoteProtocolError` if it has to stop."""
+        """Do the sweep. Returns whether a later one may find more. Raises `DiskFull` or `RemoteProtocolError` if it has to stop."""
         broker = self._broker
         known = await finished(known_topics(broker.offsets, broker.topics))
         async for topic in paced(list(broker.topics.with_retention), self._pace):
@@ -107,17 +111,19 @@ class Sweep:
             raise RemoteProtocolError("this broker is not the working master any more", ResponseCode.SYSTEM_BUSY)
 
     def _is_offline(self, group: str) -> bool:
+        """Whether the group has no consumer. A system group, and one that a rule of retention names, never counts as offline."""
         return group not in self._broker.clients.consumers and group not in self._awaited and not is_system_group(group)
 
     def _is_gone(self, group: str) -> bool:
         return group not in self._broker.groups.table and self._is_offline(group)
 
     def _is_dispensable(self, group: str) -> bool:
-        """Whether it is gone, or the limit of groups could remove it."""
+        """Whether the group is gone, or is offline and automatic, so that the limit of groups could remove it."""
         groups = self._broker.groups
         return (group not in groups.table or groups.is_automatic(group)) and self._is_offline(group)
 
     def _forget(self, group: str, topic: str, *, as_new: bool) -> None:
+        """Remove the group's offsets and pop state in a topic. Unless it shall return `as_new`, it then starts at the first message."""
         self._check_role()
         for queue_id in self._broker.offsets.queues_of(group, topic):
             self._broker.pops.table.drop(Place(group, topic, queue_id))
@@ -126,12 +132,18 @@ class Sweep:
     # --- idle groups
 
     async def _expire_idle_groups(self, known: dict[str, list[str]]) -> None:
+        """Start or stop each group's idle time, and remove the groups that were idle for idleGroupExpirySec.
+
+        `known` has the topics of each group.
+        """
         broker = self._broker
         groups = self._broker.groups
         expiry_s = broker.config.idle_group_expiry_sec
+        # This master has only just begun, so running consumers may not have found it yet.
         if self._served_s < min(expiry_s / 2, GRACE_S):
             return
-        if expiry_s and ailments(broker.fitness.measure()) & OUTAGES:  # consumers may be unable to return, so all times begin again
+        # During an outage, consumers may be unable to return. So all idle times begin again.
+        if expiry_s and ailments(broker.fitness.measure()) & OUTAGES:
             expiry_s = 0
         async for group in paced(list({**groups.idle_since, **groups.table, **known} if expiry_s else groups.idle_since), self._pace):
             self._check_role()
@@ -151,12 +163,13 @@ class Sweep:
                 groups.note_idle(group, None)
 
     def _idle_s(self, group: str) -> float:
-        """As for retention, neither a correction of the clock nor an outage counts."""
+        """For how long the group has been idle. As for retention, neither a correction of the clock nor an outage counts."""
         broker = self._broker
         last_phy = self._broker.store.max_phy - 1
         phy, noted_ms = broker.groups.idle_since[group]
         since_ms = max(noted_ms, broker.store.ages_from(phy, noted_ms))
-        # The clock forgets a step with its part of the log, so the mark moves behind it. One at the log's end would count again.
+        # The clock forgets a correction or an outage when retention deletes that part of the log. So save the adjusted time, with a later
+        # log offset. But not while one lies at the log's end, because it would be counted again.
         if since_ms > noted_ms and broker.store.ages_from(last_phy, since_ms) == since_ms:
             broker.groups.note_idle(group, (last_phy, since_ms))
         return (broker.now_ms() - since_ms) / 1000
@@ -164,6 +177,7 @@ class Sweep:
     # --- offsets
 
     async def _forget_expired_offsets(self, known: dict[str, list[str]]) -> None:
+        """Remove the expired offsets of the groups that are gone. If the table is nearly full, also those of other offline groups."""
         broker = self._broker
         needs_room = offset_usage(broker.offsets).share >= NEARLY_FULL
         is_unused = self._is_offline if needs_room else self._is_gone
@@ -174,9 +188,11 @@ class Sweep:
                         self._forget(group, topic, as_new=False)
 
     def _have_expired(self, group: str, topic: str, needs_room: bool) -> bool:
-        """Whether the start time 0 can replace the group's offsets in this topic.
+        """Whether the group's offsets in this topic point at no stored message, so that the start time 0 can replace them.
 
-        A group that has missed no message keeps them while there is room: Apache's broker and the lag metric go only by offsets."""
+        With that start time, a returning group begins at the first message. A group that has missed no message keeps its offsets while
+        there is room: Apache's broker and the lag metric go only by offsets.
+        """
         broker = self._broker
         table = self._broker.offsets
         key = f"{topic}@{group}"
@@ -195,7 +211,11 @@ class Sweep:
     # --- topics
 
     async def _unused_topics(self, known: dict[str, list[str]]) -> list[str]:
-        """The empty topics of the groups that are gone. If the table is nearly full, also the oldest of other automatic groups."""
+        """Choose the empty retry and dead-letter topics to remove.
+
+        These are the topics of the groups that are gone. If the table is nearly full, also the oldest topics of other automatic groups.
+        A topic stays while a retry waits for its delivery there.
+        """
         broker = self._broker
         subscribed = [(name, list(group.subscriptions)) for name, group in broker.clients.consumers.items()]
         async for group, topics in paced([*known.items(), *subscribed], self._pace):
@@ -234,6 +254,7 @@ class Sweep:
         return topic.startswith(DLQ_PREFIX) or not removes_groups
 
     def _users(self, topic: str) -> set[str]:
+        """The group that owns this retry or dead-letter topic, and the groups that read it."""
         return {owner_of(topic) or "", *self._readers.get(topic, ())}
 
     def _is_unused(self, topic: str) -> bool:
@@ -251,14 +272,18 @@ class Sweep:
         return [queue for queue_id in sorted(queue_ids) if (queue := self._broker.store.find_queue(topic, queue_id)) is not None]
 
     def _is_spare(self, topic: str) -> bool:
+        """Whether the topic is unused and empty now."""
         return self._is_unused(topic) and self._is_empty(topic)
 
     def _is_empty(self, topic: str) -> bool:
-        """`next_offset` also counts the messages that are not committed yet."""
+        """Whether no queue of the topic has a stored message. `next_offset` also counts the messages that are not committed yet."""
         return all(queue.index.stored_from >= queue.next_offset for queue in self._queues(topic))
 
     async def _remove_topics(self, topics: list[str]) -> None:
-        """The offsets leave the disk first, as in each deletion. A group that returns meanwhile does not need them: the topic is empty."""
+        """Remove those of these topics that are still unused and empty, with their offsets.
+
+        The offsets leave the disk first, as in each deletion. A group that returns meanwhile does not need them: the topic is empty.
+        """
         if not topics:
             return
         broker = self._broker
@@ -290,8 +315,11 @@ class Sweep:
                 broker.registration.topics_changed(broker.topics.table)
 
     async def _drop(self, topic: str, end: int | None, remove_offsets: Callable[[], None]) -> None:
-        """Under elections the deletion is committed first. Otherwise its note would outlast a failover, and when this broker is elected
-        again, the slaves would remove the offsets of a group that has returned meanwhile."""
+        """Delete one topic. Its records below log offset `end` become void; None is for a topic without queues.
+
+        Under elections the deletion is committed first. Otherwise its entry in `DeletedTopics` would outlast a failover. When this
+        broker is elected again, the slaves would then remove the offsets of a group that has returned meanwhile.
+        """
         broker = self._broker
         self._check_role()
         async with nullcontext() if end is None else broker.changes.deleting(topic, end):
@@ -303,21 +331,27 @@ class Sweep:
             is_wanted = not self._is_unused(topic)
             remove_offsets()
             drop_topic(broker, topic, end)
-        if is_wanted:  # after the log's pause, so that its record comes before the topic's next message
+        # The group has returned during the commit, so create the topic again. Do that after the log's pause, so that the topic's record
+        # comes before its next message.
+        if is_wanted:
             broker.topics.update(config)
 
     async def _prepare_deletions(self) -> None:
+        """Wait until the offsets are saved without the removed ones, and forget the deletions that retention has passed."""
         broker = self._broker
         broker.metadata.mark(offsets.PATH)
         await broker.metadata.confirmed()
         broker.deleted.expire(broker.store.min_phy)
 
     def _waiting_from(self) -> int:
-        """No delayed message, timer or transaction waits below this log offset."""
+        """The log offset below which no delayed message, timer or transaction waits. It is at most the confirm offset."""
         return min(self._broker.store.confirm, *(feature.needed_from() for feature in self._broker.features))
 
     def _may_drop(self, topic: str, end: int | None) -> bool:
-        """A topic that never had a message needs no `end`, and so leaves no entry among the deletions."""
+        """Whether the topic is still unused and empty, and a deletion at log offset `end` would cover all its records.
+
+        A topic that never had a message needs no `end`, and so leaves no entry among the deletions.
+        """
         broker = self._broker
         if not self._is_spare(topic):
             return False

@@ -1,7 +1,8 @@
-"""Pulling: read a queue from an offset, filtered by tags or properties; hold the request when there is nothing yet.
+"""The handler of pulls: reads a queue from an offset, filters by tags or properties, and holds the request if there is nothing yet.
 
-The checks come in Apache's order, since clients act on the first that fails. Every answer carries all four numbers, and
-`nextBeginOffset` is right also when nothing was found: the client adopts it. The answer's remark is the store's status.
+The checks come in Apache's order, since clients act on the first that fails. Every answer has four numbers: the next offset, the queue's
+first offset, its end, and the broker id to pull from next. `nextBeginOffset` is right also when nothing was found, because the client
+adopts it. The answer's remark is the store's status.
 
 A pull that finds nothing and may wait is held (`holds`): it is run again when a message arrives in its queue, answered
 at its deadline, and ends with its connection. While held, messages its filter rejects only move its offset on.
@@ -79,7 +80,8 @@ CODES = {
     PullStatus.NO_MATCHED_LOGIC_QUEUE: EMPTY,
     PullStatus.NO_MESSAGE_IN_QUEUE: EMPTY,
 }
-"""The last two become MOVED if the pull's offset is not 0, because the consumer's queue no longer exists."""
+"""The response code for each status of the store. The last two become MOVED if the pull's offset is not 0, because the consumer's queue no
+longer exists."""
 
 NO_QUEUE = frozenset({PullStatus.NO_MATCHED_LOGIC_QUEUE, PullStatus.NO_MESSAGE_IN_QUEUE})
 NOT_HERE = NO_QUEUE | {PullStatus.OFFSET_OVERFLOW_BADLY, PullStatus.OFFSET_TOO_SMALL}
@@ -95,6 +97,10 @@ CHARS_A_HOLD = 1024
 
 
 def try_pull(broker: BrokerState, conn: Connection, command: Command, has_turn: bool = False) -> Answer:
+    """Serve a pull. Returns None if the pull is held. Raises `NotInMemory` if a read must wait for the disk.
+
+    `has_turn` says that a pull with a long filter has already let other connections run.
+    """
     header = command.header(PullMessage)
     if header.lite_topic:
         raise RemoteProtocolError("a pull cannot read one liteTopic: subscribe to it and pop", ResponseCode.INVALID_PARAMETER)
@@ -120,7 +126,11 @@ pull_message = waits_for_the_disk(try_pull)
 
 
 def _logical(broker: BrokerState, command: Command, header: PullMessage) -> PullMessage | Job:
-    """A pull from a static topic: its physical form if it reads the last part, else the job that forwards it."""
+    """Map a pull from a static topic, whose logical queue is a chain of physical queues (*parts*).
+
+    Returns the header for the physical queue if the pull reads the last part, or names a physical queue itself. Otherwise returns the
+    job that forwards the pull to an older part.
+    """
     if is_physical(broker.config, command):
         check_end(broker.store, header)
         return header
@@ -142,6 +152,7 @@ def _announced_long_sql(broker: BrokerState, header: PullMessage) -> bool:
 
 
 def _pull_with_long_filter(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+    """Let other connections run, and then serve the pull."""
     yield
     found = waits_for_the_disk(partial(try_pull, has_turn=True))(broker, conn, command)
     assert found is None or isinstance(found, bytes | Job)
@@ -149,6 +160,7 @@ def _pull_with_long_filter(broker: BrokerState, conn: Connection, command: Comma
 
 
 def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullMessage) -> Answer:
+    """Serve a pull of a physical queue: check it, announce a reset, judge its offset, read, commit, and then answer or hold it."""
     subscription = check(broker, header, conn.language)
     note_puller(broker, conn, header)
     offset = header.queue_offset
@@ -202,7 +214,7 @@ def _is_new_to(broker: BrokerState, conn: Connection, header: PullMessage) -> bo
 
 
 def _started_later(broker: BrokerState, conn: Connection, header: PullMessage) -> bool:
-    """Whether this member subscribed well after the last change, so that it holds no fetched messages of the other history."""
+    """Whether this member subscribed well after the last divergence or deletion, and so has fetched no messages from before it."""
     member = broker.clients.member(header.consumer_group, conn)
     change_ms = max(broker.divergences.latest_ms, broker.deleted.seen.get(header.topic, 0))
     return member is not None and change_ms > 0 and min(member.since_ms, broker.now_ms()) > change_ms + RETURN_MS
@@ -211,7 +223,7 @@ def _started_later(broker: BrokerState, conn: Connection, header: PullMessage) -
 def _rewind(
     broker: BrokerState, conn: Connection, command: Command, header: PullMessage, subscription: Subscription, diverges_at: int
 ) -> bytes:
-    """A master's answer to a consumer that may have read other messages from `diverges_at` on."""
+    """Move a consumer back that may have read other messages from offset `diverges_at` on. Only a master does this."""
     offset = _resume_at(broker, header, header.queue_offset, diverges_at, None if _started_later(broker, conn, header) else subscription)
     if header.last_read and (queue := broker.store.find_queue(header.topic, header.queue_id)) is not None:
         # The consumer drops its trail with this move, and may have no commit either. Its next pull would be moved back once more.
@@ -225,7 +237,7 @@ def _rewind(
 
 
 def _send_to_master(broker: BrokerState, command: Command, header: PullMessage) -> bytes | Job | None:
-    """A slave's answer to such a consumer. None if the slave serves the pull all the same."""
+    """A slave's answer to a consumer whose offset is in doubt: ask the master. None if the slave serves the pull all the same."""
     offset = header.queue_offset
     if header.last_read or broker.replication.link_is_up:
         redirect = _moved_answer(broker, command, header, offset, OTHER_HISTORY, RETRY)
@@ -245,6 +257,7 @@ async def _pause() -> None:
 
 
 def _stored(broker: BrokerState, header: PullMessage) -> str:
+    """The group's committed offset, as the text of the field `STORED`."""
     return str(broker.offsets.query(header.consumer_group, header.topic, header.queue_id))
 
 
@@ -316,20 +329,25 @@ def check(broker: BrokerState, header: PullMessage, language: str = "") -> Subsc
 
 
 def note_puller(broker: BrokerState, conn: Connection, header: PullMessage) -> None:
-    """For an operator who asks for the owner of a queue. The former owner may get the queue back, and its next pull must get here."""
+    """Record which connection has pulled this queue last, for an operator who asks for the queue's owner."""
     group = header.consumer_group
     if (online := broker.clients.consumers.get(group)) is None or online.broadcasting or header.own_place:
         return
     if (former := broker.clients.pullers.note(group, header.topic, header.queue_id, conn)) is not None:
+        # The former owner may get the queue back. Its next pull must then reach this function, so void the kernel's decisions for it.
         former.states[ConnectionHistory].renumber()
 
 
 def _filters_by_itself(header: PullMessage, language: str) -> bool:
-    """Java's push consumer compares each tag with its subscription again. Go's does too, but its pulls say TAG also for SQL92."""
+    """Whether the client compares each message's tag with its subscription again, so that the broker may send it all messages.
+
+    Java's push consumer does. Go's does too, but its pulls say TAG also for SQL92, so it does not count.
+    """
     return language == "JAVA" and header.sub_version > 0 and (header.expression_type or TAG) == TAG
 
 
 def read(broker: BrokerState, header: PullMessage, subscription: Subscription, offset: int) -> Pull:
+    """Read the matching messages from `offset` on. A retry topic's result lacks the retries of topics that were deleted or purged."""
     most, size = asked(header, *limits(broker, header, offset))
     source = broker.compaction if broker.compaction.used else broker.store
     began = trio.current_time()
@@ -402,8 +420,12 @@ def look(broker: BrokerState, header: PullMessage, subscription: Subscription, o
 
 
 def _passes_hidden(broker: BrokerState, header: PullMessage, pull: Pull) -> bool:
-    """Whether a slave without a master serves its first message for a lower offset. The master has hidden all earlier ones too."""
-    if broker.identity.was_master:  # the group may have lost its last purge
+    """Whether a slave without a master may serve its first message to a pull from a lower offset.
+
+    It may if the earlier messages were purged or have expired by the topic's own rule, because the master has hidden them too.
+    """
+    # This broker was the master, and the broker group may have lost its last purge.
+    if broker.identity.was_master:
         return False
     is_alone = broker.is_slave and not broker.replication.link_is_up
     return is_alone and pull.min_offset < pull.max_offset and broker.deleted.hidden_below(header.topic) > broker.store.min_phy
@@ -417,8 +439,11 @@ def _look_in_turn(
     throttle: Throttle,
     hold: Hold[Connection] | None = None,
 ) -> tuple[Pull, int]:
-    """`look` for a limited or paused group. It reads also without a turn: so only queues with messages stand in the line, offsets are
-    corrected at once, and old messages are in memory when the turn comes."""
+    """`look` for a limited or paused group. The code is `WITHHELD` if there are messages, but it is not this pull's turn.
+
+    It reads also without a turn. So only pulls of queues with messages wait for a turn, offsets are corrected at once, and old messages
+    are in memory when the turn comes.
+    """
     key = (header.topic, header.queue_id)
     offset = header.queue_offset if hold is None else hold.offset
     allowed = throttle.allowance(conn, key, hold)
@@ -440,7 +465,10 @@ def _look_in_turn(
 
 
 def _resume_at(broker: BrokerState, header: PullMessage, offset: int, changed: int | None, subscription: Subscription | None = None) -> int:
-    """A move needs no `subscription` if the consumer has no fetched messages, or if they were deleted with their topic."""
+    """The offset to which a consumer at `offset` is moved. From offset `changed` on, it may have read other messages than this queue has.
+
+    A move needs no `subscription` if the consumer has no fetched messages, or if they were deleted with their topic.
+    """
     queue = broker.store.queue(header.topic, header.queue_id)
     if queue is None:
         return 0
@@ -469,12 +497,14 @@ def suggestion(broker: BrokerState, header: PullMessage, pull: Pull) -> int:
 
 
 def code_of(pull: Pull, offset: int) -> int:
+    """The response code for a read at `offset`. See `CODES`."""
     if offset and pull.status in NO_QUEUE:
         return MOVED
     return CODES[pull.status]
 
 
 def answer(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, pull: Pull, code: int) -> bytes:
+    """Encode the answer to a pull, and record it: the consumer's next offset, the statistics, and that its offset was accepted."""
     if header.consumer_group in conn.states[ConnectionHistory].trail_groups or in_doubt(broker, header.topic):
         mark_served(broker, conn, header)
     key = f"{header.topic}@{header.consumer_group}"
@@ -497,8 +527,11 @@ def answer(broker: BrokerState, conn: Connection, command: Command, header: Pull
 
 
 def _told_of_reset(broker: BrokerState, command: Command, header: PullMessage, offset: int, *, held: bool = False) -> bytes | None:
-    """The answer that announces a pending reset, or None if there is none or it is complete. A slave sends the consumer to the master. A
-    `held` pull is older than the reset, and its consumer may have stopped waiting."""
+    """The answer that announces a pending reset, or None if there is none or it is complete.
+
+    A slave sends the consumer to the master. A `held` pull is older than the reset, and its consumer may have stopped waiting. So such a
+    pull never completes the reset.
+    """
     group = header.consumer_group
     topic = header.topic
     queue_id = header.queue_id
@@ -519,6 +552,7 @@ def _told_of_reset(broker: BrokerState, command: Command, header: PullMessage, o
 
 
 def _moved_answer(broker: BrokerState, command: Command, header: PullMessage, offset: int, remark: str, code: int = MOVED) -> bytes:
+    """An answer without messages that tells the consumer to go on at `offset`. `remark` names the reason."""
     queue = broker.store.queue(header.topic, header.queue_id)
     low, high = (0, 0) if queue is None else (queue.min_offset, queue.max_offset)
     return (header.answer if type(header) is PartPull else pull_answer)(command, code, remark, 0, offset, low, high, (), 0)
@@ -528,12 +562,15 @@ def _moved_answer(broker: BrokerState, command: Command, header: PullMessage, of
 
 
 def hold_ms(config: BrokerConfig, header: PullMessage) -> int:
-    """Some clients send the time in nanoseconds (ref:protocol#T16): the cap makes that harmless."""
+    """How long a pull may be held.
+
+    Some clients send the time in nanoseconds (ref:protocol#T16): the cap makes that harmless.
+    """
     return min(header.suspend_timeout_millis, config.hold_ms_max) if config.long_polling_enable else config.short_polling_time_mills
 
 
 def lean(command: Command) -> Command:
-    """Only what the answer needs. A request may have some MB, and many may wait."""
+    """A copy of the request with only what the answer needs. A request may have some MB, and many may wait."""
     return Command(command.code, command.opaque, command.flag, command.language, command.version, serialize=command.serialize)
 
 
@@ -572,12 +609,12 @@ class HeldPull(Struct):
     command: Command
     header: PullMessage
     deleted_ms: int
-    """When its topic was deleted last."""
+    """When its topic was deleted last, or 0. A later time in `DeletedTopics.seen` shows a deletion during the wait."""
     divergences: int
     """`Divergences.added` when its offset was checked."""
 
     def look(self, hold: Hold[Connection], *, final: bool = False) -> bool:
-        """Messages have arrived, or the topic was deleted: answer if the filter lets a message through."""
+        """Run the pull again after messages have arrived or the topic was deleted. Returns whether it was answered."""
         try:
             frame = _run_again(self, hold, final=final)
         except Exception as error:
@@ -588,6 +625,7 @@ class HeldPull(Struct):
         return True
 
     def end(self, hold: Hold[Connection]) -> None:
+        """Answer the pull now, with or without messages."""
         answered = self.look(hold, final=True)
         assert answered
 

@@ -1,4 +1,7 @@
-"""Requests about the offsets of a static topic's queue. The leader asks the queue's parts, and answers with a logical offset.
+"""Serves the requests about the offsets of a static topic's queue: its first offset, its end, a search by time, and a group's offset.
+
+Clients see one *logical* queue. It is a chain of *parts*, oldest first, and each part is a physical queue of some broker group. The broker
+group with the last part is the *leader*. It gets the request, asks the parts for their physical offsets, and answers with a logical offset.
 
 **A group's offset is kept by the part that contains it**, as a physical offset. The newest part with an offset above 0 decides. So a commit
 that goes back sets the later parts to 0, and a commit of a part's first offset is stored as the end of the part before. Apache lets the
@@ -43,7 +46,7 @@ from trmq.wire.trail import trail_from
 
 
 class PartsLeader(RouteFinder, Protocol):
-    """Adds what the leader of a queue needs to ask its own parts."""
+    """What the leader uses of the broker. It asks its own parts by calling its handlers."""
 
     changes: Changes
 
@@ -57,7 +60,7 @@ L = TypeVar("L", bound=PartsLeader)
 
 @attrs.frozen
 class LogicalQueue:
-    """One request for a queue with these readable `parts`."""
+    """A logical queue, as one request sees it. `parts` are its readable parts, oldest first."""
 
     broker: PartsLeader
     conn: Connection
@@ -66,7 +69,10 @@ class LogicalQueue:
     parts: list[Part]
 
     async def ask(self, part: Part, code: int, **fields: str) -> Command:
-        """The part's answer with code 0 or 22. Raises any other."""
+        """Send a request to a part, here or at another broker group.
+
+        Returns an answer with SUCCESS or QUERY_NOT_FOUND. Raises `RemoteRefused` for any other code.
+        """
         if part.bname == self.broker.config.broker_name:
             answer = await self._ask_here(Command(code, 0, fields=fields | naming(self.topic, part)))
         else:
@@ -76,19 +82,22 @@ class LogicalQueue:
         return answer
 
     async def _ask_here(self, command: Command) -> Command:
+        """Call this broker's own handler, wait for all that it needs, and return the decoded answer."""
         while True:
             try:
                 answer = self.broker.handlers[command.code](self.broker, self.conn, command)
                 if isinstance(answer, Generator):
                     answer = await finished(answer)
-            except Crowded as crowded:  # this request is one of the jobs already, and they would all wait for each other
+            except Crowded as crowded:
+                # The connection has too many jobs, and this request is one of them. If each waited for another to end, none would end.
                 answer = crowded.job
                 break
             except WouldBlock as blocked:
                 await blocked.over()
             else:
                 break
-        if isinstance(answer, Stored) and isinstance(changes := self.broker.changes, ElectedChanges):  # a commit under elections
+        # Under elections, an offset commit may have appended a record. Write it, and wait for the answer.
+        if isinstance(answer, Stored) and isinstance(changes := self.broker.changes, ElectedChanges):
             await self.broker.commit()
             answer = await changes.answer(answer.answer)
         frame = await answer.run() if isinstance(answer, Job) else answer
@@ -96,22 +105,25 @@ class LogicalQueue:
         return FrameDecoder().feed(frame)[0]
 
     async def offset(self, part: Part, code: int, **fields: str) -> int:
-        """A physical offset; -1 if there is none."""
+        """Ask a part for a physical offset. Returns -1 if there is none."""
         answer = await self.ask(part, code, **fields)
         return -1 if answer.code else answer.header(OffsetResponse).offset
 
     async def committed(self, part: Part, group: str) -> int:
+        """The group's physical offset in this part, or -1."""
         return await self.offset(part, RequestCode.QUERY_CONSUMER_OFFSET, consumerGroup=group, setZeroIfNotFound="false")
 
     async def first_ms(self, part: Part) -> int:
+        """The store time of the part's first message. It is negative if there is none."""
         return (await self.ask(part, RequestCode.GET_EARLIEST_MSG_STORETIME)).header(GetEarliestMsgStoretimeResponse).timestamp
 
     def answer(self, part: Part, offset: int) -> bytes:
+        """Answer the client with the logical offset for this physical `offset` of `part`."""
         return encode_response(self.command, ResponseCode.SUCCESS, OffsetResponse(part.logic_offset + offset))
 
 
 def _queue(broker: PartsLeader, conn: Connection, command: Command) -> LogicalQueue | None:
-    """None unless the request names a logical queue. An empty `BEGAN_MS` asks about the topic."""
+    """The logical queue that the request names, or None. A request with an empty `BEGAN_MS` asks about the topic, and names no queue."""
     mapping = broker.topics.mappings.get(command.ext.get("topic", ""))
     if mapping is None or is_physical(broker.config, command) or command.ext.get(BEGAN_MS) == "":
         return None
@@ -143,6 +155,7 @@ async def min_offset(queue: LogicalQueue) -> bytes:
 
 
 async def earliest_time(queue: LogicalQueue) -> bytes:
+    """Answer with the store time of the logical queue's first message, or with -1."""
     found = -1
     for part in queue.parts:
         if (found := await queue.first_ms(part)) >= 0:
@@ -151,7 +164,11 @@ async def earliest_time(queue: LogicalQueue) -> bytes:
 
 
 async def search(queue: LogicalQueue) -> bytes:
-    """LOWER: the oldest part with a message at that time or later decides. UPPER: the newest part with one at that time or earlier."""
+    """Answer with the logical offset for a time.
+
+    With the boundary LOWER, the oldest part with a message at that time or later decides. With UPPER, the newest part with a message at
+    that time or earlier decides.
+    """
     header = queue.command.header(SearchOffset)
     parts = queue.parts if header.boundary == "LOWER" else queue.parts[::-1]
     for part in parts:
@@ -166,6 +183,11 @@ async def search(queue: LogicalQueue) -> bytes:
 
 
 async def group_offset(queue: LogicalQueue) -> bytes:
+    """Answer with the group's logical offset.
+
+    The newest part with an offset above 0 decides. If there are only offsets of 0, the group is at the start of the oldest part that has
+    one.
+    """
     command = queue.command
     header = queue.command.header(QueryConsumerOffset)
     at_start = None
@@ -178,7 +200,8 @@ async def group_offset(queue: LogicalQueue) -> bytes:
     if at_start is not None:
         return queue.answer(at_start, 0)
     began = {BEGAN_MS: command.ext[BEGAN_MS][:20]} if BEGAN_MS in command.ext else {}
-    for part in () if header.set_zero_if_not_found is False else queue.parts:  # a new group starts in the first part that has more for it
+    # No part has an offset, so the group is new. It starts in the first part that has messages behind its start offset there.
+    for part in () if header.set_zero_if_not_found is False else queue.parts:
         offset = await queue.offset(part, RequestCode.QUERY_CONSUMER_OFFSET, consumerGroup=header.consumer_group, **began)
         if offset < 0:
             break
@@ -188,7 +211,10 @@ async def group_offset(queue: LogicalQueue) -> bytes:
 
 
 def or_logical_commit(handler: HandlerOf[L]) -> HandlerOf[L]:
-    """Wrap the handler of commits. One for the leader's own last part is stored at once, in the order of the connection."""
+    """Wrap the handler of commits, so that it also takes logical offsets.
+
+    A commit within the leader's own last part is stored at once, in the order of the connection. Any other commit becomes a job.
+    """
 
     @wraps(handler)
     def run(broker: L, conn: Connection, command: Command) -> Answer:
@@ -210,7 +236,10 @@ def or_logical_commit(handler: HandlerOf[L]) -> HandlerOf[L]:
 
 
 async def _commit_older(queue: LogicalQueue, header: UpdateConsumerOffset) -> bytes:
-    """The later parts are set to 0 first, the leader's own at once. So a failure in between leaves no offset that is too high."""
+    """Store a commit that belongs to an older part, and set the group's offsets in the later parts to 0.
+
+    The later parts come first, and the leader's own is set at once. So a failure in between leaves no offset that is too high.
+    """
     group = header.consumer_group
     parts = queue.parts
     place = place_of(queue.parts, header.commit_offset)
@@ -223,6 +252,8 @@ async def _commit_older(queue: LogicalQueue, header: UpdateConsumerOffset) -> by
     for later in reversed(range(place + 1 if offset else place, len(parts))):
         if await queue.committed(parts[later], group) > 0:
             await commit(later, 0)
+    # The commit names a part's first offset. An offset of 0 does not decide, so store the end of the nearest earlier part that has had
+    # messages.
     while place and not offset:
         place -= 1
         offset = await queue.offset(parts[place], RequestCode.GET_MAX_OFFSET)

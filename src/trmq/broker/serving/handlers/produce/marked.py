@@ -1,11 +1,18 @@
-"""Stores a send with a mark of `wire.repeat` once. If the log has its first copy, it gets the answer of that (`StoredSends`).
+"""Serves a *marked* send: one that may reach the broker group twice, and says so in its remark (`wire.repeat`). It is stored only once.
 
-A first copy has the same born time and content, and is in the queue that was asked. A program may send the same twice in one millisecond.
-So a first copy lies behind the record that the mark names, and each record stands for only one marked send of a connection.
-Neither is needed with `UNIQUE_MARK`.
+A proxy or a client marks a repeat, and a former master marks a send that it forwards. If the log already has a record of the send (its
+*first copy*), the send is answered with the place of that record (`StoredSends`). Otherwise `send.py` stores it as usual.
+
+A first copy has the same born time and content, and is in the queue that was asked. But a program may send the same message twice in one
+millisecond, and both must be stored. So two more rules apply, except with `UNIQUE_MARK`:
+
+* A repeat's mark names the record of an earlier send. A first copy lies behind that record.
+* Each record stands for only one marked send of a connection, which *claims* it.
 
 A send that a former master forwards was not stored there. So only a record of a repeat that has overtaken it can be its first copy.
-The same holds for a late send on a connection that a proxy has left (`dedup.origins`).
+The same holds for a late send on a connection that a proxy has left. Such a connection is *overtaken* (`dedup.origins`).
+
+An *origin* is a connection on which the send may have come before, named by its born host.
 
 Upholds P-ACK-1, P-FLUSH-1.
 """
@@ -41,9 +48,11 @@ from trmq.wire.names import INNER_PRODUCER_GROUP
 from trmq.wire.repeat import FORWARDED_MARK, MARKS, REPEATED, UNIQUE_MARK, read_repeat_mark
 
 FRESH_S = 0.1
-"""The repeats of a connection share one look at the log's end for this time. Their first copies are older than the connection."""
+"""After the index has read up to the log's end, the repeats of a connection use it for this long without another read. That is safe
+because their first copies are older than the connection."""
 
-# The candidates that one message is compared with. They all have its born time, its keys and the checksum of its body.
+# The most records, and bytes of their bodies, with which one message is compared. These candidates all have its born time, its keys and the
+# checksum of its body.
 COMPARED_MAX = 256
 COMPARED_BYTES_MAX = 16 << 20
 
@@ -56,8 +65,11 @@ class Repeater:
     """The state of a connection with marked sends."""
 
     fresh_until: float = -math.inf
+    """Until this Trio time, a repeat need not wait for the index to read the log's newest records."""
     last_opaque: int = -1
+    """The request id of the latest repeat."""
     has_overtaken: bool = False
+    """The connections that its repeats name have been noted as overtaken."""
 
 
 def as_overtaken(connections: Origins, conn: Connection, command: Command) -> Command:
@@ -67,7 +79,10 @@ def as_overtaken(connections: Origins, conn: Connection, command: Command) -> Co
 
 
 class MarkedSend:
-    """One run of the handler. `WouldBlock` begins another, so nothing is noted before the last step."""
+    """One attempt to serve a marked send.
+
+    After `WouldBlock`, the handler runs again with a new object. So the send claims its records only in the last step.
+    """
 
     def __init__(
         self, sends: StoredSends, index: FirstCopies, connections: Origins, conn: Connection, command: Command, header: SendMessage
@@ -80,6 +95,7 @@ class MarkedSend:
         self._header = header
         self._repeater = conn.state_of(Repeater)
         self._sender = self._repeater, hash(command.ext.get(FORWARDED_FROM))
+        """Claims records: this connection, and for a forwarded send also the producer's connection to the former master."""
         self._is_repeat = (command.remark or "").startswith(REPEATED)
         self._is_unique = (command.remark or "").startswith(UNIQUE_MARK)
         self._start = 0
@@ -87,9 +103,10 @@ class MarkedSend:
         self._rest_at = 0
         """Where the messages without a first copy begin in the body of a batch."""
         self._after: tuple[Address | None, int] = None, -1
-        """The store host and the log offset in the mark."""
+        """The store host and the log offset of the record that the mark names."""
         self._origins = {hash(command.ext[FORWARDED_FROM])} if FORWARDED_FROM in command.ext else set()
-        """Hashes, because a client chooses the texts."""
+        """The send's origins. Only their hashes are kept, because a client chooses the texts."""
+        # A late send on an overtaken connection. Its repeat has named this connection as an origin, which identifies the repeat's record.
         if not self._is_repeat and not self._origins and conn in connections.overtaken:
             self._origins.add(hash(conn.born_host.hex()))
 
@@ -114,29 +131,35 @@ class MarkedSend:
         return answer
 
     def _next_copy(self, sent: PutRequest, copies: Copies) -> StoredMessage | None:
+        """Find the first copy of the send's next message. If there is one, move `_start` and `_rest_at` past that message."""
         if (stored := self._find(sent)) is not None:
             if copies.first is None:
-                self._decode()  # the other messages of its batch
+                # The index may know only the first record of a batch so far. Make the others candidates too.
+                self._decode()
             self._start = stored.phy_offset + 1
             self._rest_at += int.from_bytes(self._command.body[self._rest_at : self._rest_at + 4])  # each part begins with its size
         return stored
 
     def _read_mark(self, producers: Producers) -> None:
+        """Take the origins and the start of the search from a repeat's mark. Raises `WouldBlock`."""
         after, origins = read_repeat_mark(self._command.remark or "")
         self._origins.update(map(hash, origins))
         if not self._repeater.has_overtaken and FORWARDED_FROM not in self._command.ext:
             self._overtake(origins, producers)
-        with suppress(MessageIllegal):  # it names no record
+        with suppress(MessageIllegal):  # the mark names no record
             self._after = store_host, phy = names.decode_message_id(after)
             # If a failover has lost that record, its offset says nothing about the records of later masters.
             if self._index.store_host(phy) == store_host:
                 self._start = phy + 1
 
     def _overtake(self, origins: list[str], producers: Producers) -> None:
-        """All repeats of a link's connection name the same origins. Raises `WouldBlock`."""
+        """Note the connections that the mark names as overtaken. Raises `WouldBlock` while one of them has a handler between two steps.
+
+        Once for each connection is enough, because all its repeats name the same origins.
+        """
         self._repeater.has_overtaken = True
         overtaken = self._connections.overtake(origins, self._conn, trio.current_time(), producers)
-        # A large batch that has begun its steps there looks for no repeat, so it goes first.
+        # A large batch that has begun its steps there does not look for a repeat's record. So this repeat waits until it is stored.
         begun = [conn.steps for conn in overtaken if conn.steps]
 
         async def ended() -> None:
@@ -147,26 +170,31 @@ class MarkedSend:
             raise WouldBlock(ended)
 
     def _wait_for_index(self) -> None:
+        """Raise `WouldBlock` unless the index covers the part of the log in which the first copy can be."""
         repeater = self._repeater
         now = trio.current_time()
         follows_a_repeat = self._command.opaque - repeater.last_opaque in (0, 1)
         repeater.last_opaque = self._command.opaque
-        if self._is_unique and not follows_a_repeat:  # its first try may have come on this connection, after the last look
+        # The first try may have come on this very connection, after the index has last read the log's end. So it must read again.
+        if self._is_unique and not follows_a_repeat:
             repeater.fresh_until = -math.inf
         if now > repeater.fresh_until or not self._index.reaches(self._start):
             raise WouldBlock(self._cover)
         repeater.fresh_until = min(repeater.fresh_until, now + FRESH_S)
 
     async def _cover(self) -> None:
+        """Write the appended records, and let the index read the log from `_start` to its end."""
         await self._sends.commit_appended()
         try:
             await self._index.cover(self._start)
         except DiskFailed as error:
             self._sends.stop(error)
             return
-        self._repeater.fresh_until = math.inf  # its time begins when the handler runs again, however late that is
+        # `FRESH_S` begins when the handler runs again, however late that is.
+        self._repeater.fresh_until = math.inf
 
     def _decode(self) -> None:
+        """Make the records with this send's born time candidates of the index. Raises `WouldBlock`."""
         self._index.decode(self._header.born_timestamp, self._sends.commit_appended)
 
     def _fingerprint(self, record: PutRequest) -> int:
@@ -174,6 +202,7 @@ class MarkedSend:
         return fingerprint(self._header.born_timestamp, crc32(record.body) & CRC_MASK, properties.get(UNIQ_KEY, ""), properties)
 
     def _find(self, record: PutRequest) -> StoredMessage | None:
+        """The first copy of this message, or None. Raises `WouldBlock`."""
         claimant = None if self._is_unique else self._sender
         candidates = self._index.candidates(self._fingerprint(record), claimant, self._start, only_of_repeats=not self._is_repeat)
         for phy in islice(candidates, min(COMPARED_MAX, 1 + COMPARED_BYTES_MAX // (1 + len(record.body)))):
@@ -184,6 +213,7 @@ class MarkedSend:
         return None
 
     def _is_from_sender(self, stored: StoredMessage, record: PutRequest) -> bool:
+        """Whether a record with equal content comes from this send, and not from an earlier send or from another producer."""
         store_host, phy = self._after
         if stored.store_host == store_host and stored.phy_offset <= phy:
             return False
@@ -195,10 +225,15 @@ class MarkedSend:
         return born_host in self._origins or not self._origins.isdisjoint(self._index.origins(stored.phy_offset))
 
     def _store(self, record: PutRequest, answer: Answer) -> Generator[None, None, SendAnswer]:
-        """Take the other steps of the send that begins with `record`, and enter its records into the index."""
+        """Run the remaining steps of the ordinary handler's `answer`, and enter the new records into the index.
+
+        `record` is the first message that the handler stores.
+        """
         while isinstance(answer, Generator):
             yield
-            if self._find(record) is not None:  # the twin of this large batch was stored between two steps
+            # Another try of this large batch was stored between two steps. Begin again, and so find its records instead of storing them
+            # twice.
+            if self._find(record) is not None:
                 raise WouldBlock(trio.lowlevel.checkpoint)
             try:
                 next(answer)
@@ -211,6 +246,7 @@ class MarkedSend:
         return answer
 
     def _first_answer(self, copies: Copies, check_replicas: Callable[[], None]) -> SendAnswer:
+        """The answer to a send whose messages all have a first copy. It waits for flush and slaves if a new send would."""
         header = self._header
         is_retry_copy = header.topic.startswith(RETRY_PREFIX) and header.producer_group == INNER_PRODUCER_GROUP
         waits = is_retry_copy or names.property_of(header.properties or "", names.WAIT) != "false"
@@ -222,11 +258,12 @@ class MarkedSend:
 
 
 def _log_offsets(answer: SendAnswer) -> list[int]:
+    """The log offsets of the answer's records. Each is the last 16 hex digits of a message id."""
     return [int(one[-16:], 16) for one in answer.message_id.split(",")]
 
 
 def _forms(record: PutRequest) -> Iterator[PutRequest]:
-    """A send to a retry topic may have become a dead letter."""
+    """The forms in which a message may be stored: as it was sent, and for a retry topic also as a dead letter."""
     yield record
     if record.topic.startswith(RETRY_PREFIX):
         properties = {name: value for name, value in record.properties.items() if name != DELAY}

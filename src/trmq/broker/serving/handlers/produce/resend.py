@@ -1,4 +1,7 @@
-"""TRMQ_RESEND_RECORDS: the master stores records of a tail file again.
+"""The handler of TRMQ_RESEND_RECORDS: the master stores records of a tail file again.
+
+A forced switch can lose the last messages of the old site. `trmq ha resend` reads them from tail files, and sends their records here. Each
+record gets a *verdict*: `STORED`, `PRESENT` (there is nothing to store), or the reason of a refusal.
 
 An ordinary send would not do. These messages were accepted before, so they keep their born host, and no limit of size or rate applies.
 
@@ -50,7 +53,7 @@ from trmq.wire.transaction import OF_A_COPY
 STEPS_AT_ONCE = 8
 """A request may take as long as this many usual steps, because the rest costs a round trip between the sites."""
 QUEUES_MAX = 1_024
-"""Of a topic that is created for its lost messages."""
+"""The most queues that a request may ask for, if a topic is created for its lost messages."""
 EXPORT = "export its messages with `trmq store tail`"
 
 
@@ -73,13 +76,18 @@ class Resending(Protocol):
 
 
 class ResendAnswer(Stored, gc=False, eq=False):
+    """The answer to a resend. It becomes an error if the flush or the slaves do not confirm the records."""
+
     def late(self, code: int) -> bytes | None:
         remark = f"the messages are stored, but a fault may lose them ({ResponseCode(code).name}): repeat the command"
         return self.answer and encode_response(self.request, ResponseCode.SYSTEM_ERROR, remark=remark)
 
 
 def resend_records(broker: Resending, conn: Connection, command: Command) -> HandlerSteps:
-    """Takes as many records as fit into one step, so that one commit decides on all of them."""
+    """Store the first records of the request, and answer with their verdicts. The client sends the rest again.
+
+    It takes as many records as fit into `STEPS_AT_ONCE`, without a pause, so that one commit decides on all of them.
+    """
     header = command.header(ResendRecords)
     counts = header.queue_counts.split(",", PAGE_RECORDS - 1)
     if not all(len(text) < 11 and text.isdecimal() for text in counts):
@@ -99,6 +107,7 @@ def resend_records(broker: Resending, conn: Connection, command: Command) -> Han
         except MessageIllegal as error:
             verdicts.append(str(error))
         except (WouldBlock, TrmqError):
+            # Earlier records may be stored already, so answer with their verdicts. This record comes again in the next request.
             if not verdicts:
                 raise
             break
@@ -110,7 +119,11 @@ def resend_records(broker: Resending, conn: Connection, command: Command) -> Han
 
 
 def _take(broker: Resending, message: StoredMessage, queue_count: int, tail_start: int, *, dry_run: bool) -> str:
-    """Raises `MessageIllegal` with the reason of a refusal."""
+    """Store one lost message where it belongs now: as a half message, as a timer, or in its topic. Returns `STORED` or `PRESENT`.
+
+    `queue_count` is for a topic that must be created, and `tail_start` is the log offset at which the tail begins. With `dry_run`,
+    nothing is stored. Raises `MessageIllegal` with the reason of a refusal.
+    """
     if (queue := destination(message)) is None or queue[0] in broker.admission.not_sendable or message.sys_flag & names.INNER_BATCH:
         raise MessageIllegal(f"a record of {message.topic[:255]} is no single message: use the brokers' version of trmq")
     topic, queue_id = queue
@@ -119,6 +132,7 @@ def _take(broker: Resending, message: StoredMessage, queue_count: int, tail_star
     waits = due_ms > broker.store.now_ms()
     places = (topic, *DELAY_TOPICS) if names.REAL_TOPIC in message.properties else (topic,)
     own_half = _find(broker, message, HALF_TOPIC) if names.TRAN_MSG in message.properties else None
+    # Nothing is to be stored if this log has the message, or if the record recalls a timer whose time has passed.
     if (is_half and own_half) or (is_recall(message) and not waits) or any(_find(broker, message, place) for place in places):
         return PRESENT
     _check_removals(broker, message, topic, tail_start)
@@ -138,7 +152,8 @@ def _take(broker: Resending, message: StoredMessage, queue_count: int, tail_star
     else:
         properties = dict(own_properties(message.properties))
     request = PutRequest.copy_of(message, topic, queue_id, properties)
-    if _is_pop_retry(topic):  # the group's offset there may have been lost too
+    # The group's offset in this retry topic may have been lost too. `for_pops` gives it one, so that its pops find the message.
+    if _is_pop_retry(topic):
         group, _, origin = topic.removeprefix(names.RETRY_PREFIX).partition("+")
         broker.pops.check()
         request = broker.pops.resends.for_pops(request, group, origin)
@@ -148,7 +163,8 @@ def _take(broker: Resending, message: StoredMessage, queue_count: int, tail_star
         broker.put_as_it_is(request.via(HALF_TOPIC, 0, request.properties))
     elif waits and broker.config.timer_wheel_enable:
         _put_timer(broker, request, due_ms, message.properties[names.TIMER_OUT_MS] if message.topic == TIMER_TOPIC else "")
-    elif waits:  # for its whole delay level once more
+    elif waits:
+        # Timers are off, so a delayed message waits for its whole delay level once more.
         broker.put(request)
     elif names.LITE_TOPIC in request.properties and not topic.startswith(OF_GROUPS):
         broker.lite.append(request)
@@ -158,7 +174,7 @@ def _take(broker: Resending, message: StoredMessage, queue_count: int, tail_star
 
 
 def _is_pop_retry(topic: str) -> bool:
-    """Only the broker makes these topics: a client may not use their separator."""
+    """Whether this is a retry topic of pops, `%RETRY%group+topic`. Only the broker makes these: a client may not use the `+`."""
     return topic.startswith(names.RETRY_PREFIX) and "+" in topic
 
 
@@ -173,7 +189,11 @@ def _find(broker: Resending, message: StoredMessage, topic: str) -> StoredMessag
 
 
 def _check_removals(broker: Resending, message: StoredMessage, topic: str, tail_start: int) -> None:
-    """Its offset is that of another log, so it counts as stored just before the switch. A purge spares timers and open transactions."""
+    """Raise `MessageIllegal` if the message's topic or consumer group was deleted, or its topic purged, after the forced switch.
+
+    The record's log offset is that of another log, so the record counts as stored just before the switch. A purge spares timers and open
+    transactions.
+    """
     switches = [] if broker.failover is None else broker.failover.epochs.forced_switches()
     switch = max((at for at in switches if at <= tail_start), default=min(switches, default=0))
     stored_at = max(0, switch - 1)
@@ -188,6 +208,7 @@ def _check_removals(broker: Resending, message: StoredMessage, topic: str, tail_
 
 
 def _check_queue(broker: Resending, topic: str, queue_id: int) -> None:
+    """Raise `MessageIllegal` unless this master may write to the queue, or may create its topic."""
     config = broker.topics.get(topic)
     mapping = broker.topics.mappings.get(topic)
     if not broker.config.broker_permission & names.WRITE:
@@ -206,7 +227,10 @@ def _check_queue(broker: Resending, topic: str, queue_id: int) -> None:
 
 
 def _commit(broker: Resending, own_half: StoredMessage) -> bool:
-    """The producer has committed at the old site. If the transaction stayed open here, a check would store the message a second time."""
+    """Commit this log's half message of a lost message. Returns whether its transaction is now committed.
+
+    The producer has committed at the old site. If the transaction stayed open here, a check would store the message a second time.
+    """
     if broker.deleted.covers(own_half.properties[names.REAL_TOPIC], own_half.phy_offset):
         return False
     transactions = broker.transactions
@@ -214,7 +238,7 @@ def _commit(broker: Resending, own_half: StoredMessage) -> bool:
 
 
 def _due_ms(broker: Resending, message: StoredMessage) -> int:
-    """0 for a message that waits for no time."""
+    """When a timer or a delayed message is due. 0 for any other message."""
     if message.topic == SCHEDULE_TOPIC:
         levels = broker.config.delay_levels_ms
         return message.store_ms + levels[max(0, min(message.queue_id, len(levels) - 1))]
@@ -222,7 +246,10 @@ def _due_ms(broker: Resending, message: StoredMessage) -> int:
 
 
 def _put_timer(broker: Resending, request: PutRequest, due_ms: int, slot: str) -> None:
-    """A timer keeps its `slot`, which its recall handle names. A delayed message has none."""
+    """Store the message as a timer for `due_ms`.
+
+    A former timer keeps its `slot` (TIMER_OUT_MS), which its recall handle names. For a delayed message, `slot` is "".
+    """
     kept = {key: value for key, value in request.properties.items() if key != names.DELAY and key not in names.TIMER_PROPERTIES}
     times = {names.TIMER_DELIVER_MS: str(due_ms), names.TIMER_OUT_MS: slot or str(slot_ms(due_ms, broker.config.timer_slot_ms))}
     timer = request.via(TIMER_TOPIC, QUEUE, kept | times)

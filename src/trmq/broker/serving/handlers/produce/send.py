@@ -120,6 +120,7 @@ def send_message(broker: BrokerState, conn: Connection, command: Command) -> Ans
 
 
 def send_message_v2(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Serve a send whose header has the short field names."""
     try:
         header: SendMessage = command.header(SendMessageV2)
     except RemoteProtocolError:
@@ -131,6 +132,7 @@ def send_message_v2(broker: BrokerState, conn: Connection, command: Command) -> 
 
 
 def slow_to_index(keys: Sequence[str], unique: str = "") -> bool:
+    """Whether a message has so many or so long keys that its send must wait while the key index lags."""
     return len(keys) > FEW_KEYS or len(unique) + sum(map(len, keys)) > FEW_KEY_CHARS
 
 
@@ -165,6 +167,7 @@ def _pairs(text: str) -> dict[str, str]:
 
 
 def _summarise(text: str, hooks: PutHooks) -> PropertySummary:
+    """Summarise a message's encoded properties. Raises `RemoteProtocolError` if they are too long, or have too many keys."""
     if len(text) > PROPERTIES_BYTES_MAX:
         raise too_long(text.encode())
     pairs = _pairs(text)
@@ -190,7 +193,10 @@ def _summarise(text: str, hooks: PutHooks) -> PropertySummary:
 
 
 def _send(broker: BrokerState, conn: Connection, command: Command, header: SendMessage, physical: bool = False) -> Answer:
-    """The queue id of a static topic is logical. `send_logical` maps it, and calls this again with `physical`."""
+    """Check a send and choose its path. An ordinary message is appended here, with its properties still encoded.
+
+    The queue id of a static topic is logical. `send_logical` maps it, and calls this again with `physical`.
+    """
     topic = header.topic
     if conn in broker.send_origins.overtaken and not physical:
         command = as_overtaken(broker.send_origins, conn, command)
@@ -275,7 +281,10 @@ def _send_static(broker: BrokerState, conn: Connection, command: Command, header
 
 
 def _send_marked(broker: BrokerState, conn: Connection, command: Command, header: SendMessage) -> Answer:
-    """The search comes before the rate limits and the topic's permission, because a first copy has passed them."""
+    """Serve a send with a mark: look for its first copies, and store only the messages that have none.
+
+    The search comes before the rate limits and the topic's permission, because a first copy has passed them.
+    """
     if len(text := header.properties or "") > PROPERTIES_BYTES_MAX:
         raise too_long(text.encode())
     marked = MarkedSend(
@@ -307,19 +316,26 @@ def _parts_of(command: Command, header: SendMessage, common: bytes) -> Iterator[
 
 
 def _as_sent(header: SendMessage, body: Buffer, properties: Mapping[str, str], flag: int, more_flags: int = 0) -> PutRequest:
+    """One message of the send, in the form in which it is compared with a stored record."""
     sys_flag = header.sys_flag | more_flags
     retries = header.reconsume_times or 0
     return PutRequest(header.topic, header.queue_id, body, properties, flag, sys_flag, header.born_timestamp, reconsume_times=retries)
 
 
 def _no_such_queue(topic: str, config: TopicConfig, queue_id: int) -> RemoteProtocolError:
-    """As in Apache, a queue that is only read still takes sends: a producer's route may be older than a change of the topic."""
+    """The refusal of a queue id that is beyond both the write queues and the read queues.
+
+    As in Apache, a queue that is only read still takes sends: a producer's route may be older than a change of the topic.
+    """
     count = max(config.write_queue_nums, config.read_queue_nums)
     return RemoteProtocolError(f"request queueId[{queue_id}] is illegal, topic {topic} has {count} queues", ResponseCode.INVALID_PARAMETER)
 
 
 def _check_compacted(broker: BrokerState, topic: str, summary: PropertySummary, size: int) -> None:
-    """A compacted topic keeps the newest message of each key, so its messages need one."""
+    """Refuse a message for a compacted topic if it is too large for a snapshot, or has no key.
+
+    Such a topic keeps the newest message of each key.
+    """
     check_fits_a_snapshot(topic, size + len(broker.properties_suffix), broker.store.log.segment_size)
     if summary.keyless:
         complaint = f"Required message key is missing: topic {topic} has cleanup.policy=COMPACTION, so set KEYS"
@@ -371,7 +387,7 @@ def _send_general(
 
 
 def _store_request(broker: BrokerState, command: Command, request: PutRequest, kind: type[SendAnswer] = SendAnswer) -> SendAnswer:
-    """Append a message with decoded properties, unless it is a producer's retry."""
+    """Append a message with decoded properties. A producer's retry is not stored, and gets the answer of its first copy."""
     topic = request.topic
     queue_id = request.queue_id
     properties = request.properties
@@ -393,13 +409,19 @@ def _store_request(broker: BrokerState, command: Command, request: PutRequest, k
 
 
 def _forged_inner_batch() -> RemoteProtocolError:
-    """These marks say how many queue offsets a record takes. The broker sets them only on a body that it has checked and counted."""
+    """The refusal of a send that has the flag or the count of an inner batch.
+
+    These marks say how many queue offsets a record takes. The broker sets them only on a body that it has checked and counted.
+    """
     complaint = f"only the broker sets {INNER_NUM} and the sysFlag 0x80: leave them out, and send a batch to a batch topic"
     return RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
 
 
 def _is_lite(broker: BrokerState, topic: str, properties: Mapping[str, str]) -> bool:
-    """A retried or dead message keeps its properties, but is in no lite topic."""
+    """Whether the message goes to a lite topic. Raises `RemoteProtocolError` if it asks for a light message queue instead.
+
+    A retried or dead message keeps its properties, but is in no lite topic.
+    """
     if LITE_QUEUE in properties and LITE_TOPIC not in properties and broker.config.enable_lmq:
         complaint = f"light message queues ({LITE_QUEUE}) are not supported: use a lite topic ({LITE_TOPIC})"
         raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
@@ -407,7 +429,10 @@ def _is_lite(broker: BrokerState, topic: str, properties: Mapping[str, str]) -> 
 
 
 def _send_batch(broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int) -> Answer:
-    """Several messages for one queue: consecutive records, all or nothing. Very many are prepared in steps."""
+    """Store several messages in one queue, all or nothing: as consecutive records, or as one inner batch.
+
+    Very many messages are prepared in steps.
+    """
     if header.sys_flag & INNER_BATCH:
         raise _forged_inner_batch()
     inner = config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES and _can_be_inner(broker.put_hooks, header)
@@ -415,7 +440,10 @@ def _send_batch(broker: BrokerState, conn: Connection, command: Command, header:
 
 
 def _begun(steps: HandlerSteps) -> Answer:
-    """Most sends need only the first step. They are answered without a turn of the event loop."""
+    """Run the first step at once. Returns the answer if there is no other step, and else the generator.
+
+    Most sends need only the first step. They are answered without a turn of the event loop.
+    """
     try:
         next(steps)
     except StopIteration as end:
@@ -425,6 +453,7 @@ def _begun(steps: HandlerSteps) -> Answer:
 
 
 def _not_in_a_batch(properties: bytes) -> RemoteProtocolError:
+    """The refusal of a batch in which a message has these properties."""
     complaint = "a batch cannot hold delayed or transactional messages, or those of a lite topic; send them one by one"
     return (
         _forged_inner_batch()
@@ -434,15 +463,19 @@ def _not_in_a_batch(properties: bytes) -> RemoteProtocolError:
 
 
 def _check_part(properties: bytes) -> None:
-    """A message of a batch must fit a record of its own, as a retry or a dead letter. There a byte that is not UTF-8 takes three.
+    """Refuse a message of a batch whose properties would not fit a record of its own, as a retry or a dead letter.
 
-    Otherwise it could never become a dead letter, and would hold back its consumer group's offset for ever.
+    In that record, a byte that is not UTF-8 takes three. A message that can never become a dead letter would hold back its consumer
+    group's offset for ever.
     """
     check_message(0, 0, encode_properties(decode_properties(properties)))
 
 
 def _can_be_inner(hooks: PutHooks, header: SendMessage) -> bool:
-    """The batch needs an id of its own, and flags that mean the same for the record as for its messages."""
+    """Whether a batch may be stored as one record.
+
+    The batch needs an id of its own, and flags that mean the same for the record as for its messages.
+    """
     return (
         header.topic[0] != "%"
         and not header.sys_flag & (COMPRESSED | TRANSACTION_MASK)
@@ -546,6 +579,7 @@ def _store_batch(broker: BrokerState, command: Command, header: SendMessage, bat
         hashed = key_hash((topic, unique))
         search = BatchSearch(broker.stored_sends, duplicates, broker.store, broker.topics, broker.deleted, broker.failover)
         copies = yield from search.copies(partial(_parts_of, command, header, common), hashed, header.queue_id)
+        # An earlier try has stored the batch. If a failover has left only its first messages, the others follow them in the same queue.
         if copies.first is not None:
             if copies.missing is None:
                 return broker.stored_sends.answer(command, copies, is_batch=True, waits=waits)
@@ -591,7 +625,11 @@ def _common_properties(broker: BrokerState, header: SendMessage) -> tuple[bytes,
 
 
 def by_priority(properties: dict[str, str], config: TopicConfig, queue_id: int) -> int:
-    """A message's priority is its queue id. A delayed or ordered message loses its priority. In Apache, a transactional one does too."""
+    """The queue id for a message with PRIORITY: the priority itself, at most that of the last write queue.
+
+    An invalid priority leaves `queue_id` as it is. So does a delayed or ordered message, and its priority is removed from `properties`.
+    In Apache, a transactional message loses its priority too.
+    """
     text = properties[PRIORITY]
     if not text.isdecimal() or len(text) > 10:
         return queue_id

@@ -1,4 +1,6 @@
-"""CONSUMER_SEND_MSG_BACK: a consumer returns a message that it failed to handle, for a retry or for the dead-letter topic.
+"""The handler of CONSUMER_SEND_MSG_BACK: a consumer returns a message that it failed to handle, for a retry or for the dead-letter topic.
+
+Such a *send-back* names the message by its log offset. The broker reads that record, and stores a copy.
 
 The copy goes to the group's retry topic with a delay level that grows with the number of tries, so it passes through the
 schedule topic; after the group's maximum it goes to the dead-letter topic, and there it stays. The copy keeps body, keys,
@@ -13,8 +15,8 @@ connected, the answer is SUCCESS with a remark, unlike Apache's: a second copy w
 The broker also checks the message's id, because after a failover another message may have its log offset. On a mismatch it refuses the
 request, and the consumer sends the message to the retry topic itself.
 
-Go's client has no such second way. So a read-only broker takes its message all the same, and a slave passes the request on to its master.
-Each other refusal is silent (`wire.misread`), and the client keeps the message.
+Go's client never sends a copy itself. So a read-only broker takes its message all the same, and a slave passes the request on to its
+master. That client takes any answer for a success. So each other refusal is silent (`wire.misread`), and the client keeps the message.
 
 Source: ref:client#6; `AbstractSendMessageProcessor#consumerSendMsgBack`. Upholds P-RTY-1.
 """
@@ -85,7 +87,7 @@ AT_ONCE_BYTES_MAX = 8 << 10
 
 
 class PassingOn(RecordSource, Protocol):
-    """What a broker uses that leaves the message to its master."""
+    """What a broker uses to pass a send-back on to its master."""
 
     remoting: RemotingClient
 
@@ -105,21 +107,28 @@ class TakingBack(RecordSource, Protocol):
 
 
 def send_back(broker: TakingBack, conn: Connection, command: Command) -> Answer:
+    """Serve a send-back at a master. A large message is copied in a later step."""
     try:
         answer = _take_back(broker, conn, command, at_once=True)
     except RemoteProtocolError as error:
-        if not _can_send_own_copy(broker, command):  # its own log shows only a timeout
+        # Go's client gets no answer, so its own log shows only a timeout. Log the reason here.
+        if not _can_send_own_copy(broker, command):
             _warn(conn, "keeps a failed message, because this broker cannot take it back", str(error))
         raise
     return _take_back_large(broker, conn, command) if answer is False else answer
 
 
 def _can_send_own_copy(broker: RecordSource, command: Command) -> bool:
+    """Whether the client can send the message to the retry topic itself after a refusal. Go's client cannot.
+
+    `PASSED_ON` also stands for Go's client, but only from a caller to whom no policy of access control applies.
+    """
     is_passed_on = PASSED_ON in command.ext and not broker.guard.limits(command)
     return not (is_blind_send_back(command) or is_passed_on)
 
 
 def _warn(conn: Connection, outcome: str, cause: str) -> None:
+    """Log what happens to a Go consumer's message. The connection's `RepeatFilter` leaves out repetitions."""
     if conn.state_of(RepeatFilter).is_new(outcome, trio.current_time()):
         logger.warning("a Go consumer (through %s) %s: %.300r", conn.peer[0], outcome, cause)
 
@@ -132,10 +141,14 @@ def _take_back_large(broker: TakingBack, conn: Connection, command: Command) -> 
 
 
 def _take_back(broker: TakingBack, conn: Connection, command: Command, *, at_once: bool) -> bytes | SendBackAnswer | Literal[False] | None:
-    """The answer; False, and nothing is stored, if the message is too large to be copied `at_once`."""
+    """Check a send-back, read its message, and store the copy.
+
+    Returns the answer. Returns False, and stores no copy, if the message is too large to be copied `at_once`.
+    """
     header = command.header(ConsumerSendMsgBack)
     can_go_elsewhere = _can_send_own_copy(broker, command)
     group = _allowed_group(broker, header, needs_write=can_go_elsewhere)
+    # A group without retry queues gets no retries.
     if group.retry_queue_nums <= 0:
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     if not can_go_elsewhere and _has_expired(broker, header):
@@ -155,7 +168,10 @@ def _take_back(broker: TakingBack, conn: Connection, command: Command, *, at_onc
 
 
 def _has_expired(broker: TakingBack, header: ConsumerSendMsgBack) -> bool:
-    """A compaction topic's message lives on in a snapshot, and consumers get it with its first log offset."""
+    """Whether retention has deleted the message.
+
+    A compaction topic's message does not count. It stays in a snapshot, and consumers get it with its first log offset.
+    """
     return 0 <= header.offset < broker.store.min_phy and not is_compacted(broker.topics.get(header.origin_topic or ""))
 
 
@@ -179,6 +195,7 @@ def pass_on(broker: PassingOn, conn: Connection, command: Command, master: str) 
 
 
 def _record(broker: RecordSource, conn: Connection, command: Command, header: ConsumerSendMsgBack) -> memoryview:
+    """Read the record at the request's log offset. Raises `RemoteProtocolError` if there is none, or if the caller may not read it."""
     view = read_nowait(broker.store.disk, lambda: permitted_record(broker, conn, command, header.offset, "Sub", group=header.group))
     if view is None:
         raise RemoteProtocolError(f"look message by offset failed, {header.offset}", ResponseCode.SYSTEM_ERROR)
@@ -195,7 +212,10 @@ def _named(message: StoredMessage, header: ConsumerSendMsgBack) -> StoredMessage
 
 
 def _one_of(batch: InnerBatch, unique: str | None) -> StoredMessage:
-    """The messages of an inner batch share their log offset, so only the id tells which one comes back."""
+    """The message of an inner batch with the id `unique`. Raises `RemoteProtocolError` unless exactly one message fits.
+
+    The messages of an inner batch share their log offset, so only the id tells which one comes back.
+    """
     found = [0] if len(batch) == 1 else batch.with_id(unique or "")
     if len(found) != 1:
         remark = f"the batch at log offset {batch.stored.phy_offset} has {len(found)} messages with the id {unique}"
@@ -204,6 +224,7 @@ def _one_of(batch: InnerBatch, unique: str | None) -> StoredMessage:
 
 
 def _allowed_group(broker: TakingBack, header: ConsumerSendMsgBack, *, needs_write: bool) -> SubscriptionGroupConfig:
+    """The consumer group's settings. Raises `RemoteProtocolError` if it does not exist, or with `needs_write` at a read-only broker."""
     group = broker.groups.find(header.group)
     if group is None:
         raise RemoteProtocolError(f"subscription group not exist, {header.group}", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
@@ -213,6 +234,7 @@ def _allowed_group(broker: TakingBack, header: ConsumerSendMsgBack, *, needs_wri
 
 
 def _create_retry_topic(broker: TakingBack, header: ConsumerSendMsgBack, queues: int, *, needs_write: bool) -> None:
+    """Create a missing retry topic. Raises `RemoteProtocolError` without room, or with `needs_write` if it is read-only."""
     topic = retry_topic(header.group)
     if broker.topics.full and topic not in broker.topics:
         raise RemoteProtocolError(f"there is no room for the topic {topic}: autoCreateTopicMax", ResponseCode.SYSTEM_ERROR)
@@ -226,7 +248,8 @@ def _store_copy(
 ) -> bytes | SendBackAnswer | None:
     """Store the message in the group's retry topic, or in its dead-letter topic."""
     properties = retried_properties(message)
-    if broker.deleted.drops_retry(properties[RETRY_TOPIC], header.offset):  # its topic was deleted or purged, so drop the message
+    # The message's topic was deleted or purged while the consumer had it. So drop the message.
+    if broker.deleted.drops_retry(properties[RETRY_TOPIC], header.offset):
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     times_max = broker.pops.retries.retries_max(header.group, header.max_reconsume_times, command.version)
     level = next_level(header.delay_level, message.reconsume_times, times_max)
@@ -259,6 +282,7 @@ class SendBackAnswer(Stored, gc=False, eq=False):
     """The answer to a message that was given back."""
 
     def late(self, code: int) -> bytes | None:
+        """An error after a timeout of flush or slaves. Without a slave it is SUCCESS: a second copy would not be replicated either."""
         if self.answer is None:
             return None
         there = code == ResponseCode.SLAVE_NOT_AVAILABLE
@@ -289,8 +313,11 @@ def delayed(properties: dict[str, str], delay_ms: int, config: BrokerConfig) -> 
 
 
 def matches_origin(message: StoredMessage, origin_id: str | None, origin_topic: str | None) -> bool:
-    """Whether `message` is the one that a consumer gives back. Clients name it by its UNIQ_KEY, or by where it was stored if it has none;
-    the topic is the one that it first came from, without the namespace in some clients."""
+    """Whether `message` is the one that a consumer gives back.
+
+    Clients name it by its UNIQ_KEY, or by its offset message id if it has none. `origin_topic` is the topic that it first came from.
+    Some clients leave out the namespace, so only the text behind the last `%` is compared.
+    """
     if origin_id and origin_id == message.properties.get(UNIQ_KEY):
         return True
     if origin_id and origin_id.upper() != message_id(encode_host(message.store_host), message.phy_offset):
