@@ -1,4 +1,4 @@
-"""Users and their policies (3001 to 3010). No answer has a password.
+"""The handlers that create, change, delete and list users and their policies (request codes 3001 to 3010). No answer has a password.
 
 A change is answered when it is on the disk, the connected slaves have it, and under elections it is committed. In a manual group, the
 answer has a warning if a slave lacks it.
@@ -49,9 +49,11 @@ logger = logging.getLogger("trmq.access")
 NAME = re.compile(r"[\w.@%|+-]{1,128}")
 PASSWORD_BYTES_MAX = 1_024
 PASSED_ON = ("username", "subject", "policyType", "resource")
+"""The header fields that a slave copies when it passes a change on to its master."""
 
 
 def create_user(broker: SharedChanges, conn: Connection, command: Command) -> HandlerSteps:
+    """Create a user. If the user exists with the same password, type and status, the request counts as a repeat and succeeds."""
     name = command.header(OneUser).username
     if not NAME.fullmatch(name):
         raise RemoteProtocolError("username must have 1 to 128 letters, digits or . @ % | + - _", ResponseCode.INVALID_PARAMETER)
@@ -68,7 +70,10 @@ def create_user(broker: SharedChanges, conn: Connection, command: Command) -> Ha
 
 
 def copy_user(broker: SharedChanges, conn: Connection, command: Command) -> HandlerSteps:
-    """The body is one user's part of another group's answer to TRMQ_GET_USERS. A user that this group has stays as it is."""
+    """Add a user of another broker group, with its policies, its sealed passwords and its send limit. `trmq cluster add` uses this.
+
+    The body is one user's part of another group's answer to TRMQ_GET_USERS. A user that this group has stays as it is.
+    """
     name = command.header(OneUser).username
     _check_size(command)
     given = yield from decode_in_steps(command.body, Users)
@@ -87,6 +92,7 @@ def copy_user(broker: SharedChanges, conn: Connection, command: Command) -> Hand
 
 
 def update_user(broker: SharedChanges, conn: Connection, command: Command) -> HandlerSteps:
+    """Change a user's type, status, passwords or send limit. A field that the body leaves out keeps its value."""
     name = command.header(OneUser).username
     info = yield from decode_in_steps(command.body, UserInfo)
     if (old := _changeable(broker, conn, command, name)) is None:
@@ -100,6 +106,7 @@ def update_user(broker: SharedChanges, conn: Connection, command: Command) -> Ha
 
 
 def delete_user(broker: SharedChanges, conn: Connection, command: Command) -> Answer:
+    """Delete a user with its policies. Deleting a user that does not exist succeeds."""
     name = command.header(OneUser).username
     _changeable(broker, conn, command, name)
     if NAME.fullmatch(name):
@@ -108,7 +115,7 @@ def delete_user(broker: SharedChanges, conn: Connection, command: Command) -> An
 
 
 def update_acl(broker: SharedChanges, conn: Connection, command: Command) -> HandlerSteps:
-    """Create and update are the same: each entry replaces the one for its resource."""
+    """Add entries to a user's policies. Create and update are the same: each entry replaces the one for its resource and policy type."""
     subject = command.header(OneAcl).subject
     _check_size(command)
     info = yield from decode_in_steps(command.body, AclInfo)
@@ -132,7 +139,10 @@ def update_acl(broker: SharedChanges, conn: Connection, command: Command) -> Han
 
 
 def _without_effect(broker: SharedChanges, user: User, entries: Iterable[Entry]) -> str | None:
-    """Such entries are stored, because Apache's policies have them, and an operator writes policies before switching them on."""
+    """Return a warning if the new entries, or one of them, can have no effect.
+
+    Such entries are stored anyway, because Apache's policies have them, and an operator writes policies before switching them on.
+    """
     if not broker.guard.authorizes:
         return NOT_AUTHORIZING
     if user.is_super:
@@ -144,6 +154,7 @@ def _without_effect(broker: SharedChanges, user: User, entries: Iterable[Entry])
 
 
 def delete_acl(broker: SharedChanges, conn: Connection, command: Command) -> Answer:
+    """Remove a user's entry for one resource, or all its entries if the request names no resource."""
     header = command.header(DeleteAcl)
     key = (is_default_type(header.policy_type), checked_resource(header.resource)) if header.resource else None
     if (old := _changeable(broker, conn, command, _name_of(header.subject))) is None:
@@ -152,7 +163,10 @@ def delete_acl(broker: SharedChanges, conn: Connection, command: Command) -> Ans
 
 
 def pass_on(broker: SharedChanges, conn: Connection, command: Command) -> Answer:
-    """A slave's handler for the changes. Only a trmq master gives a token. Apache's would make the change with this broker's rights."""
+    """A slave's handler for all changes: send the request to the master in the caller's name, and return the master's answer.
+
+    The master must be a trmq broker, which the slave knows by its token. Apache's master would make the change with this broker's rights.
+    """
     master = broker.replication.followed
     if master is None or master.token is None:
         raise invalid(f"the broker at {broker.public_address} is a slave, and follows no trmq master now: ask the master of its group")
@@ -173,12 +187,18 @@ def _check_size(command: Command) -> None:
 
 
 def _name_of(subject: str) -> str:
+    """Return the NAME of the subject `User:NAME`."""
     if subject[: len(SUBJECT_PREFIX)].lower() != SUBJECT_PREFIX.lower():
         raise invalid(f"subject is {subject[:40]!r}: write it as User:NAME")
     return subject[len(SUBJECT_PREFIX) :]
 
 
 def _passwords_after(broker: SharedChanges, name: str, change: UserInfo) -> tuple[bytes, ...]:
+    """Return the passwords that the user has after this change, the newest first.
+
+    `password` replaces all passwords. `trmq_added_password` adds a new one, and the present one stays valid as the old password.
+    `trmq_old_password=False` removes the old password.
+    """
     if (password := _password(change.password)) is not None:
         return (password,)
     present = _present_passwords(broker, name)
@@ -204,12 +224,14 @@ def _present_passwords(broker: SharedChanges, name: str) -> tuple[bytes, ...]:
 
 
 def _password(text: str | None) -> bytes | None:
+    """Encode a password of a request. Returns None if it is missing or blank."""
     if len(password := (text or "").encode()) > PASSWORD_BYTES_MAX:
         raise invalid(f"password may have {PASSWORD_BYTES_MAX} bytes")
     return password if password.strip() else None
 
 
 def _with(user: User, info: UserInfo) -> User:
+    """Return the user with the type and the status that `info` gives, if it gives them."""
     if info.user_type:
         user = replace(user, is_super=one_of(("Normal", "Super"), info.user_type, "userType") == "Super")
     if info.user_status:
@@ -218,7 +240,10 @@ def _with(user: User, info: UserInfo) -> User:
 
 
 def _changeable(broker: SharedChanges, conn: Connection, command: Command, name: str) -> User | None:
-    """The present user of that name. Raises `RemoteProtocolError` if this request may not change it."""
+    """Check that this request may change the user `name`, and return that user, or None if it does not exist.
+
+    Raises `RemoteProtocolError` if the request may not change it.
+    """
     if not broker.users.can_seal:
         raise RemoteProtocolError("this broker keeps no users: set innerClientAuthenticationCredentials", ResponseCode.SYSTEM_ERROR)
     check_first_caller(broker, conn, command)
@@ -230,6 +255,7 @@ def _changeable(broker: SharedChanges, conn: Connection, command: Command, name:
 
 
 def _require_super(broker: SharedChanges, conn: Connection, command: Command) -> None:
+    """Under authentication, refuse the request unless a Super user has signed it. If a slave passes it on, its caller must be one too."""
     if broker.guard.authenticates:
         broker.guard.require(conn, command, broker.guard.caller(command), SUPER)
         if ON_BEHALF_OF in command.ext:
@@ -239,6 +265,7 @@ def _require_super(broker: SharedChanges, conn: Connection, command: Command) ->
 def _save(
     broker: SharedChanges, conn: Connection, command: Command, user: User, passwords: tuple[bytes, ...] = (), warning: str | None = None
 ) -> Job:
+    """Store the user, and return the job that answers. Without `passwords`, the user keeps its present ones."""
     if user.is_super:
         _require_super(broker, conn, command)
     existed = user.name in broker.users.table
@@ -247,11 +274,17 @@ def _save(
 
 
 def _when_safe(broker: SharedChanges, command: Command, name: str, warning: str | None = None, *, may_revoke: bool = True) -> Job:
+    """Return the job that answers SUCCESS when the change of user `name` is on the disk and at the connected slaves.
+
+    `may_revoke` is False if the change cannot take a right away, because the user is new.
+    """
     changed_ms = broker.now_ms()
 
     async def answer() -> bytes:
         copies = await broker.changes.confirmed(PATH, broker.config.slave_timeout / 1000)
         slaves = 0 if broker.config.elects else broker.group_file.known.slaves
+        # A slave of this manual group may lack the change. Promoted, it would restore the revoked right. The note at the name servers makes
+        # it refuse a promotion until it has caught up.
         if may_revoke and slaves and (copies.lacks_slave or len(broker.replication.joined) < slaves):
             await note_missed_change(broker.remoting, broker.config, changed_ms)
         if (remark := "; ".join(filter(None, (warning, copies.warning))) or None) is not None:
@@ -265,6 +298,10 @@ def _when_safe(broker: SharedChanges, command: Command, name: str, warning: str 
 
 
 def get_user(broker: SharedChanges, conn: Connection, command: Command) -> Answer:
+    """Answer with a user's settings, or with an empty body if the user does not exist.
+
+    A proxy also uses this request to have a gRPC client's signature checked. The answer has `GRPC_VALID` if the signature is right.
+    """
     name = command.header(OneUser).username
     fields = command.ext
     user = broker.users.get(name)
@@ -288,6 +325,7 @@ def list_users(broker: SharedChanges, conn: Connection, command: Command) -> Han
 
 
 def get_acl(broker: SharedChanges, conn: Connection, command: Command) -> Answer:
+    """Answer with a user's policies. The body is empty if the user has no entries."""
     if (user := broker.users.get(_name_of(command.header(OneAcl).subject))) is None:
         raise invalid("The subject is not exist.")
     info = _acl_info(user.name, user.entries)
@@ -305,7 +343,10 @@ def list_acls(broker: SharedChanges, conn: Connection, command: Command) -> Hand
 
 
 def _listed(broker: SharedChanges, shown: Callable[[User], UserInfo | AclInfo | None]) -> fastjson.Steps[bytes]:
-    """A JSON array. Like Apache's, it is empty text if there is nothing to show."""
+    """Encode what `shown` returns for each user as a JSON array, sorted by name. `shown` returns None to leave a user out.
+
+    Like Apache's, the result is empty text if there is nothing to show.
+    """
     texts = []
     pace = Pace()
     for name in sorted({*broker.users.table, *broker.users.configured}):
@@ -326,6 +367,7 @@ def _user_info(broker: SharedChanges, user: User) -> UserInfo:
 
 
 def _acl_info(name: str, entries: Iterable[Entry]) -> AclInfo | None:
+    """Group a user's entries into the policies Default and Custom. Returns None if there are no entries."""
     policies: dict[bool, PolicyInfo] = {}
     for entry in entries:
         policies.setdefault(entry.is_default, PolicyInfo([], "Default" if entry.is_default else "Custom")).entries.append(entry.info())

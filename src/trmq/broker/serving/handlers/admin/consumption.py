@@ -1,7 +1,7 @@
 """Admin requests about consumer groups: progress, lag, state, and offset resets.
 
-A reset is done on the broker's side: the new offset is stored, and the group's next pull of the queue is told to go there
-(21). Commits are ignored until then, so a consumer that is still busy cannot undo it.
+The broker carries out a reset: it stores the new offset, and tells the group's next pull of the queue to go there (response code 21).
+Commits are ignored until then, so a consumer that is still busy cannot undo the reset.
 
 Source: ref:client#13, ref:protocol#11.6; `AdminBrokerProcessor#getConsumeStats`, `#resetOffset`
 (`useServerSideResetOffset`), `#queryConsumeTimeSpan` and related methods.
@@ -81,7 +81,10 @@ def _consumed(broker: BrokerState, group: str, topics: Iterable[str]) -> Iterabl
 
 
 def _progress(broker: BrokerState, conn: Connection, group: str, topic: str, queue_id: int) -> OffsetWrapper:
-    """Apache's tools take the difference of two offsets for the lag. So the group's offset is that of its oldest unfinished message."""
+    """Return a group's progress in one queue: the queue's end, the group's offset, and how far the group has fetched.
+
+    Apache's tools take the difference of two offsets for the lag. So the group's offset is that of its oldest unfinished message.
+    """
     offset = max(0, broker.offsets.query(group, topic, queue_id) or 0)
     end = 0
     fetched = 0
@@ -90,7 +93,8 @@ def _progress(broker: BrokerState, conn: Connection, group: str, topic: str, que
         offset = max(offset, its.oldest)
         end = its.end
         fetched = its.unfetched
-        conn.states[ConnectionHistory].note_given(queue.number, offset)  # `mqadmin cloneGroupOffset` commits it for another group
+        # `mqadmin cloneGroupOffset` commits this offset for another group. The note lets the broker trust that commit.
+        conn.states[ConnectionHistory].note_given(queue.number, offset)
     last = broker.store.store_time(topic, queue_id, offset - 1) if offset else None
     return OffsetWrapper(broker_offset=end, consumer_offset=offset, pull_offset=max(offset, fetched), last_timestamp=last or 0)
 
@@ -98,7 +102,10 @@ def _progress(broker: BrokerState, conn: Connection, group: str, topic: str, que
 def _add_stats(
     broker: BrokerState, conn: Connection, stats: ConsumeStats, group: str, topic: str, queue_count: int, looks: Iterator[int], pace: Pace
 ) -> Generator[Any, None, None]:
-    """`looks` counts the queues of all topics of the request."""
+    """Add a group's progress in each queue of a topic to `stats`, and its rate of consumption.
+
+    `looks` counts the queues of all topics of the request. Raises `RemoteProtocolError` beyond `REPORTED_MAX` queues.
+    """
     for queue_id in range(queue_count):
         found = yield from read_in_steps(broker.host.disk, partial(_progress, broker, conn, group, topic, queue_id))
         stats.offset_table[MessageQueue(topic, broker.config.broker_name, queue_id)] = found
@@ -155,7 +162,7 @@ def broker_consume_stats(broker: BrokerState, conn: Connection, command: Command
 
 
 def group_state(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
-    """One group with all its queues."""
+    """Answer with the state of one group and of all its queues, in all its topics or in the one that the request names."""
     header = command.header(GetGroupState)
     name = header.consumer_group
     reader = StateReader(broker, all_queues=True)
@@ -170,7 +177,7 @@ def group_state(broker: BrokerState, conn: Connection, command: Command) -> Hand
 
 
 def group_states(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
-    """All groups, in pages."""
+    """Answer with a page of the states of all groups, sorted by name. The page begins behind the name `after`."""
     after = command.header(GetGroupStates).after
     known = yield from known_topics(broker.offsets, broker.topics)
     reader = StateReader(broker)
@@ -188,7 +195,7 @@ def group_states(broker: BrokerState, conn: Connection, command: Command) -> Han
 
 
 def _encoded(state: GroupState) -> Generator[None, None, bytes]:
-    """A group may have thousands of topics, so these are encoded in steps."""
+    """Encode a group's state as JSON. A group may have thousands of topics, so these are encoded in steps."""
     topics = []
     queues = 0
     for topic in state.topics:
@@ -200,6 +207,7 @@ def _encoded(state: GroupState) -> Generator[None, None, bytes]:
 
 
 def _place(broker: BrokerState, topic: str, queue_id: int, timestamp: int) -> int:
+    """Return the queue's offset for a time in ms. A negative time means the queue's end."""
     return _ends(broker, topic, queue_id)[1] if timestamp < 0 else broker.compaction.offset_by_time(topic, queue_id, timestamp)
 
 
@@ -220,6 +228,7 @@ def reset_offset(broker: BrokerState, conn: Connection, command: Command) -> Han
     moved = yield from _reset_targets(broker, header, config.read_queue_nums)
     if not moved:
         raise RemoteProtocolError("No queues to reset.", ResponseCode.SYSTEM_ERROR)
+    # Other requests ran during the search. If one deleted the topic, the offsets are of the former queues, also if the topic exists again.
     if topic not in broker.topics or broker.deleted.seen.get(topic) != deleted_ms:
         raise RemoteProtocolError(f"Topic {topic} was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
     if not broker.offsets.reserve_room(group, topic, moved):
@@ -228,7 +237,10 @@ def reset_offset(broker: BrokerState, conn: Connection, command: Command) -> Han
 
 
 def _reset_targets(broker: BrokerState, header: ResetConsumerClientOffset, queues: int) -> Generator[Any, None, dict[int, int]]:
-    """Queue id -> new offset."""
+    """Return the new offset for each queue id that the reset moves. `queues` is the topic's number of read queues.
+
+    The request's offset counts only if the request names a queue, and if it is not -1. Otherwise its time decides.
+    """
     topic = header.topic
     queue_id = -1 if header.queue_id is None else header.queue_id
     if queue_id >= max(queues, 1):
@@ -250,6 +262,7 @@ def _reset_targets(broker: BrokerState, header: ResetConsumerClientOffset, queue
 
 
 def _reset(broker: BrokerState, command: Command, group: str, topic: str, moved: dict[int, int]) -> HandlerSteps:
+    """Store the new offsets in `moved`, and answer with them when the disk and the slaves have them (`keep_offsets`)."""
     broker.offsets.reset_all(group, topic, moved)
     broker.groups.note_idle(group, None)
     for one, offset in moved.items():
@@ -280,6 +293,7 @@ def clone_offsets(broker: BrokerState, conn: Connection, command: Command) -> Ha
     for topic in topics:  # the request may have named none
         broker.guard.check_topic(conn, command, topic, "Update", hidden=False)
         yield
+    # A new master may still be reading the pop journal. That can raise a group's offset, and so undo the clone.
     yield broker.pops.offsets_known
     for topic in topics:
         broker.groups.note_idle(header.dest_group, None)
@@ -291,13 +305,14 @@ def clone_offsets(broker: BrokerState, conn: Connection, command: Command) -> Ha
 
 
 def who_consumes(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
-    """Groups that subscribe to a topic now, or once committed offsets of it."""
+    """List the groups that subscribe to a topic now, or that have committed offsets in it."""
     topic = command.header(QueryTopicConsumeByWho).topic
     groups = {*broker.clients.groups_of_topic(topic), *(yield from broker.offsets.groups_of(topic))}
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(GroupList(sorted(groups))))
 
 
 def topics_of_group(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+    """List the topics in which a group has committed offsets."""
     group = command.header(QueryTopicsByConsumer).group
     body = TopicList((yield from broker.offsets.topics_of(group)), broker.public_address)
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(body))
@@ -312,6 +327,10 @@ def subscription_of_group(broker: BrokerState, conn: Connection, command: Comman
 
 
 def _time_span(broker: BrokerState, group: str, topic: str, queue_id: int) -> QueueTimeSpan:
+    """Return one queue's entry for `consume_time_span`. The time of a missing message is -1.
+
+    The delay is the age of the first message that the group has not consumed.
+    """
     time_of = broker.store.store_time
     low, high = _ends(broker, topic, queue_id)
     first = time_of(topic, queue_id, low)
@@ -342,7 +361,10 @@ def consume_time_span(broker: BrokerState, conn: Connection, command: Command) -
 
 
 def correction_offset(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
-    """The smallest offset of any group (but those in `filterGroups`) per queue, LONG_MAX where the compared group is behind it."""
+    """Answer with the smallest committed offset in each queue of a topic, over all groups except those in `filterGroups`.
+
+    A queue gets `LONG_MAX` instead if the offset of `compareGroup` is below that smallest offset.
+    """
     header = command.header(QueryCorrectionOffset)
     skipped = {name.strip() for name in (header.filter_groups or "").split(",")}
     smallest: dict[int, int] = {}

@@ -1,7 +1,11 @@
-"""TRMQ_GET_MESSAGE_FATE: where each group stands with a message, from offsets, leases and the copies in the key index.
+"""The handler of TRMQ_GET_MESSAGE_FATE: tells for each consumer group what has become of one message. It changes nothing.
 
-It changes nothing. A record is named by its queue and offset, and its copies by their UNIQ_KEY. Both are the same on each broker of a
-group, unlike the store host. docs/internals/fate.md has the rules.
+The *original* is the message's record in its own topic. A *copy* is a retry, a dead letter or a resent dead letter of it. A `Standing` is
+one group's state for one such record, such as waiting, in work or passed. It comes from offsets and leases. A `Detour` says why a message
+is not in its topic, for example because it is a timer or a half message.
+
+A record is named by its queue and offset, and the key index finds its copies by their UNIQ_KEY. Both are the same on each broker of a
+broker group, unlike the store host. docs/internals/fate.md has the rules.
 """
 
 from __future__ import annotations
@@ -63,7 +67,7 @@ NO_INDEX = "The broker has no key index, so it cannot find retries, dead letters
 
 
 class FateSource(LagSource, WaitingSearched, Protocol):
-    """The parts that know where a group stands with a message."""
+    """The parts of the broker that know a group's state for a message."""
 
     lite: LiteTopics
 
@@ -80,7 +84,7 @@ def message_fate(broker: FateSource, conn: Connection, command: Command) -> Hand
 
 
 class _Inquiry:
-    """One request. `may` tells whether its user has a right."""
+    """Builds the answer to one request, in steps. `may` tells whether the request's user has a right."""
 
     def __init__(self, broker: FateSource, header: GetMessageFate, may: Callable[[Need], bool]) -> None:
         self._broker = broker
@@ -91,6 +95,7 @@ class _Inquiry:
         self._knows_leases = False
 
     def run(self) -> Work[MessageFate]:
+        """Find the original, the topic's groups and the copies, and judge each group."""
         fate = self._fate
         topic = self._topic
         original = yield from self._original()
@@ -99,7 +104,9 @@ class _Inquiry:
             first = yield from self._read(partial(self._broker.compaction.min_offset, topic, original.queue_id))
             fate.ahead = max(0, original.queue_offset - first)
             fate.expired = original.queue_offset < first
-        shared: dict[str, list[StoredMessage]] = {}  # by the topic to which they go
+        # Some copies lie in topics that all groups share, so they are searched only once: dead letters that were resent to the topic
+        # itself, and retries that wait for their delay. The key is the topic to which they go.
+        shared: dict[str, list[StoredMessage]] = {}
         for copy in (yield from self._copies(topic, lambda one: DEAD_LETTER_ID in one.properties)):
             shared.setdefault(topic, []).append(copy)
         for system_topic in SCHEDULE_TOPIC, TIMER_TOPIC:
@@ -114,6 +121,7 @@ class _Inquiry:
         return fate
 
     def _read(self, read: Callable[[], T]) -> Work[T]:
+        """Return the result of `read`, after waiting for a cold read or a `WouldBlock` if necessary."""
         while True:
             try:
                 return (yield from read_in_steps(self._broker.store.disk, read))
@@ -121,6 +129,7 @@ class _Inquiry:
                 yield blocked.over
 
     def _wait_for_leases(self) -> Work[bool]:
+        """Wait a short time for the pop journal to be read. Returns whether this broker knows the leases."""
         try:
             yield from self._read(self._broker.pops.check)
         except RemoteProtocolError:  # a slave, or a new master with a long journal
@@ -130,7 +139,7 @@ class _Inquiry:
     # --- the records
 
     def _copies(self, topic: str, wanted: Callable[[StoredMessage], bool]) -> Work[list[StoredMessage]]:
-        """The message's records in a topic, newest first."""
+        """Return the `wanted` records of a topic that have the message's UNIQ_KEY, newest first. Empty if the request has no key."""
         if not (key := self._header.key):
             return []
         return (
@@ -140,7 +149,7 @@ class _Inquiry:
         )
 
     def _original(self) -> Work[StoredMessage | None]:
-        """The message in its own topic, if this broker has it. Notes the detour of one that has not arrived there."""
+        """Return the message's record in its own topic, if this broker has it. For a message that has not arrived there, set the detour."""
         header = self._header
         topic = self._topic
         if header.find_original:
@@ -155,17 +164,22 @@ class _Inquiry:
         def is_same(one: StoredMessage) -> bool:  # a Java program may send one `Message` again, with its key
             return one.born_ms == given.born_ms and one.reconsume_times == given.reconsume_times
 
+        # The request names a record in a system topic: a timer or a half message. Gather its other records there, and its recalls.
         records = [given]
         for system_topic in WAITING_TOPICS:
             own = yield from self._copies(system_topic, lambda one: one.properties.get(REAL_TOPIC) == topic)
             records += [one for one in own if (is_same(one) or TIMER_DEL_UNIQKEY in one.properties) and one.phy_offset != given.phy_offset]
         detour = detour_of(self._broker, sorted(records, key=lambda one: -one.phy_offset))
-        delivered = yield from self._copies(topic, lambda one: is_same(one) and one.phy_offset > given.phy_offset)  # last: it may just come
+        # Search the topic itself last, because the message may be delivered during the searches above.
+        delivered = yield from self._copies(topic, lambda one: is_same(one) and one.phy_offset > given.phy_offset)
         self._fate.detour = None if delivered else detour
         return delivered[-1] if delivered else None
 
     def _given(self, stored_in: str) -> StoredMessage:
-        """The record that the request names. An expired one has only its place."""
+        """Read the record that the request names by its queue and offset. Raises `RemoteProtocolError` if this broker lacks it.
+
+        For an expired record of the topic itself, the result is a placeholder with size 0. It has only the topic, the queue and the offset.
+        """
         store = self._broker.store
         queue_id = self._header.queue_id
         offset = self._header.offset
@@ -204,7 +218,11 @@ class _Inquiry:
     # --- the groups
 
     def _groups(self, original: StoredMessage | None) -> Work[list[str]]:
-        """Those with offsets, and those that have begun without one."""
+        """Return the groups that consume the topic, sorted and without system groups.
+
+        They have offsets in it, have begun without one, or subscribe to it now. For a message of a lite topic, the groups that are bound to
+        the parent topic count too.
+        """
         broker = self._broker
         topic = self._topic
         mark = f"{self._topic}@"
@@ -228,7 +246,10 @@ class _Inquiry:
         return sorted(name for name in found if not is_system_group(name))
 
     def _standings(self, group: str, original: StoredMessage | None, shared: dict[str, list[StoredMessage]]) -> Work[list[Standing]]:
-        """With the original, and with the group's newest copy."""
+        """Return a group's state for the original, and for the group's newest copy if that is newer than the original.
+
+        `shared` has the copies that `run` has found for all groups.
+        """
         broker = self._broker
         topic = self._topic
         if (doubt := self._doubt(group)) is not None:
@@ -236,7 +257,9 @@ class _Inquiry:
         waiting = [one for one in shared.get(RETRY_PREFIX + group, ())[:2] if is_unfinished(broker, one)]
         copies = [*shared.get(topic, ())[:1], *waiting]
         for name in (*retry_topics(group, topic), DLQ_PREFIX + group):
-            is_own = name.endswith(f"%{group}") or bool(broker.offsets.queues_of(group, name))  # GROUP_TOPIC may be another group's name
+            # `%RETRY%GROUP_TOPIC` may also be the retry topic of another group, whose name is GROUP_TOPIC. So a name that does not end with
+            # this group's counts only if this group has offsets there.
+            is_own = name.endswith(f"%{group}") or bool(broker.offsets.queues_of(group, name))
             if name in broker.topics and is_own:
                 copies += (yield from self._copies(name, lambda one: origin_of(one.topic, one.properties) in (topic, one.topic)))[:1]
         found = [] if original is None else [(yield from self._read(partial(self._standing, group, original)))]
@@ -247,6 +270,7 @@ class _Inquiry:
         return found
 
     def _doubt(self, group: str) -> Doubt | None:
+        """Return why the group's state cannot be told, or None."""
         known = self._broker.clients.consumers.get(group)
         if not self._may(on_group(("Get",), group)):
             return "denied"
@@ -255,6 +279,7 @@ class _Inquiry:
         return "static" if self._topic in self._broker.topics.mappings else None
 
     def _standing(self, group: str, message: StoredMessage) -> Standing:
+        """Return the group's state for one record, which is the original or a copy."""
         broker = self._broker
         known = self._broker.clients.consumers.get(group)
         subscription = None if known is None else known.subscriptions.get(self._topic)
@@ -278,7 +303,7 @@ class _Inquiry:
         return one
 
     def _in_queue(self, one: Standing, message: StoredMessage) -> bool:
-        """Returns whether the group has a lease of the message."""
+        """Fill in `one` from the group's offsets or leases in the message's queue. Returns whether the group has a lease of the message."""
         broker = self._broker
         offsets = self._broker.offsets
         offset = message.queue_offset
@@ -297,6 +322,7 @@ class _Inquiry:
             return self._by_leases(one, progress, offset, first)
         pulled = (offsets.query_pull(*place) or 0) if one.online and not one.pops else 0
         one.state, one.behind = by_offsets(offset, first, offsets.query(*place), pulled)
+        # The group's offset stays at its oldest lease. So a message that seems to wait may be popped or finished already.
         if one.pops and not self._knows_leases and one.state == "waiting":
             one.state = "unknown"
             one.behind = None
@@ -304,6 +330,10 @@ class _Inquiry:
         return False
 
     def _by_leases(self, one: Standing, progress: Progress, offset: int, first: int) -> bool:
+        """Fill in `one` for a group that pops. Returns whether the message has a lease and has not expired.
+
+        `first` is the lowest offset that the queue still has.
+        """
         lease = progress.leases.get(offset)
         now = trio.current_time()
         if lease is None or offset < first:
@@ -323,6 +353,7 @@ class _Inquiry:
         return True
 
     def _in_lite_topic(self, one: Standing, message: StoredMessage) -> None:
+        """Fill in `one` from the group's position and leases in the message's lite topic."""
         lite = self._broker.lite
         name = message.properties.get(LITE_TOPIC, "")
         offset = int(message.properties[LITE_OFFSET])
@@ -330,6 +361,7 @@ class _Inquiry:
         loan = lite.loans.get(loan_place(one.group, self._topic, name))
         one.pops = True
         one.filter = "*"
+        # The message's lite topic has expired. If a lite topic of that name exists, it has begun again at offset 0.
         if head is None or str(head.since) != message.properties[LITE_SINCE]:
             one.state = "expired"
         elif loan is not None and offset in loan.leases:
@@ -354,6 +386,7 @@ def _rejects(subscription: Subscription | None, message: StoredMessage) -> bool:
         tag = message.properties.get(TAGS)
         texts = subscription.data.tags_set
         return tag not in texts if texts else tags_code(tag) not in (wanted.codes or ())
+    # This filter judges encoded records. So build a record that has only the message's properties.
     host = bytes(8)
     record = encode_record(
         topic=b"T",

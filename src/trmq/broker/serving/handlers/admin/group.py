@@ -1,4 +1,4 @@
-"""Requests about subscription groups: create, change, delete, list, and forbid reading.
+"""The admin handlers that create, change, delete and list consumer groups (Apache's subscription groups), and forbid them to read a topic.
 
 Source: ref:protocol#11.6; `AdminBrokerProcessor#updateAndCreateSubscriptionGroup` and related methods.
 """
@@ -49,12 +49,13 @@ CONTAINERS_MAX = 100_000
 
 
 def update_group(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+    """Create or change one group. If the request names a rate limit or a pause, the answer waits for the disk and the slaves."""
     _check_containers(command.body)
     asked = yield from decode_in_steps(command.body, SubscriptionGroupConfig)
     broker.groups.update(_checked(broker, conn, command, asked))
 
     async def when_safe() -> bytes:
-        """An operator who has paused a group relies on it, also if the master fails a moment later."""
+        """Answer when the change is durable. An operator who has paused a group relies on it, also if the master fails a moment later."""
         copies = await broker.changes.confirmed(GROUPS_PATH, broker.config.slave_timeout / 1000)
         return encode_response(command, ResponseCode.SUCCESS, remark=copies.warning)
 
@@ -80,6 +81,7 @@ def update_groups(broker: BrokerState, conn: Connection, command: Command) -> Ha
 
 
 def _check_containers(body: bytes) -> None:
+    """Refuse a body that would take too long to decode in one step."""
     if body.count(b"[") + body.count(b"{") > CONTAINERS_MAX:
         raise RemoteProtocolError(f"the body may have {CONTAINERS_MAX} lists and objects", ResponseCode.INVALID_PARAMETER)
     if count_fractions(body) > FRACTIONS_MAX:
@@ -87,8 +89,9 @@ def _check_containers(body: bytes) -> None:
 
 
 def _repeated_values(config: SubscriptionGroupConfig) -> int:
-    """Count the values that the broker only stores and returns. Stops when they cannot fit `REPEATED_BYTES_MAX`."""
+    """Count the values that the broker only stores and returns. The count stops early if they cannot fit `REPEATED_BYTES_MAX`."""
     found: list[object] = [config.group_retry_policy, config.subscription_data_set, config.attributes]
+    # The list grows while the loop runs, so nested values are visited too.
     for value in found:
         if isinstance(value, dict | list):
             found += value.values() if isinstance(value, dict) else value
@@ -98,11 +101,16 @@ def _repeated_values(config: SubscriptionGroupConfig) -> int:
 
 
 def _checked(broker: BrokerState, conn: Connection, command: Command, config: SubscriptionGroupConfig) -> SubscriptionGroupConfig:
+    """Check a requested group and the caller's right to it, and return the configuration to store. Raises `RemoteProtocolError`.
+
+    The request's attributes are changes. The result has them applied to the group's present attributes.
+    """
     complaint = check_group(config.group_name)
     if complaint is None and not 0 <= config.retry_queue_nums <= QUEUES_MAX:  # the queue count of its retry topic
         complaint = f"retryQueueNums of group {config.group_name} is {config.retry_queue_nums}, it must lie between 0 and {QUEUES_MAX}"
     too_much = f"retry policy, subscriptions and attributes of group {config.group_name} may have {REPEATED_BYTES_MAX} bytes together"
-    if 2 * _repeated_values(config) > REPEATED_BYTES_MAX:  # each takes a character and a comma
+    # Each value takes at least a character and a comma. So this refuses a huge group before the work of sorting and encoding it.
+    if 2 * _repeated_values(config) > REPEATED_BYTES_MAX:
         raise RemoteProtocolError(complaint or too_much, ResponseCode.INVALID_PARAMETER)
     policy = in_order(config.group_retry_policy)
     subscriptions = in_order(config.subscription_data_set)
@@ -133,7 +141,10 @@ def _numbers_fit(config: SubscriptionGroupConfig) -> bool:
 
 
 def _is_standard_json(text: bytes) -> bool:
-    """The group file must stay standard JSON, because the fastjson reader does not accept everything that other groups may contain."""
+    """Whether a standard JSON reader accepts `text`.
+
+    The group file must stay standard JSON, because the fastjson reader does not accept everything that other groups may contain.
+    """
     try:
         read_standard(text)
     except ValueError:
@@ -167,7 +178,8 @@ def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_o
     for index, group in enumerate(groups):
         if index and pace.due():
             yield
-        is_lite = (known := broker.groups.get(group)) is not None and BIND_TOPIC in known.attributes  # Apache always removes its offsets
+        # A group that is bound to a parent topic of lite topics always loses its offsets, as at Apache.
+        is_lite = (known := broker.groups.get(group)) is not None and BIND_TOPIC in known.attributes
         remove_offsets = (yield from removal(GROUP + group)) if clean_offsets or is_lite else None
         broker.groups.delete(group)
         broker.stats.forget_group(group)
@@ -189,7 +201,7 @@ def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_o
 
 
 def all_groups(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
-    """Every group with the table's version; slaves copy from this."""
+    """Answer with the groups and the table's version: all groups, a page of them, or the one in `ONLY_GROUP`. Slaves copy from this."""
     header = command.header(GetAllSubscriptionGroup)
     table = broker.groups.table
     version = broker.groups.version
@@ -210,6 +222,7 @@ def all_groups(broker: BrokerState, conn: Connection, command: Command) -> Handl
 
 
 def group_config(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Answer with one group's configuration. This creates a missing group, if the broker may create groups automatically."""
     group = command.header(GetSubscriptionGroupConfig).group
     config = broker.groups.find(group)
     if config is None:
@@ -218,7 +231,7 @@ def group_config(broker: BrokerState, conn: Connection, command: Command) -> Ans
 
 
 def group_forbidden(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    """Whether a group may read a topic; changes it if asked."""
+    """Answer whether a group may read a topic. If the request has `readable`, set that first."""
     header = command.header(UpdateGroupForbidden)
     if header.readable is not None:
         if header.group not in broker.groups.table or header.topic not in broker.topics:

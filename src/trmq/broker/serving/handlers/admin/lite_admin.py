@@ -1,4 +1,4 @@
-"""The requests of `mqadmin` about lite topics.
+"""The handlers for the requests of `mqadmin` about lite topics: counts, subscribers and lag. See `broker.features.lite`.
 
 No table lists the lite topics. So the counts come from reading the newest `SURVEY_MAX` messages of the parent topics.
 
@@ -38,8 +38,9 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.lite import GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo, GetParentTopicInfo, TriggerLiteDispatch
 
 SURVEY_MAX = 100_000
+"""About the most messages that one request reads to find the names of lite topics."""
 LISTED_MAX = 10_000
-"""Names in one answer."""
+"""The most names that an answer lists of one kind: subscribers, wildcard groups, or a client's lite topics."""
 
 
 def _answer(command: Command, body: Body) -> bytes:
@@ -47,14 +48,17 @@ def _answer(command: Command, body: Body) -> bytes:
 
 
 class LiteInspected(LiteReading, RouteFinder, Protocol):
-    """The lite topics, the tables that name them, and the way to their route."""
+    """The parts of the broker that these handlers need: the lite topics, the tables, and the lookup of a topic's route."""
 
     offsets: OffsetTable
     store: Store
 
 
 def _survey(broker: LiteInspected, topic: str, count_max: int) -> Work[dict[str, None]]:
-    """The lite topics that have not expired. Each queue gives an equal share of `count_max` messages."""
+    """Find the names of a parent topic's lite topics that have not expired, by reading the newest messages of its queues.
+
+    Each queue gives an equal share of `count_max` messages. A lite topic that has only older messages is not found.
+    """
     store = broker.store
     config = broker.topics.get(topic)
     names = dict[str, None]()
@@ -97,6 +101,7 @@ def _counts(broker: LiteInspected) -> Work[dict[str, int]]:
 
 
 def _groups(broker: LiteInspected) -> Work[dict[str, list[str]]]:
+    """Return the groups that are bound to each parent topic."""
     by_topic: dict[str, list[str]] = {}
     for group, topic in (yield from _having(broker.groups.table, wire.BIND_TOPIC)).items():
         by_topic.setdefault(topic, []).append(group)
@@ -104,6 +109,7 @@ def _groups(broker: LiteInspected) -> Work[dict[str, list[str]]]:
 
 
 def broker_info(broker: LiteInspected, conn: Connection, command: Command) -> HandlerSteps:
+    """Answer with this broker's numbers of lite topics and subscriptions, and with each parent topic's expiration and groups."""
     lite = broker.lite
     counts = yield from _counts(broker)
     groups = yield from _groups(broker)
@@ -126,6 +132,7 @@ def broker_info(broker: LiteInspected, conn: Connection, command: Command) -> Ha
 
 
 def parent_info(broker: LiteInspected, conn: Connection, command: Command) -> HandlerSteps:
+    """Answer with one parent topic's expiration, groups and number of lite topics, and with the number in all parent topics."""
     topic = parent_topic(broker.topics, command.header(GetParentTopicInfo).topic).topic_name
     counts = yield from _counts(broker)
     groups = yield from _groups(broker)
@@ -134,6 +141,10 @@ def parent_info(broker: LiteInspected, conn: Connection, command: Command) -> Ha
 
 
 def topic_info(broker: LiteInspected, conn: Connection, command: Command) -> Job:
+    """Answer with one lite topic's offsets and subscribers, and whether the route leads its messages to this broker group.
+
+    A wildcard group is listed with the client id `*`. Without a route, the answer says that the messages come here.
+    """
     header = command.header(GetLiteTopicInfo)
     lite = broker.lite
     topic = parent_topic(broker.topics, header.parent_topic).topic_name
@@ -154,6 +165,7 @@ def topic_info(broker: LiteInspected, conn: Connection, command: Command) -> Job
 
 
 def client_info(broker: LiteInspected, conn: Connection, command: Command) -> bytes:
+    """Answer with the lite topics to which one client subscribes, and the time of its last request."""
     header = command.header(GetLiteClientInfo)
     topic = parent_topic(broker.topics, header.parent_topic).topic_name
     bound_group(broker.groups, header.group, topic)
@@ -166,7 +178,7 @@ def client_info(broker: LiteInspected, conn: Connection, command: Command) -> by
 
 
 def _lag(broker: LiteInspected, group: str, topic: str, name: str) -> tuple[wire.LiteLag, OffsetWrapper] | None:
-    """None if the lite topic does not exist."""
+    """Return a group's lag and its offsets in the lite topic `name`. Returns None if the lite topic does not exist."""
     broker.lite.check()
     index = broker.lite.index
     if (head := index.head(topic, name)) is None:
@@ -179,11 +191,15 @@ def _lag(broker: LiteInspected, group: str, topic: str, name: str) -> tuple[wire
 
 
 def _is_wanted(broker: LiteInspected, group: str, topic: str, name: str) -> bool:
+    """Whether a member of the group subscribes to the lite topic. Only the first `A_STEP` subscribers are looked at."""
     return any(one.group == group for one in islice(broker.lite.subscribers.of(topic, name), A_STEP))
 
 
 def group_info(broker: LiteInspected, conn: Connection, command: Command) -> HandlerSteps:
-    """The total lag counts the lite topics that the group has read from, or subscribes to."""
+    """Answer with a group's lag in one lite topic, or with its total lag and the lite topics with the largest and the oldest lag.
+
+    The total lag counts the lite topics that the group has read from, or subscribes to.
+    """
     header = command.header(GetLiteGroupInfo)
     attributes = bound_group(broker.groups, header.group)
     topic = attributes[wire.BIND_TOPIC]
@@ -207,6 +223,7 @@ def group_info(broker: LiteInspected, conn: Connection, command: Command) -> Han
         if one is not None and one[0].lag_count and (wildcard or one[1].last_timestamp or _is_wanted(broker, header.group, topic, name)):
             lags.append(one[0])
             found.total_lag_count += one[0].lag_count
+        # Merge the lags into the two top lists in portions, so that no step sorts all lite topics.
         if len(lags) >= 1_000 or number == len(names):
             largest = heapq.nlargest(top_k, largest + lags, lambda lag: lag.lag_count)
             oldest = heapq.nsmallest(top_k or 1, oldest + lags, lambda lag: lag.earliest_unconsumed_timestamp)
@@ -232,7 +249,7 @@ def dispatch(broker: LiteInspected, conn: Connection, command: Command) -> Handl
                 one.ready.update((name, None) for name in names[first : first + A_STEP] if name in wanted)
                 yield
             broker.holds.look_again(one.key)
-            if one.sweep is not None:  # all members share it
+            if one.sweep is not None:  # all members of a wildcard group share one sweep
                 break
         if pace.due():
             yield

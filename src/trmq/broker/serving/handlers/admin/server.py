@@ -67,6 +67,7 @@ class Inspected(Protocol):
 
 
 def get_config(broker: Inspected, conn: Connection, command: Command) -> Answer:
+    """Answer with the configuration as `key=value` lines. Under Raft, the list of peers shows the present voters."""
     voters = broker.failover and broker.failover.voters
     config = attrs.evolve(broker.config, dleger_peers=voters) if voters else broker.config
     if not config.listen_port:  # a tool behind the proxy recognises the broker by the port that it has got
@@ -77,7 +78,7 @@ def get_config(broker: Inspected, conn: Connection, command: Command) -> Answer:
 
 
 class Settings(SharedChanges, Announcing, Protocol):
-    """What it takes to change the configuration."""
+    """The parts of the broker that a change of the configuration needs."""
 
     updates: UpdateTable
 
@@ -88,6 +89,7 @@ def update_config(broker: Settings, conn: Connection, command: Command) -> Answe
     check_first_caller(broker, conn, command)
     if ADDRESS_KEYS.isdisjoint(values):
         return _update(broker, conn, command, values)
+    # The request changes the address that the broker announces. The answer waits for the name servers, so that routes have the new one.
     announce(broker, values)
     others = _update(broker, conn, command, {key: value for key, value in values.items() if key not in ADDRESS_KEYS})
 
@@ -99,6 +101,10 @@ def update_config(broker: Settings, conn: Connection, command: Command) -> Answe
 
 
 def _update(broker: Settings, conn: Connection, command: Command, values: dict[str, str]) -> Job:
+    """Apply checked values, and return the job that answers.
+
+    The `shared` keys belong to the whole broker group, so only its master sets them. The `own` keys belong to this broker alone.
+    """
     shared = {key: value for key, value in values.items() if key in GROUP_KEYS}
     own = {key: value for key, value in values.items() if key not in shared}
     if not shared:
@@ -120,7 +126,7 @@ def _update(broker: Settings, conn: Connection, command: Command, values: dict[s
 
 
 def _checked_values(broker: Settings, command: Command) -> dict[str, str]:
-    """Raises `RemoteProtocolError` if a key or a value is refused."""
+    """Parse the request's body, and return its values by key. Raises `RemoteProtocolError` if a key or a value is refused."""
     try:
         text = command.body.decode()
     except UnicodeDecodeError:
@@ -142,17 +148,24 @@ def _checked_values(broker: Settings, command: Command) -> dict[str, str]:
 
 
 def _set_own(broker: Settings, command: Command, values: dict[str, str], warning: str | None = None) -> Job:
+    """Set values for this broker alone, and return the job that answers when they are saved."""
     broker.updates.set_own(values)
     return after(broker.metadata.saved, encode_response(command, ResponseCode.SUCCESS, remark=warning))
 
 
 def _pass_on(broker: Settings, conn: Connection, command: Command, shared: dict[str, str], own: dict[str, str]) -> Job:
-    """In an elected group, a slave without a master refuses: the next master comes soon, and its settings would undo the change."""
+    """At a slave: ask the master to set the `shared` values, and then set the `own` values here.
+
+    Without a master, a slave of a manual group sets the shared values provisionally. A slave of an elected group refuses: the next master
+    comes soon, and its settings would undo the change.
+    """
     master = broker.replication.followed
-    if master is None and not broker.config.elects and ON_BEHALF_OF not in command.ext:  # such as slaveReadEnable during an outage
+    # A manual master may stay away for long, and the operator may need a setting meanwhile, such as slaveReadEnable.
+    if master is None and not broker.config.elects and ON_BEHALF_OF not in command.ext:
         broker.updates.set_provisionally(shared)
         return _set_own(broker, command, own, ONLY_THIS_SLAVE)
-    if master is None or ON_BEHALF_OF in command.ext:  # during a failover, two brokers may take each other for the master
+    # A request is passed on only once. During a failover, two brokers may take each other for the master.
+    if master is None or ON_BEHALF_OF in command.ext:
         remark = (
             f"nothing was changed: {', '.join(shared)} belongs to the group {broker.config.broker_name}, and the slave at "
             f"{broker.public_address} follows no master now; repeat the request when the group has one"
@@ -182,6 +195,7 @@ def _pass_on(broker: Settings, conn: Connection, command: Command, shared: dict[
 
 
 def all_consumer_offsets(broker: Inspected, conn: Connection, command: Command) -> HandlerSteps:
+    """Answer with the table of consumer offsets, and with the log's end. A trmq slave also gets trmq's own fields, such as resets."""
     for_slave = WITH_RESETS in command.ext
     start = {HAS_CHANGES_BELOW: str(broker.changes.applied_below(broker.store.max_phy))} if for_slave else {}
     text = yield from joined_in_steps(broker.offsets.pieces("slave" if for_slave else "apache"))
@@ -189,11 +203,12 @@ def all_consumer_offsets(broker: Inspected, conn: Connection, command: Command) 
 
 
 def all_delay_offsets(broker: Inspected, conn: Connection, command: Command) -> Answer:
+    """Answer with how far the messages of each delay level are delivered, and with the log's end."""
     return encode_response(command, ResponseCode.SUCCESS, {MAX_PHY: str(broker.store.max_phy)}, body=broker.delay.text())
 
 
 def stats_data(broker: Inspected, conn: Connection, command: Command) -> Answer:
-    """One counted item over a minute, an hour, a day."""
+    """Answer with one statistic's sum, rate and average, over a minute, an hour and a day."""
     header = command.header(ViewBrokerStatsData)
     found = broker.stats.windows(header.stats_name, header.stats_key)
     if found is None:

@@ -1,4 +1,4 @@
-"""Requests about topics: create, change, delete, list, and the offset ranges of their queues.
+"""The admin handlers that create, change, delete and list topics, and report the offset ranges of their queues.
 
 Source: ref:protocol#11.6; `AdminBrokerProcessor#updateAndCreateTopic`, `#deleteTopic`, `#getAllTopicConfig`.
 """
@@ -58,10 +58,11 @@ PERM_MAX = 15
 FILTER_TYPES = ("SINGLE_TAG", "MULTI_TAG")
 VERSION_CHARS_MAX = 1_000
 DELETIONS_MAX = 10_000
-"""Names in one request. Each is noted in the table of deletions, and other deletions wait meanwhile."""
+"""The most names in one request to delete topics or groups. Each is noted in the table of deletions, and other deletions wait meanwhile."""
 
 
 def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Create or change one topic. With `IF_ABSENT`, a topic that exists stays as it is."""
     header = command.header(CreateTopic)
     known = broker.topics.get(header.topic)
     if known is not None and IF_ABSENT in command.ext:
@@ -78,7 +79,9 @@ def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Ans
     )
     check_config(broker.config, broker.topics, config)
     _check_rights(broker, conn, command, known, config)
-    is_durable = not broker.changes.commits_first and broker.metadata.is_saved(PATH)  # under elections, no committed record may have it yet
+    # A request that changes nothing is answered at once only if the topic is durable. Under elections that is not known: the record of the
+    # earlier change may not be committed yet.
+    is_durable = not broker.changes.commits_first and broker.metadata.is_saved(PATH)
     if config == known and is_durable:
         return encode_response(command, ResponseCode.SUCCESS)
     _update(broker, config)
@@ -108,7 +111,10 @@ def update_topics(broker: BrokerState, conn: Connection, command: Command) -> Ha
 
 
 def _check_rights(broker: BrokerState, conn: Connection, command: Command, known: TopicConfig | None, config: TopicConfig) -> None:
-    """A stricter retention loses messages as a purge does, so it needs the same right."""
+    """Raise `RemoteProtocolError` unless the caller may make this change. `known` is the present configuration, or None.
+
+    A stricter retention loses messages as a purge does, so it needs the same right.
+    """
     broker.guard.check_change(conn, command, on_topic, config.topic_name, known, config)
     brokers_hours = broker.store.config.reserve_ms / HOUR_MS
     if known is not None and RetentionRule.of(config.attributes).is_stricter(RetentionRule.of(known.attributes), brokers_hours):
@@ -116,14 +122,19 @@ def _check_rights(broker: BrokerState, conn: Connection, command: Command, known
 
 
 def _update(broker: BrokerState, config: TopicConfig) -> None:
+    """Store a topic's checked configuration."""
+    # The topic loses queues. Without this note, a new master would show them again, because they have messages (`tables.deletion`).
     if (known := broker.topics.get(config.topic_name)) is not None and width(config) < width(known):
         broker.deleted.note(removal(config.topic_name, width(config)), broker.store.max_phy)
     broker.topics.update(broker.lite.with_expired(config))
 
 
 def answer_when_published(changes: Changes, registration: Registration, command: Command) -> Job:
-    """Answer SUCCESS when the name servers, the disk and the slaves have the new topics. The client then finds the route at once, as with
-    Apache. And after a crash, no queue with messages is missing from the table."""
+    """Return the job that answers SUCCESS when the name servers, the disk and the slaves have the new topics.
+
+    The client then finds the route at once, as with Apache. And after a crash, no queue with messages is missing from the table. The wait
+    for the name servers ends after `TELL_S`.
+    """
 
     async def answer() -> bytes:
         routed_by = trio.current_time() + TELL_S
@@ -177,7 +188,7 @@ def delete_topic_list(broker: BrokerState, conn: Connection, command: Command) -
 
 
 def names_to_delete(names: list[str], kind: str) -> list[str]:
-    """Each name once. Raises `RemoteProtocolError` if there are none, or too many."""
+    """Return the names without repetitions. Raises `RemoteProtocolError`, which calls them `kind`, if there are none or too many."""
     if not names:
         raise RemoteProtocolError(f"The specified {kind} list is blank.", ResponseCode.INVALID_PARAMETER)
     if len(names) > DELETIONS_MAX:
@@ -204,7 +215,10 @@ def _delete_with_retries(broker: BrokerState, command: Command, topics: list[str
 
 
 def page(names: list[str], version: DataVersion, asked: str | None, first: int | None, count: int | None) -> list[str]:
-    """The requested page of a table. Paging restarts if the table has changed since the previous page."""
+    """Return the requested page of a table's names: `count` names from index `first`. Without paging fields, return all names.
+
+    `asked` is the table's version that the client got with the previous page. If the table has changed since, paging restarts at 0.
+    """
     if asked is None and first is None and count is None:
         return names
     start = first or 0
@@ -214,7 +228,7 @@ def page(names: list[str], version: DataVersion, asked: str | None, first: int |
 
 
 def all_topics(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
-    """Every topic with the table's version; slaves copy from this."""
+    """Answer with all topics, or a page of them, and with the table's version. Slaves copy from this."""
     header = command.header(GetAllTopicConfig)
     table = broker.topics.table
     version = broker.topics.version
@@ -231,6 +245,7 @@ def all_topics(broker: BrokerState, conn: Connection, command: Command) -> Handl
 
 
 def topic_config(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Answer with one topic's configuration. With the field `lo`, the answer also has the mapping of a static topic."""
     topic = command.header(GetTopicConfig).topic
     config = broker.topics.get(topic)
     if config is None:
@@ -242,6 +257,7 @@ def topic_config(broker: BrokerState, conn: Connection, command: Command) -> Ans
 
 
 def _ends(broker: BrokerState, topic: str, queue_id: int) -> TopicOffset:
+    """Return a queue's lowest offset, its end, and the store time of its last message."""
     queue = broker.store.queue(topic, queue_id)
     if queue is None:
         return TopicOffset()

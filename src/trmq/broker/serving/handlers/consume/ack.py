@@ -1,4 +1,4 @@
-"""Ack, batch ack and change of the invisible time of popped messages.
+"""The handlers that ack popped messages, singly or in a batch, and that change their invisible time. See `broker.features.pop`.
 
 A handle is valid until the message is delivered again, or gets a new handle. A stale handle is refused with NO_MESSAGE. Apache answers
 SUCCESS and delivers the message again. An ack of a finished message succeeds, so that a client can repeat it.
@@ -51,13 +51,14 @@ UNPACED_ENTRIES = 8
 """A batch of up to so many entries is one step, and does not read the clock."""
 _NOT_ZERO = re.compile(rb"[^\0]")
 _SET_BITS = [tuple(bit for bit in range(8) if byte >> bit & 1) for byte in range(256)]
+"""For each value of a byte, the numbers of its set bits."""
 
 Acked: TypeAlias = tuple[Progress, list[int], int]
 """Offsets in one queue, and the `revive_qid` of their handle."""
 
 
 class Leases(Protocol):
-    """What it takes to find the leases of a queue."""
+    """The parts of the broker that are needed to find the leases of a queue."""
 
     failover: Failover | None
     pops: Pops
@@ -68,7 +69,7 @@ class Leases(Protocol):
 
 
 class Acknowledging(Leases, Protocol):
-    """What it takes to end or change a lease, also of a lite topic."""
+    """The parts of the broker that are needed to end or change a lease, also of a lite topic."""
 
     batcher: WriteBatcher
     config: BrokerConfig
@@ -78,6 +79,11 @@ class Acknowledging(Leases, Protocol):
 
 
 def ack_message(broker: Acknowledging, conn: Connection, command: Command) -> Answer:
+    """Finish one popped message.
+
+    A *strict* ack (`trmq_strict`) follows the rules of Apache's gRPC proxy. It is refused after the invisible time. In an orderly queue it
+    counts only together with the acks of the earlier messages. Neither rule applies to a push consumer's lease, which has a `holder`.
+    """
     header = command.header(AckMessage)
     if header.lite_topic:
         broker.pops.check_master("lite topics")
@@ -91,8 +97,10 @@ def ack_message(broker: Acknowledging, conn: Connection, command: Command) -> An
             raise RemoteProtocolError(
                 "the invisible time has passed, so the message comes again: use a longer one", ResponseCode.NO_MESSAGE
             )
+        # An earlier message of this orderly queue is unfinished. So only mark the lease as acked, and end its invisible time, so that it no
+        # longer locks the queue. The ack of the earlier message finishes it (`with_acked`).
         if strict and lease.attempt is not None and offset != progress.floor:
-            broker.pops.table.lend(progress, (offset,), replace(lease, until=trio.current_time(), acked=True))  # it locks the queue no more
+            broker.pops.table.lend(progress, (offset,), replace(lease, until=trio.current_time(), acked=True))
             return plain_ok(command)
     offsets = progress.with_acked(offset) if handle.revive_qid == ORDERLY else [offset]
     entries = [(progress, offsets, handle.revive_qid)]
@@ -102,7 +110,10 @@ def ack_message(broker: Acknowledging, conn: Connection, command: Command) -> An
 
 
 def change_invisible_time(broker: Acknowledging, conn: Connection, command: Command) -> Answer:
-    """The message gets a new handle. In an orderly queue it keeps its handle. A last attempt that has failed ends at once."""
+    """Set a new end of a popped message's invisible time. Consumers do that to get more time, or to give the message back.
+
+    The message gets a new handle. In an orderly queue it keeps its handle.
+    """
     header = command.header(ChangeInvisibleTime)
     check_invisible_time(header.invisible_time)
     if header.lite_topic:
@@ -118,18 +129,23 @@ def change_invisible_time(broker: Acknowledging, conn: Connection, command: Comm
     lease = replace(
         progress.leases[offset].changed(now + invisible_ms / 1000, free=bool(header.suspend)), pop_ms=pop_ms, lender=broker.pops.lender
     )
+    # The last attempt has failed. The lease ends at once, so that the dead letter does not wait for the invisible time.
     if header.trmq_failure and lease.counted >= broker.pops.times_max(progress.place.group):
         lease = replace(lease, until=now, failure=as_reason(header.trmq_failure))
     end = _record(broker, [span(progress.place, offset, offset + 1, [(offset, lease)], now)])
     broker.pops.table.lend(progress, (offset,), lease)
     broker.pops.moved(progress)
+    # In a handle, the invisible time counts from `pop_ms`. An orderly handle keeps its old `pop_ms`, so add the time since then.
     fields = ChangeInvisibleTimeResponse(pop_ms, invisible_ms + max(0, now_ms - pop_ms), broker.pops.lender or handle.revive_qid)
     frame = encode_response(command, ResponseCode.SUCCESS, fields)
     return frame if end is None else Stored(command, None if command.is_oneway else frame, end, waits=True)
 
 
 def batch_ack(broker: Acknowledging, conn: Connection, command: Command) -> HandlerSteps:
-    """Valid acks take effect also if others are stale."""
+    """Finish the messages that a batch of acks names. Each entry of the batch has offsets of one pop in one queue.
+
+    If some handles are stale, the answer is NO_MESSAGE, and the valid acks still take effect.
+    """
     body = command.content if type(command) is LocalCommand else (yield from decode_in_steps(command.body, BatchAckBody))
     assert isinstance(body, BatchAckBody)
     if not body.acks:
@@ -140,6 +156,7 @@ def batch_ack(broker: Acknowledging, conn: Connection, command: Command) -> Hand
     pace = Pace() if len(body.acks) > UNPACED_ENTRIES else None
     _check_state(broker)
     for one in body.acks:
+        # Other requests may change the leases during the yield. So apply the entries that were found valid before it.
         if pace is not None and pace.due():
             gathered.apply()
             pops.commit_soon()
@@ -159,7 +176,8 @@ def batch_ack(broker: Acknowledging, conn: Connection, command: Command) -> Hand
         valid = [] if progress is None else gathered.add(progress, offsets, one)
         stale += len(offsets) - len(valid)
     if gathered.end and not valid and not gathered.entries:
-        # The response must wait for a record of its own step: an earlier one is out of order, or was refused.
+        # Earlier entries have records, but the last entry adds none. The answer must wait for a record of its own step, because an earlier
+        # one is out of order, or was refused. So append an empty record.
         gathered.end = _record(broker, [])
     gathered.apply()
     end = gathered.end
@@ -169,22 +187,23 @@ def batch_ack(broker: Acknowledging, conn: Connection, command: Command) -> Hand
 
 
 class GatheredAcks:
-    """The valid entries of a batch. Neighbours share a record of the journal."""
+    """Collects the valid entries of a batch, so that consecutive entries share one record of the journal."""
 
     __slots__ = ("_broker", "_offset_count", "end", "entries")
 
     def __init__(self, broker: Acknowledging) -> None:
         self._broker = broker
         self.entries: list[Acked] = []
-        """Not yet applied."""
+        """The entries that are valid, but not yet applied."""
         self._offset_count = 0
         self.end: int | None = 0
-        """Of the last record. 0 before the first, and None if one was not written."""
+        """The log offset at which the last record ends. 0 before the first record, and None once a record was not written."""
 
     def add(self, progress: Progress, offsets: list[int], ack: BatchAck) -> list[int]:
-        """Returns the valid offsets. Raises like `apply`."""
+        """Collect those of an entry's offsets that are valid, and return them. This may call `apply`, and raises like it."""
         valid = _valid(progress, offsets, ack)
-        if len(valid) < len(offsets) and self.entries:  # an earlier entry may finish the message under its newer handle
+        # A collected entry may finish the same message under its newer handle. An ack of a finished message is valid, so check again.
+        if len(valid) < len(offsets) and self.entries:
             self.apply()
             valid = _valid(progress, offsets, ack)
         if valid:
@@ -195,7 +214,7 @@ class GatheredAcks:
         return valid
 
     def apply(self) -> None:
-        """Raises `WouldBlock`, and has then changed nothing."""
+        """Write one record for the collected entries, and finish their messages. Raises `WouldBlock`, and has then changed nothing."""
         if not self.entries:
             return
         written = _record(self._broker, _finished(self.entries))
@@ -206,6 +225,7 @@ class GatheredAcks:
 
 
 def _offsets(ack: BatchAck) -> list[int]:
+    """Decode an entry's bit field into offsets, in ascending order. Raises `RemoteProtocolError` for too many, or a negative start."""
     if len(ack.bits) == 1:
         offsets = []
         for bit in _SET_BITS[ack.bits[0]]:
@@ -220,7 +240,10 @@ def _offsets(ack: BatchAck) -> list[int]:
 
 
 def _valid(progress: Progress, offsets: list[int], ack: BatchAck) -> list[int]:
-    """Those that are finished, or lent under this handle."""
+    """Return the offsets whose ack succeeds: their messages are finished already, or are lent under this entry's handle.
+
+    A strict ack counts as stale if it is late, or if the queue is orderly. Only `ack_message` has the strict rules for an orderly queue.
+    """
     valid = []
     lender = ack.revive_qid if ack.revive_qid >= OF_A_SLAVE else 0
     for at in offsets:
@@ -235,6 +258,7 @@ def _valid(progress: Progress, offsets: list[int], ack: BatchAck) -> list[int]:
 
 
 def _finished(entries: list[Acked]) -> list[Span]:
+    """Return the journal's spans that say that these offsets are finished. Consecutive offsets of an entry share a span."""
     spans: list[Span] = []
     for progress, offsets, _ in entries:
         last: Span | None = None
@@ -247,17 +271,23 @@ def _finished(entries: list[Acked]) -> list[Span]:
 
 
 def current_progress(broker: Leases, place: Place) -> Progress | None:
+    """Return the group's pop state in a queue, or None if the topic, the queue or the group's offset is missing.
+
+    Raises like `_check_state`, and like `Pops.progress`.
+    """
     _check_state(broker)
     return (broker.pops.unchanged(place) or _find_progress(broker, place)) if place.topic in broker.topics.table else None
 
 
 def _check_state(broker: Leases) -> None:
+    """Raise `WouldBlock` or `RemoteProtocolError` unless this broker knows the leases and, under elections, that its log is committed."""
     broker.pops.check()
     if broker.failover is not None:
         broker.check_committed()
 
 
 def _find_progress(broker: Leases, place: Place) -> Progress | None:
+    """Look up the queue, and return `Pops.progress` for it. This is the slow way, for when `Pops.unchanged` has no result."""
     pops = broker.pops
     find = broker.store.find_queue
     _, topic, queue_id = place
@@ -266,7 +296,11 @@ def _find_progress(broker: Leases, place: Place) -> Progress | None:
 
 
 def _named(broker: Acknowledging, header: PoppedMessage) -> tuple[Progress, Handle]:
-    """Raises the refusal of the first rule that fails."""
+    """Return the group's pop state in the queue that the request names, and the parsed handle.
+
+    Raises `RemoteProtocolError` if the topic or the queue is unknown, the handle is malformed, or the group has not popped the offset. It
+    does not check whether the handle is stale.
+    """
     topic = header.topic
     queue_id = header.queue_id
     offset = header.offset
@@ -286,12 +320,16 @@ def _named(broker: Acknowledging, header: PoppedMessage) -> tuple[Progress, Hand
 
 
 def _check_unordered(broker: Acknowledging, revive_qid: int) -> None:
-    """A slave's commit would unlock the queue at the master, which may have lent the message again by then."""
+    """Raise `NeedsMaster` if a slave gets the handle of an orderly pop.
+
+    A slave's commit would unlock the queue at the master, which may have lent the message again by then.
+    """
     if revive_qid == ORDERLY:
         broker.pops.check_master("orderly groups")
 
 
 def _is_lent(progress: Progress, offset: int, handle: Handle) -> bool:
+    """Whether the handle is that of the message's present lease."""
     lender = handle.revive_qid if handle.revive_qid >= OF_A_SLAVE else 0
     return (lease := progress.leases.get(offset)) is not None and lease.pop_ms == handle.pop_ms and lease.lender == lender
 
@@ -303,7 +341,10 @@ def _check_handle(progress: Progress, offset: int, handle: Handle) -> None:
 
 
 def _record(broker: Acknowledging, spans: list[Span]) -> int | None:
-    """The record's end in the log, or None on a slave and if the disk is full. Raises `WouldBlock`, so call it before the change."""
+    """Append a record with these spans to the journal, and return its end in the log.
+
+    Returns None on a slave, and if the disk is full. Raises `WouldBlock`, so call it before the change.
+    """
     if broker.is_slave:
         return None
     journal = broker.pops.journal
@@ -315,17 +356,23 @@ def _record(broker: Acknowledging, spans: list[Span]) -> int | None:
 
 
 def _finish(broker: Acknowledging, entries: list[Acked]) -> None:
+    """End the leases of these offsets, and wake the held pops that may get messages now."""
     pops = broker.pops
     most = leases_max(broker.config)
     for progress, offsets, revive_qid in entries:
         was_full = len(progress.leases) >= most
         pops.finish(progress, offsets)
+        # The queue was at its limit of leases, or an orderly queue is unlocked now. No arrival would wake the pops that wait for that.
         if was_full or (revive_qid == ORDERLY and not progress.locked):
             pops.wake(progress.place)
 
 
 def _answer(broker: Acknowledging, command: Command, frame: bytes, end: int | None) -> bytes | Stored:
-    """Under elections, a success code means that every later master knows the ack."""
+    """Return the answer to an ack. It waits for the journal's record that ends at `end`, or is sent at once if `end` is None.
+
+    Under elections, a success code means that every later master knows the ack. So this raises `RemoteProtocolError` there if the journal
+    lacks this record or an earlier one.
+    """
     if broker.failover is not None and (end is None or broker.pops.journal.gaps):
         broker.batcher.commit_soon()
         remark = "the ack is in effect, but a failover may undo it, because the log did not take a record: repeat the request"

@@ -1,4 +1,4 @@
-"""Heartbeats, unregistration, member lists and queue locks.
+"""The handlers by which clients join and leave groups (heartbeat, unregistration), list a group's members, and lock queues.
 
 Source: ref:client#2, #5, #6; `ClientManageProcessor`, `ConsumerManageProcessor`, `AdminBrokerProcessor`.
 """
@@ -54,10 +54,11 @@ NAME_CHARS_MAX = 1_000
 """The longest client id, group name, topic or broker name in a request."""
 QUEUES_A_STEP = 1_000
 FIRST_COMMIT_S = 1.0
+"""The longest time for which a new master delays its answer to a heartbeat. See `_first_commit`."""
 
 
 class Registering(Protocol):
-    """The parts that learn of a client by its heartbeat."""
+    """The parts of the broker that a client's heartbeat reads or changes."""
 
     clients: Clients[Connection]
     config: BrokerConfig
@@ -75,8 +76,10 @@ class Registering(Protocol):
 
 
 def heart_beat(broker: Registering, conn: Connection, command: Command) -> HandlerSteps:
-    """Register the client in all its groups, and create their retry topics. If one group exceeds a limit, the others are still registered
-    before the error is returned."""
+    """Register the client in all its groups, and create their retry topics.
+
+    If one consumer group is refused, for example at a limit, the others are still registered before the error is returned.
+    """
     data = yield from decode_in_steps(command.body, HeartbeatData)
     if len(data.client_id) > NAME_CHARS_MAX or any(len(one.group_name) > NAME_CHARS_MAX for one in data.producer_data_set):
         raise RemoteProtocolError(f"a client's id and its groups may have {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
@@ -92,6 +95,7 @@ def heart_beat(broker: Registering, conn: Connection, command: Command) -> Handl
         if pace.due():
             yield
     for producer in data.producer_data_set:
+        # If the client id belongs to another user, this producer is registered, but must not get that user's replies.
         taken = not broker.guard.claim_client_id(data.client_id, broker.clients.find_producer(data.client_id), command)
         member = _member(conn, command, data.client_id)
         broker.clients.register_producer(producer.group_name, member, user_mark=user_mark(broker.guard, command), gets_replies=not taken)
@@ -111,8 +115,11 @@ def heart_beat(broker: Registering, conn: Connection, command: Command) -> Handl
 
 
 async def _first_commit(broker: Registering) -> None:
-    """A new master refuses reads until then, and an official consumer pauses for 3 s after a refusal. The proxy keeps a consumer's
-    requests back until its heartbeat has this answer (P-PXY-8)."""
+    """Wait until this new master knows that its log is committed, but at most `FIRST_COMMIT_S`.
+
+    A new master refuses reads until then, and an official consumer pauses for 3 s after a refusal. The proxy keeps a consumer's requests
+    back until its heartbeat is answered (P-PXY-8). So a delayed answer avoids the refusal.
+    """
     with trio.move_on_after(FIRST_COMMIT_S):
         while broker.unsure():
             await broker.replication.confirmed.wait()
@@ -123,10 +130,13 @@ def _member(conn: Connection, command: Command, client_id: str) -> ClientMembers
 
 
 def _register_consumer(broker: Registering, conn: Connection, command: Command, data: HeartbeatData, consumer: ConsumerData) -> bool:
-    """One group of a heartbeat; True if a client that sends fingerprints has to send its subscriptions in full.
+    """Register the client in one consumer group. Returns True if a client that sends fingerprints must send its subscriptions in full.
 
-    A fingerprint without subscriptions only keeps the client registered. If the fingerprint is unknown, the answer asks for all
-    subscriptions. That happens after they change, or after the broker restarts.
+    A fingerprint is a number that stands for the client's subscriptions. A heartbeat with a fingerprint and without subscriptions only
+    keeps the client registered. If the fingerprint is unknown, the answer asks for all subscriptions. That happens after they change, or
+    after the broker restarts.
+
+    A group that does not exist and cannot be created is skipped. Raises `RemoteProtocolError` if the group refuses the client.
     """
     group = consumer.group_name
     config = broker.groups.find(group)
@@ -142,6 +152,7 @@ def _register_consumer(broker: Registering, conn: Connection, command: Command, 
     member.user_mark = user_mark(broker.guard, command)
     without = bool(fingerprint and data.without_sub)
     if broker.config.strict_subscriptions and known is not None:
+        # A new member may join only after its subscriptions have been compared with the group's, so ask for them.
         if without and conn not in known.members:
             return True
         if not without and (topics := known.disagreement(consumer, data.client_id)):
@@ -151,7 +162,7 @@ def _register_consumer(broker: Registering, conn: Connection, command: Command, 
         conn.states[ConnectionHistory].renumber()
     _join_group(broker, consumer, member, without=without, notify=config.notify_consumer_ids_changed_enable)
     _note_start_times(broker, consumer, command.language)
-    # Only remoting clients leave their subscriptions out.
+    # Whether this member reads the group's retry topic itself, as remoting clients do. Only they leave their subscriptions out.
     reads_own = without or retry_topic(group) in broker.clients.consumers[group].subscriptions
     broker.pops.stranded.heard(group, data.client_id, reads_own=reads_own)
     if not fingerprint:
@@ -163,7 +174,10 @@ def _register_consumer(broker: Registering, conn: Connection, command: Command, 
 
 
 def _join_group(broker: Registering, consumer: ConsumerData, member: ClientMembership[Connection], *, without: bool, notify: bool) -> None:
-    """`without`: the heartbeat has no subscriptions."""
+    """Add or refresh the member, and report it if the group's subscriptions begin to conflict.
+
+    `without` says that the heartbeat has no subscriptions. With `notify`, a change of the group tells its members to rebalance.
+    """
     group = consumer.group_name
     known = broker.clients.consumers.get(group)
     conflicts = known is not None and known.conflicts
@@ -174,6 +188,11 @@ def _join_group(broker: Registering, consumer: ConsumerData, member: ClientMembe
 
 
 def _note_start_times(broker: Registering, consumer: ConsumerData, language: str) -> None:
+    """At a master, record since when the group consumes each subscribed topic. In a queue without an offset, it starts at that time.
+
+    If a start is still provisional, the broker asks the other broker groups again for an earlier time. trmq's push consumer does that
+    itself. Nothing is recorded for a broadcasting group.
+    """
     group = consumer.group_name
     retries = retry_topic(consumer.group_name)
     if not (broker.is_slave or broker.clients.consumers[group].broadcasting):
@@ -186,6 +205,7 @@ def _note_start_times(broker: Registering, consumer: ConsumerData, language: str
 
 
 def unregister_client(broker: Registering, conn: Connection, command: Command) -> Answer:
+    """Remove the client from a producer group, a consumer group, or both."""
     header = command.header(UnregisterClient)
     if header.producer_group:
         broker.clients.unregister_producer(header.producer_group, conn)
@@ -196,9 +216,14 @@ def unregister_client(broker: Registering, conn: Connection, command: Command) -
 
 
 def _former_connections(broker: Registering, conn: Connection, header: UnregisterClient, user: str) -> list[Connection]:
-    """A client whose route has moved to another proxy leaves its old connection open. As a member, that would keep its queues.
+    """Return the earlier connections of this client and user that are still members of the consumer group.
 
-    Another process with the same client id goes on with its heartbeats. If routes name this machine's proxy, it comes through that too."""
+    A client whose route has moved to another proxy leaves its old connection open. As a member, that connection would keep its queues.
+
+    Another process with the same client id must stay a member. It goes on with its heartbeats, so a connection counts as earlier if it has
+    sent none since the first one of `conn`. If routes name this machine's proxy, such a process comes through that proxy too. So a
+    connection from another machine also counts as earlier then.
+    """
     group = header.consumer_group or ""
     own = broker.clients.member(group, conn)
     is_from_own_proxy = broker.config.proxy_on_each_machine and conn.peer[0] == conn.local[0]
@@ -211,6 +236,7 @@ def _former_connections(broker: Registering, conn: Connection, header: Unregiste
 
 
 def _leave_group(broker: Registering, conn: Connection, group: str) -> None:
+    """Remove the connection from a consumer group, and tell the other members to rebalance, unless the group has switched that off."""
     if broker.clients.unregister_consumer(group, conn):
         config = broker.groups.get(group)
         if config is None or config.notify_consumer_ids_changed_enable:
@@ -218,18 +244,20 @@ def _leave_group(broker: Registering, conn: Connection, group: str) -> None:
 
 
 def check_client_config(broker: Registering, conn: Connection, command: Command) -> HandlerSteps:
-    """A consumer asks at its start whether its filter can be served."""
+    """Check whether the broker can serve a consumer's filter. A consumer asks this at its start."""
     data = (yield from decode_in_steps(command.body, CheckClientRequestBody)) if command.body else None
     subscription = None if data is None else data.subscription_data
     if subscription is not None and (kind := subscription.expression_type or TAG) != TAG:
         if not broker.config.enable_property_filter:
             raise switched_off(kind)
         yield
+        # This raises if the expression is invalid.
         sql_filter(kind, subscription.sub_string)
     return encode_response(command, ResponseCode.SUCCESS)
 
 
 def consumer_list(broker: Registering, conn: Connection, command: Command) -> Answer:
+    """Answer with the client ids of a group's members, and with the topics on which their subscriptions differ."""
     group = command.header(GetConsumerListByGroup).consumer_group
     known = broker.clients.consumers.get(group)
     if known is None:
@@ -247,7 +275,10 @@ class Locking(Protocol):
 
 
 def lock_queues(broker: Locking, conn: Connection, command: Command) -> HandlerSteps:
-    """Lock queues for an orderly consumer; the answer lists the ones it holds now. In a group, it waits for their record."""
+    """Lock queues for an orderly consumer. The answer lists those of the requested queues that it holds now.
+
+    If the broker group records locks in its log, the answer waits for that record.
+    """
     request = yield from decode_in_steps(command.body, LockBatchRequestBody)
     names = request.client_id, request.consumer_group, *(name for one in request.mq_set for name in (one.topic, one.broker_name))
     if max(map(len, names)) > NAME_CHARS_MAX:

@@ -1,4 +1,8 @@
-"""Subscriptions to lite topics, their pop, and the ack and the change of invisible time that name a lite topic. See `broker.features.lite`.
+"""The handlers for consumers of lite topics: subscribe, unsubscribe, pop, ack, and change the invisible time. See `broker.features.lite`.
+
+A lite topic is a named, ordered series of messages inside a *parent topic*. A group is *bound* to one parent topic. A *wildcard* group gets
+all its lite topics. In an *exclusive* group, each lite topic has one subscriber, and a later subscriber *takes it over*. A *position* is a
+group's committed offset in a lite topic. A *loan* has the group's leases there.
 
 Source: ref:features#lite; `LiteSubscriptionCtlProcessor`, `PopLiteMessageProcessor`, `AckMessageProcessor#ackLite`.
 
@@ -55,6 +59,7 @@ FROM_THE_START = OffsetOption("POLICY", wire.POLICY_MIN)
 
 
 def parent_topic(topics: TopicTable, topic: str) -> TopicConfig:
+    """Return the configuration of a parent topic. Raises `RemoteProtocolError` if the topic is missing, or is not of the type LITE."""
     config = topics.get(topic)
     if config is None:
         raise RemoteProtocolError(f"topic[{topic[:127]}] not exist, apply first please!", ResponseCode.TOPIC_NOT_EXIST)
@@ -64,7 +69,7 @@ def parent_topic(topics: TopicTable, topic: str) -> TopicConfig:
 
 
 def bound_group(groups: GroupTable, group: str, topic: str | None = None) -> Mapping[str, str]:
-    """The attributes of a group that is bound to `topic`, or to any topic."""
+    """Return a group's attributes. Raises `RemoteProtocolError` unless the group is bound to `topic`, or with None to any topic."""
     config = groups.get(group)
     remedy = f"the attribute {wire.BIND_TOPIC}={(topic or 'TOPIC')[:127]}"
     if config is None:
@@ -90,7 +95,10 @@ class LiteReading(Protocol):
 
 
 def _check_reader(broker: LiteReading, group: str, topic: str, client_id: str, code: ResponseCode) -> Mapping[str, str]:
-    """`code` is the refusal for a reader without permission."""
+    """Check that the client may read the parent topic's lite topics now, and return its group's attributes.
+
+    Raises `RemoteProtocolError`. `code` is the response code for a reader without permission.
+    """
     config = parent_topic(broker.topics, topic)
     attributes = bound_group(broker.groups, group, topic)
     if not 0 < len(client_id) <= CLIENT_ID_CHARS_MAX:
@@ -106,7 +114,7 @@ def _check_reader(broker: LiteReading, group: str, topic: str, client_id: str, c
 
 
 def control(broker: LiteReading, conn: Connection, command: Command) -> HandlerSteps:
-    """After a refusal, the changes before it stay in effect."""
+    """Apply the request's changes of subscriptions, in their order. After a refusal, the changes before it stay in effect."""
     entries = (yield from decode_in_steps(command.body, LiteSubscriptions)).subscription_set if command.body else []
     if not entries:
         raise RemoteProtocolError("the body has no subscriptionSet: send at least one entry", ResponseCode.ILLEGAL_OPERATION)
@@ -118,6 +126,12 @@ def control(broker: LiteReading, conn: Connection, command: Command) -> HandlerS
 
 
 def _subscribe(broker: LiteReading, conn: Connection, entry: LiteSubscription) -> Work[None]:
+    """Subscribe a client to the lite topics of one entry.
+
+    PARTIAL_ADD adds names, and may move the group's position in each. COMPLETE_ADD is the client's complete list, so it also removes the
+    names that it lacks. In an exclusive group, a new subscription takes a lite topic over. A name that is only listed again does not take
+    it from a later subscriber.
+    """
     attributes = _check_reader(broker, entry.group, entry.topic, entry.client_id, ResponseCode.ILLEGAL_OPERATION)
     wildcard = wire.WILDCARD in attributes
     complete = entry.action == "COMPLETE_ADD"
@@ -141,17 +155,22 @@ def _subscribe(broker: LiteReading, conn: Connection, entry: LiteSubscription) -
     for name, given_ms in names.items():
         if (problem := wire.check_lite_topic(name)) is not None:
             raise invalid(problem)
-        # A client that sends no times repairs a lost subscription only by its next list.
+        # A client that sends no times repairs a lost subscription only by its next complete list. If its previous list is still in effect
+        # (`in_step`), a further name in this one is such a subscription, and counts as new.
         is_repair = entry.trmq_since_ms is None and was_in_step and one.in_step and name not in one.names
         is_new = not complete or is_repair
         since_ms = max(given_ms or (broker.now_ms() if is_new else 0), one.names.get(name, 0))
         if exclusive and not is_new and _is_superseded(broker.lite, one, name, since_ms):
-            _evict(broker.lite, one, name, listed=True)  # it has missed the notice of a takeover, or its own subscription came too late
+            # Another member has subscribed later. This client has missed the notice of that takeover, or its own subscription came too
+            # late.
+            _evict(broker.lite, one, name, listed=True)
         else:
             since_ms = yield from _take_over(broker, one, name, since_ms, exclusive, reset=reset)
             if not complete and entry.offset_option is not None:
                 yield from patiently(partial(_move, broker, one, name, entry.offset_option))
-                since_ms = yield from _take_over(broker, one, name, since_ms, exclusive, reset=False)  # the move may have waited
+                # The move may have waited, and another member may have taken the name meanwhile.
+                since_ms = yield from _take_over(broker, one, name, since_ms, exclusive, reset=False)
+            # The subscriber may have left or timed out while this request yielded.
             if subscribers.is_member(one):
                 subscribers.add(one, name, count_max, since_ms)
         if pace.due():
@@ -160,6 +179,7 @@ def _subscribe(broker: LiteReading, conn: Connection, entry: LiteSubscription) -
 
 
 def _with_times(entry: LiteSubscription) -> dict[str, int]:
+    """Return each name of the entry with the time (ms) at which the client subscribed to it. 0 is an unknown time."""
     names = entry.lite_topic_set or []
     times = entry.trmq_since_ms
     if times is None:
@@ -170,12 +190,14 @@ def _with_times(entry: LiteSubscription) -> dict[str, int]:
 
 
 def _subscriber(broker: LiteReading, conn: Connection, entry: LiteSubscription, *, wildcard: bool) -> Work[Subscriber]:
+    """Return the client's `Subscriber`, with `conn` as its connection. Create one if the client has none."""
     subscribers = broker.lite.subscribers
     while (one := subscribers.heard(entry.group, entry.client_id, trio.current_time())) is not None:
         if (one.topic, one.sweep is not None) == (entry.topic, wildcard):
             one.conn = conn
             return one
-        subscribers.leave(one, A_STEP)  # the group's attributes have changed
+        # The group is bound to another topic now, or its wildcard attribute has changed. Remove the old subscriber in steps.
+        subscribers.leave(one, A_STEP)
         yield
     one = Subscriber(entry.group, entry.topic, entry.client_id, conn, OrderedDict(), seen=trio.current_time())
     config = parent_topic(broker.topics, entry.topic)
@@ -186,6 +208,7 @@ def _subscriber(broker: LiteReading, conn: Connection, entry: LiteSubscription, 
 
 
 def _rivals(lite: LiteTopics, one: Subscriber, name: str) -> list[Subscriber]:
+    """Return the other members of the group that subscribe to this lite topic."""
     return [other for other in lite.subscribers.of(one.topic, name) if other.group == one.group and other is not one]
 
 
@@ -195,13 +218,19 @@ def _is_superseded(lite: LiteTopics, one: Subscriber, name: str, since_ms: int) 
 
 
 def _evict(lite: LiteTopics, one: Subscriber, name: str, *, listed: bool = False) -> None:
+    """End a client's subscription to a lite topic that another member takes or has taken over, and notify the client.
+
+    `listed` says that the notice answers a complete list that still had the name.
+    """
     lite.subscribers.remove(one, name)
     one.in_step = False
     one.conn.oneway(RequestCode.NOTIFY_UNSUBSCRIBE_LITE, NotifyUnsubscribeLite(name, one.group, one.client_id, listed or None))
 
 
 def _take_over(broker: LiteReading, one: Subscriber, name: str, since_ms: int, exclusive: bool, *, reset: bool) -> Work[int]:
-    """Returns in a step in which no other member of the group has the name. Another may take it while this gives way.
+    """In an exclusive group, evict the other subscribers of a lite topic. With `reset`, an eviction moves the group to its start.
+
+    Another member may take the name while this generator yields. So it repeats, and returns in a step in which no other member has it.
 
     The result is `since_ms`, raised above the times of the former subscribers. So their lists cannot win, even if their clocks are ahead.
     """
@@ -219,6 +248,10 @@ def _take_over(broker: LiteReading, one: Subscriber, name: str, since_ms: int, e
 
 
 def _unsubscribe(broker: LiteReading, conn: Connection, entry: LiteSubscription) -> Work[None]:
+    """End a client's subscriptions to the entry's names, or with COMPLETE_REMOVE all its subscriptions.
+
+    If the group has `RESET_ON_UNSUBSCRIBE`, PARTIAL_REMOVE also moves the group to the start of each of these lite topics.
+    """
     subscribers = broker.lite.subscribers
     config = broker.groups.get(entry.group)
     if (one := subscribers.table.get((entry.group, entry.client_id))) is None:
@@ -235,7 +268,11 @@ def _unsubscribe(broker: LiteReading, conn: Connection, entry: LiteSubscription)
 
 
 def _move(broker: LiteReading, one: Subscriber, name: str, option: OffsetOption) -> None:
-    """Set the group's position. A lite topic without messages needs none, because every group begins at its start."""
+    """Set the group's position in a lite topic as `option` says, and drop its leases there. Raises `WouldBlock` or a `TrmqError`.
+
+    A lite topic without messages needs no position, because every group begins at its start. TAIL_N goes back from the present position. It
+    moves nothing if there is none, and neither does the policy LAST.
+    """
     lite = broker.lite
     group, topic = (one.group, one.topic)
     lite.check()
@@ -249,6 +286,7 @@ def _move(broker: LiteReading, one: Subscriber, name: str, option: OffsetOption)
         target = None if position is None else position - option.value
     else:
         target = option.value if option.type == "OFFSET" else lite.index.first(topic, name, head, ms=option.value)
+    # A move to the present position still has an effect if messages beyond it are acked: they are delivered again.
     if target is not None and (target != position or lite.index.acked(group, topic, name, head)):
         lite.index.move(group, topic, name, max(0, min(target, end)))
         broker.batcher.commit_soon()
@@ -271,6 +309,7 @@ class LitePopping(LiteReading, Protocol):
 
 
 def pop_lite(broker: LitePopping, conn: Connection, command: Command) -> Answer:
+    """Pop messages from the lite topics to which the client subscribes. Returns None if the pop is held, and is answered later."""
     header = command.header(PopLiteMessage)
     if not 0 < header.max_msg_num <= MESSAGES_MAX:
         raise invalid(f"maxMsgNum is {header.max_msg_num}: a pop may ask for 1 to {MESSAGES_MAX} messages")
@@ -279,6 +318,8 @@ def pop_lite(broker: LitePopping, conn: Connection, command: Command) -> Answer:
     search, waits_for = poll.search(conn)
     wait_ms = min(header.poll_time, broker.config.hold_ms_max)
     broker.pops.stranded.popped(header.consumer_group, orderly=True)
+    # The step ended before the search did, and this pop cannot be held. An empty answer could be false, so let the connection repeat the
+    # request after a checkpoint.
     if search.unfinished and not search.records and wait_ms <= 0:
         raise WouldBlock(trio.lowlevel.checkpoint)
     if waits_for is not None:
@@ -303,7 +344,9 @@ class LitePoll:
     command: Command
     header: PopLiteMessage
     key: QueueKey = ("", 0)
+    """The key under which the pop is held. `search` sets it."""
     loading: bool = False
+    """A search was blocked, and a task waits for the end of that. Arrivals start no search meanwhile."""
 
     def _new_search(self) -> LiteSearch:
         broker = self.broker
@@ -319,7 +362,11 @@ class LitePoll:
         )
 
     def search(self, conn: Connection, hold: Hold[Connection] | None = None) -> tuple[LiteSearch, Throttle | None]:
-        """With a throttle, nothing was searched: the pop must wait for its turn there."""
+        """Check the request, and lend the messages that it may get now. `hold` is given if the pop is held.
+
+        The second result is the group's throttle if the pop must wait for its turn there. Then nothing was searched. Nothing is searched
+        for a client without a subscription either.
+        """
         broker = self.broker
         group, topic, client_id = (self.header.consumer_group, self.header.topic, self.header.client_id)
         attributes = _check_reader(broker, group, topic, client_id, ResponseCode.NO_PERMISSION)
@@ -346,6 +393,7 @@ class LitePoll:
         return encode_response(self.command, ResponseCode.SUCCESS, fields, remark="FOUND", body=b"".join(search.records))
 
     def look(self, hold: Hold[Connection]) -> bool:
+        """Search again for the held pop. Returns True if it was answered, with messages or with an error."""
         if self.loading:
             return False
         try:
@@ -366,6 +414,8 @@ class LitePoll:
         return bool(search.records)
 
     def end(self, hold: Hold[Connection]) -> None:
+        """Answer the held pop without messages, because its deadline has passed."""
+        # The deadline came before the pop's turn. The client's next pop gets its place in the throttle's line.
         if hold.parked and (throttle := self.broker.throttles.get(self.header.consumer_group)) is not None:
             throttle.hold_back(hold, final=True)
         hold.conn.post(self.answer(self._new_search()), soon=False)
@@ -380,18 +430,24 @@ class LitePoll:
 
 
 def ack_lite(store: Store, groups: GroupTable, lite: LiteTopics, command: Command, header: AckMessage, name: str) -> AckAnswer:
-    """An ack of a finished message succeeds, so that a client can repeat it. The answer waits for the position's record."""
+    """Finish one popped message of the lite topic `name`, and write the group's position.
+
+    Messages may be acked in any order. The position stays at the first unfinished message, and its record lists the acks beyond it. An ack
+    of a finished message succeeds, so that a client can repeat it. The answer waits for the position's record.
+    """
     group = header.consumer_group
     topic = header.topic
     offset = header.offset
     loan, position, acked = _named(groups, lite, header, name)
-    if loan is not None and offset > loan.floor and offset not in acked:  # also at a repeat, because the disk may have refused the record
+    # An earlier message is unfinished, so list this ack. Do that also at a repeat, because the disk may have refused the first record.
+    if loan is not None and offset > loan.floor and offset not in acked:
         acked = *acked, offset
     if loan is not None and offset in loan.leases:
         position = first_unfinished(next((at for at in loan.leases if at != offset), loan.next), acked)
     else:
         loan = None
-    # Consumers must go on while the disk is too full for sends. But repeats have no bound, so they must not fill its rest.
+    # Consumers must go on while the disk is too full for sends, so an ack may exceed that limit. A repeated ack (`loan` is None) may not:
+    # repeats have no bound, and could fill the rest of the disk.
     with nullcontext() if loan is None else beyond_the_disk_limit(store):
         end = lite.index.move(group, topic, name, position, tuple(at for at in acked if at > position))
     if loan is not None:
@@ -405,7 +461,10 @@ def ack_lite(store: Store, groups: GroupTable, lite: LiteTopics, command: Comman
 def change_lite(
     store: Store, groups: GroupTable, lite: LiteTopics, pops: Pops, command: Command, header: ChangeInvisibleTime, name: str
 ) -> bytes:
-    """With `suspend`, the change applies to all popped messages of the lite topic."""
+    """Change the invisible time of a popped message of the lite topic `name`. The message keeps its handle.
+
+    With `suspend`, the change applies to all popped messages of the lite topic. For a finished message, it succeeds without effect.
+    """
     loan, _, _ = _named(groups, lite, header, name)
     pop_ms = Handle.parse(header.extra_info).pop_ms
     invisible_ms = header.invisible_time
@@ -419,7 +478,10 @@ def change_lite(
 
 
 def _named(groups: GroupTable, lite: LiteTopics, header: PoppedMessage, name: str) -> tuple[Progress | None, int, tuple[int, ...]]:
-    """The loan, the position and the acks beyond it. Raises NO_MESSAGE unless the message is finished, or was lent with this handle."""
+    """Check the request's handle, and return the group's loan in the lite topic, its position, and the acked offsets beyond that.
+
+    Raises `RemoteProtocolError` (NO_MESSAGE) unless the message is finished, or was lent with this handle.
+    """
     group = header.consumer_group
     topic = header.topic
     offset = header.offset

@@ -1,4 +1,7 @@
-"""Requests about offsets: a group's committed offset, the ends of a queue, and the offset for a time.
+"""The handlers that query and commit a group's offset, and that tell the ends of a queue and the offset for a time.
+
+`tables.offsets` explains provisional starts, chosen offsets, and commits that a slave hands back. `or_logical` leads the requests for a
+static topic to `static_offsets`.
 
 Source: ref:client#5, ref:protocol#11.3; `ConsumerManageProcessor`, `AdminBrokerProcessor`.
 """
@@ -65,10 +68,14 @@ fixed number behaves the same everywhere."""
 @or_logical(group_offset)
 @waits_for_the_disk
 def query_consumer_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    """The committed offset of a group. Without one, the group starts at 0 in a young queue, and otherwise at the first message stored since
-    it subscribed. If that time is unknown, the answer is code 22 and the client chooses.
+    """Answer with a group's committed offset in a queue, or with its start if it has none.
 
-    Apache always lets the client choose. A group that starts at the end then skips the messages that arrived while it was offline."""
+    The group starts at 0 in a young queue, and otherwise at the first message stored since it subscribed. If that time is unknown, the
+    answer is QUERY_NOT_FOUND (22) and the client chooses. Apache always lets the client choose. A group that starts at the end then skips
+    the messages that arrived while it was offline.
+
+    trmq's consumers and brokers also use this request to exchange the time at which the group began (`BEGAN_MS`, `EARLIER_MS`).
+    """
     header = command.header(QueryConsumerOffset)
     refuse_at_standby(broker, header.consumer_group)
     group = header.consumer_group
@@ -77,17 +84,21 @@ def query_consumer_offset(broker: BrokerState, conn: Connection, command: Comman
     began = command.ext.get(BEGAN_MS)
     if (earlier := command.ext.get(EARLIER_MS, "")[:18]).isdecimal():
         return Job(partial(_start_earlier, broker, conn, command, header, int(earlier)))
+    # The request asks only since when the group consumes the topic. The offset in the answer means nothing.
     if began == "":
         since_ms = broker.offsets.since_ms(group, topic)
         return encode_response(command, ResponseCode.SUCCESS, {"offset": "0"} | ({} if since_ms is None else {BEGAN_MS: str(since_ms)}))
     offset = broker.offsets.query(group, topic, queue_id)
+    # This slave has heard the master's offset, but is still copying the log. The group is not new, so it must not get a new start.
     if offset is None and (heard := broker.offsets.master_offsets.get(f"{topic}@{group}", {}).get(queue_id)) is not None:
-        queue = broker.store.queue(topic, queue_id)  # this slave is still copying the log
+        queue = broker.store.queue(topic, queue_id)
         offset = min(heard, 0 if queue is None else queue.max_offset)
     if offset is None and header.set_zero_if_not_found is not False:
         if began is not None and began.isdecimal() and group in broker.clients.consumers and topic in broker.topics:
             broker.offsets.begin(group, topic, min(int(began), broker.now_ms()))
         offset = _start(broker, group, topic, queue_id)
+        # The start would skip messages, and the client has not asked the other broker groups since when the group consumes. One of them may
+        # know an earlier time. So this broker asks them, and then runs this handler again.
         if began is None and _may_skip(broker, header, offset):
             try:
                 broker.start_times.before_skip(group, topic, queue_id)
@@ -102,9 +113,11 @@ def query_consumer_offset(broker: BrokerState, conn: Connection, command: Comman
 
 
 def _start(broker: BrokerState, group: str, topic: str, queue_id: int) -> int | None:
-    """Where a group without an offset begins: at 0 in a young queue, or at the first message stored since it subscribed. None lets the
-    client choose. A group that starts at a time or at the first message chooses, unless the whole queue is newer than the group. So
-    does one that asks before its heartbeat."""
+    """Return where a group without an offset begins, or None to let the client choose.
+
+    It begins at 0 in a young queue and in a retry topic, and otherwise at the first message stored since it subscribed. A group with a
+    setting of `NOT_AT_END` chooses, unless the whole queue is newer than the group. So does a group that asks before its heartbeat.
+    """
     if _young(broker, topic, queue_id) or topic.startswith(RETRY_PREFIX):
         return 0
     if broker.offsets.began.get(f"{topic}@{group}") == 0:  # its offsets have expired, and it may ask before its heartbeat
@@ -121,7 +134,7 @@ def _start(broker: BrokerState, group: str, topic: str, queue_id: int) -> int | 
 
 
 def _may_skip(broker: BrokerState, header: QueryConsumerOffset, start: int | None) -> bool:
-    """Whether the queue has messages below this result of `_start`."""
+    """Whether the group may skip messages with `start`, the result of `_start`. With None, the client may choose the queue's end."""
     known = broker.clients.consumers.get(header.consumer_group)
     queue = broker.store.queue(header.topic, header.queue_id)
     if queue is None or (known is not None and known.consume_from_where == "CONSUME_FROM_FIRST_OFFSET"):
@@ -130,15 +143,17 @@ def _may_skip(broker: BrokerState, header: QueryConsumerOffset, start: int | Non
 
 
 def _may_move(broker: BrokerState, conn: Connection, header: QueryConsumerOffset) -> bool:
-    """Whether this is the master, and a member that subscribes to the topic asks."""
+    """Whether this request may set or correct the group's start: this is the master, and a member that subscribes to the topic asks."""
     known = broker.clients.consumers.get(header.consumer_group)
     return not broker.is_slave and known is not None and conn in known.members and header.topic in known.subscriptions
 
 
 async def _start_earlier(broker: BrokerState, conn: Connection, command: Command, header: QueryConsumerOffset, earlier_ms: int) -> bytes:
-    """The group consumes the topic since `earlier_ms`. Reset each queue whose provisional start has skipped messages of that time.
+    """Record that the group consumes the topic since `earlier_ms`, and reset each queue whose provisional start has skipped messages.
 
-    The reset makes the start final. So this happens once, whichever member asks. 0 means that another broker does not know the time."""
+    The reset makes the start final. So this happens once, whichever member asks. An `earlier_ms` of 0 means that another broker does not
+    know the time, and changes nothing.
+    """
     group = header.consumer_group
     topic = header.topic
     if not _may_move(broker, conn, header):
@@ -164,7 +179,10 @@ def _young(broker: BrokerState, topic: str, queue_id: int) -> bool:
 
 
 def finished_by(broker: BrokerState, header: PullMessage) -> int | None:
-    """The offset below which this consumer has handled all messages. None if it keeps its own position and does not say so."""
+    """Return the offset below which the consumer of this pull has handled all messages.
+
+    Returns None if that is unknown, for example if the consumer keeps its own position and the pull has no commit.
+    """
     group = header.consumer_group
     topic = header.topic
     queue_id = header.queue_id
@@ -195,6 +213,15 @@ def _has_queue(broker: BrokerState, header: UpdateConsumerOffset) -> bool:
 @or_logical_commit
 @waits_in_order
 def update_consumer_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Store a group's offset in one queue. There are three kinds of commits.
+
+    An ordinary commit reports a consumer's progress. It is lowered if it may be of a lost tail or of a deleted topic.
+
+    A *chosen* offset comes from a seek or a tool, and is stored as it is. In a manual group, the answer to a move back waits for the
+    slaves.
+
+    A *handed back* commit was made at a slave, which forwards it. It is ignored unless it is ahead of the group's offset here.
+    """
     header = command.header(UpdateConsumerOffset)
     refuse_at_standby(broker, header.consumer_group)
     remark = None
@@ -224,20 +251,26 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
     before = broker.offsets.query(header.consumer_group, header.topic, header.queue_id) or 0
     place = (f"{header.topic}@{header.consumer_group}", header.queue_id)
     unconfirmed = broker.offsets.unconfirmed
+    # A pop journal that is still being read could undo the choice, so wait for it. And a pending reset would block the choice.
     if chosen and not command.is_oneway:
         broker.pops.check_offsets()
         broker.offsets.end_told_reset(header.consumer_group, header.topic, header.queue_id)
+    # A choice makes a provisional start final, and so does a consumer that says so. No later correction may move the group then.
     if (chosen or command.ext.get(PROVISIONAL) == "false") and broker.offsets.settle(place[0], (header.queue_id,)):
         broker.metadata.mark(offsets.PATH)
     if not broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, offset):
+        # A reset is pending, or the table is full. The commit is ignored, and the answer is still SUCCESS.
         remark = "Offset has been previously reset"
     elif chosen and (offset < before or unconfirmed.pop(place, None) == offset):
+        # This is a move back, or the repeat of one that too few slaves have confirmed. The repeat must wait for them too.
         broker.offsets.note_choice(*place, broker.store.max_phy, is_rewind=True)
         if not broker.changes.commits_first and not command.is_oneway:
             unconfirmed[place] = offset
             return Job(partial(_when_kept, broker, command, place, offset))
         broker.metadata.mark(offsets.PATH)
     elif chosen:
+        # This choice does not move back. But an absent slave may owe a higher commit, and may not read the record of the choice. A rewind
+        # cancels that commit too.
         broker.offsets.note_choice(*place, broker.store.max_phy, is_rewind=(cancels_owed := broker.changes.may_be_owed_commits))
         if cancels_owed:
             broker.metadata.mark(offsets.PATH)
@@ -245,14 +278,21 @@ def update_consumer_offset(broker: BrokerState, conn: Connection, command: Comma
 
 
 def _check_slave_knows_choices(table: offsets.OffsetTable, command: Command, header: UpdateConsumerOffset) -> None:
-    """A seek may have come while the slave was still copying the log. The slave keeps a refused commit until it has read that record."""
+    """Refuse a handed back commit if an offset of the group in this topic was chosen, and the slave has not read that record.
+
+    A seek may have come while the slave was still copying the log, and the commit could undo it. The slave keeps a refused commit until it
+    has read that record.
+    """
     read_below = command.ext.get(offsets.HAS_CHANGES_BELOW, "")[:19]
     if read_below.isdecimal() and int(read_below) <= table.chosen_at.get(f"{header.topic}@{header.consumer_group}", -1):
         raise RemoteProtocolError("an offset of this group was set since: hand the commit back later", ResponseCode.SYSTEM_BUSY)
 
 
 def _offset_to_store(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset, handed_back: bool) -> int:
-    """The slave that hands a commit back has checked it."""
+    """Return the offset to store for a commit that is no choice. It is lowered if it may skip messages of this log.
+
+    A handed back commit skips `checked_commit`, because the slave has checked it.
+    """
     offset = header.commit_offset if handed_back else checked_commit(broker, conn, header)
     topic = header.topic
     if not (broker.is_slave or handed_back):
@@ -273,9 +313,10 @@ def _offset_to_store(broker: BrokerState, conn: Connection, header: UpdateConsum
 
 
 def _note_owner(broker: BrokerState, conn: Connection, header: UpdateConsumerOffset) -> None:
-    """A member's commit names the owner of a queue that nobody has pulled here.
+    """Note the committing member as the owner of the queue, if nobody has pulled the queue at this broker.
 
-    After a restart of the broker, a member that hangs with a full cache pulls nothing, but still commits its queues."""
+    After a restart of the broker, a member that hangs with a full cache pulls nothing, but still commits its queues.
+    """
     place = (header.consumer_group, header.topic, header.queue_id)
     online = broker.clients.consumers.get(header.consumer_group)
     if online is None or online.broadcasting or conn not in online.members:
@@ -286,7 +327,10 @@ def _note_owner(broker: BrokerState, conn: Connection, header: UpdateConsumerOff
 
 
 async def _when_kept(broker: BrokerState, command: Command, place: tuple[str, int], offset: int) -> bytes:
-    """A move back fails only below `minInSyncReplicas`."""
+    """Answer a move back in a manual group, after the wait for the disk and the slaves.
+
+    Raises `RemoteProtocolError` if fewer brokers than `minInSyncReplicas` have it. The offset stays in effect, and stays `unconfirmed`.
+    """
     if (await keep_offsets(broker.changes)).lacks_minimum:
         remark = "the offset is in effect, but too few slaves have it, so a promotion would undo it: commit it again when they are back"
         raise RemoteProtocolError(remark, ResponseCode.SLAVE_NOT_AVAILABLE)
@@ -304,12 +348,17 @@ async def keep_offsets(changes: Changes) -> Copies:
 
 
 def _confirmed(broker: BrokerState, command: Command, header: UpdateConsumerOffset, remark: str | None) -> Answer:
-    """Under elections, a success code means that every later master has the offset (P-EL-12)."""
+    """Return the answer to a commit. Under elections, it waits until the offset's record is committed.
+
+    A success code then means that every later master has the offset (P-EL-12). So an elected group's slave answers with an error, although
+    it keeps the offset.
+    """
     if broker.failover is not None and broker.is_slave:
         remark = "this slave keeps the offset for its master, but a failover may lose it: commit it again at the master"
         raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
     answer = encode_response(command, ResponseCode.SUCCESS, remark=remark)
-    if not command.awaits_answer:  # an idle Go consumer repeats its commits every 5 s, and each would get a record
+    # Nobody waits for this answer. An idle Go consumer repeats its commits every 5 s, and each would get a record otherwise.
+    if not command.awaits_answer:
         return answer
     return broker.changes.answer_commit(command, answer, f"{header.topic}@{header.consumer_group}", header.queue_id)
 
@@ -335,6 +384,7 @@ def get_min_offset(broker: BrokerState, conn: Connection, command: Command) -> A
 @or_logical(search)
 @waits_for_the_disk
 def search_offset(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Answer with a queue's offset for a store time."""
     header = command.header(SearchOffset)
     if command.ext.get("liteTopic"):
         raise RemoteProtocolError("a liteTopic cannot be searched: subscribe with the option TIMESTAMP", ResponseCode.INVALID_PARAMETER)
@@ -347,6 +397,7 @@ def search_offset(broker: BrokerState, conn: Connection, command: Command) -> An
 @or_logical(earliest_time)
 @waits_for_the_disk
 def get_earliest_store_time(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Answer with the store time (ms) of a queue's first message, or -1 if it has none."""
     header = command.header(GetEarliestMsgStoretime)
     queue = broker.store.queue(header.topic, header.queue_id)
     found = None if queue is None else broker.store.store_time(header.topic, header.queue_id, queue.min_offset)
@@ -355,7 +406,10 @@ def get_earliest_store_time(broker: BrokerState, conn: Connection, command: Comm
 
 
 def _told(broker: BrokerState, conn: Connection, command: Command, topic: str, queue_id: int, offset: int | None) -> bytes:
-    """Answer with an offset (None: the queue's end), and record it in the connection's history."""
+    """Answer with an offset, or with the queue's end if `offset` is None.
+
+    The connection's history notes the offset, so that the broker trusts a consumer that starts there.
+    """
     queue = broker.store.find_queue(topic, queue_id)
     if queue is None:
         return _offset(command, offset or 0)

@@ -1,4 +1,7 @@
-"""Pop, peek, notification and polling info. `broker.features.pop` explains the state behind them.
+"""The handlers of pop, peek, notification and polling info. `broker.features.pop` explains the state behind them.
+
+A pop lends messages. A *peek* returns messages without lending them. A *notification* only says whether a pop would find messages. The
+classes `Poll`, `Peek` and `Watch` serve these three with the same checks and the same search.
 
 A pop or a notification that finds nothing is held like a pull (`holds`). So is one that must wait for its group's turn (`throttles`).
 `bornTime` is ignored, because it is a time of the client's clock. Apache refuses all pops of a client whose clock is half a second behind.
@@ -59,9 +62,10 @@ INVISIBLE_MS_MAX = 3 * 86_400_000
 QUEUES_MAX = 1_024
 """The most queues that one request looks through."""
 QUEUE_LEASES_MAX = 50_000
-"""Of one group in one queue."""
+"""The most leases of one group in one queue."""
 
-# Making the places of a topic costs more than looking through them. Within these limits, they take at most 6 MB.
+# Making a group's `Place` for each queue of a topic costs more than looking through them, so `_remembered_places` caches them. It keeps so
+# many pairs of group and topic, and only topics with up to so many queues. That takes at most 6 MB.
 REMEMBERED_TOPICS_MAX = 2048
 REMEMBERED_QUEUES_MAX = 32
 
@@ -70,14 +74,20 @@ _shape_of = attrgetter("consumer_group", "topic", "queue_id", "max_msg_nums", "i
 
 
 def pop_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Lend messages to a consumer. Returns None if the pop is held, and is answered later."""
     poll = Poll(broker, command if type(command) is LocalCommand else lean(command), command.header(PopMessage))
+    # This master has just returned, and a slave may have stood in for it. Until the slave has handed its commits back, a pop would deliver
+    # again what the group has finished there.
     if not poll.header.order and broker.batcher.now() < broker.pops.hand_back_until:
         return Job(partial(_start_after, partial(trio.sleep_until, broker.pops.hand_back_until), poll, conn))
     return _serve(poll, conn, command)
 
 
 async def _start_after(wait: Callable[[], Awaitable[None]], poll: Poll, conn: Connection) -> bytes | None:
-    """Sends and acks on this connection go on meanwhile."""
+    """Await `wait`, and then start the pop. The wait counts against the pop's polling time.
+
+    This runs as a job, so sends and acks on this connection go on meanwhile.
+    """
     broker = poll.broker
     came = trio.current_time()
     await wait()
@@ -90,6 +100,7 @@ async def _start_after(wait: Callable[[], Awaitable[None]], poll: Poll, conn: Co
 
 
 def peek_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Answer with the messages that a pop would get, without lending them. A peek is never held."""
     header = command.header(PeekMessage)
     asked = PopMessage(
         header.consumer_group,
@@ -103,6 +114,7 @@ def peek_message(broker: BrokerState, conn: Connection, command: Command) -> Ans
 
 
 def notification(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Answer whether a pop would find a message. The request is held until there is one, or until its polling time ends."""
     if command.ext.get("isLiteConsumer") == "true":  # the answer would be about the parent topic's queues
         raise invalid("a lite consumer cannot ask for a notification: let its pop wait instead")
     header = command.header(Notification)
@@ -124,6 +136,7 @@ def notification(broker: BrokerState, conn: Connection, command: Command) -> Ans
 
 
 def polling_info(broker: BrokerState, conn: Connection, command: Command) -> bytes:
+    """Answer with the number of the group's pops that are held for this queue id. Those that wait for a throttle do not count."""
     header = command.header(PollingInfo)
     asked = PopMessage(header.consumer_group, header.topic, header.queue_id, max_msg_nums=1, invisible_time=0, poll_time=0)
     poll = Poll(broker, command, asked)
@@ -139,13 +152,17 @@ def check_invisible_time(invisible_ms: int) -> None:
 
 
 def changed_invisible_ms(pops: Pops, header: ChangeInvisibleTime, lease: Lease) -> int:
-    """A push consumer's failure waits at least for the group's delay. Node's client asks for a thousandth of that."""
+    """Return the invisible time (ms) that a request to change it gets. Usually that is the time for which it asks.
+
+    A message that has failed at a push consumer waits at least for the group's retry delay. Node's client asks for a thousandth of that.
+    """
     if not (header.trmq_retry and lease.holder):
         return header.invisible_time
     return max(header.invisible_time, pops.retries.push_delay_ms(header.consumer_group, lease.times - 1))
 
 
 def leases_max(config: BrokerConfig) -> int:
+    """Return the most leases that one group may have in one queue."""
     return min(QUEUE_LEASES_MAX, config.pop_inflight_message_threshold) if config.enable_pop_message_threshold else QUEUE_LEASES_MAX
 
 
@@ -161,6 +178,7 @@ _remembered_places = lru_cache(maxsize=REMEMBERED_TOPICS_MAX)(_places_of)
 
 
 def _serve(poll: Poll, conn: Connection, command: Command) -> Answer:
+    """Start a pop, a peek or a notification. Raises like `Pops.check` if this broker cannot serve it now."""
     poll.broker.pops.check()
     if len(poll.header.exp or "") > pull.CHARS_A_HOLD:
         return _with_long_filter(poll, conn, command)
@@ -168,12 +186,16 @@ def _serve(poll: Poll, conn: Connection, command: Command) -> Answer:
 
 
 def _with_long_filter(poll: Poll, conn: Connection, command: Command) -> HandlerSteps:
+    """Let other connections run first, because a long filter is costly."""
     yield
     return _start(poll, conn, command)
 
 
 def _start(poll: Poll, conn: Connection, command: Command) -> bytes | Job | None:
-    """As `waits_for_the_disk`, whose wrapper would have to be made for each pop."""
+    """Start the request without reading the disk on the event loop. Returns a job if it must wait for a load or for a start time.
+
+    This does what `waits_for_the_disk` does. That wrapper would have to be made for each pop.
+    """
     disk = poll.broker.host.disk
     disk.memory_only = True
     try:
@@ -187,7 +209,10 @@ def _start(poll: Poll, conn: Connection, command: Command) -> bytes | Job | None
 
 
 def _order_counts(taken: list[Taken]) -> str:
-    """The earlier deliveries of each message that has had one, and the fewest in each queue."""
+    """Return the `orderCountInfo` of an orderly pop's answer.
+
+    It has the number of earlier deliveries for each message that has had one, and for each queue the lowest such number of its messages.
+    """
     counts = []
     for found in taken:
         _, topic, queue_id = found.progress.place
@@ -207,15 +232,18 @@ class Poll:
     loads: int = 0
     """How often it has waited for the disk while it was held."""
     superseded: bool = False
-    """A later pop has its attempt id, so nobody waits for this one. It would get that pop's messages a second time, and void their
-    handles. That happens when a client's first endpoint has stopped or its receive has timed out."""
+    """A later pop has the same attempt id, so nobody waits for this one, and it is answered without messages. Otherwise it would get that
+    pop's messages a second time, and void their handles. That happens when a client's first endpoint has stopped or its receive has timed
+    out."""
 
     @property
     def key(self) -> tuple[str, int]:
+        """The topic and the queue id under which the request is held."""
         return self.header.topic, ANY_QUEUE if self.header.queue_id < 0 else self.header.queue_id
 
     @property
     def invisible_ms(self) -> int | None:
+        """The invisible time of new leases. It is None in the subclasses, which lend nothing."""
         return self.header.invisible_time
 
     @property
@@ -223,7 +251,10 @@ class Poll:
         return self.broker.throttles.get(self.header.consumer_group)
 
     def check(self) -> Terms:
-        """Raises the refusal of the first rule that fails. Permissions are those of a pull."""
+        """Check the request, and return the terms of its search. Permissions are those of a pull.
+
+        Raises `RemoteProtocolError` for the first rule that fails.
+        """
         broker = self.broker
         header = self.header
         if header.topic in broker.topics.mappings:
@@ -265,7 +296,11 @@ class Poll:
         )
 
     def decision(self) -> Decision:
-        """Raises like `check`. All that `_decide` reads must be part of the shape or of the facts."""
+        """Return the `Decision` for this request: a remembered one if an equal request was checked before. Raises like `check`.
+
+        A decision is remembered by the request's *shape*, and is valid while the broker's *facts* stay the same (`pop.decisions`). So all
+        that `_decide` reads must be part of the shape or of the facts.
+        """
         broker = self.broker
         header = self.header
         pops = self.broker.pops
@@ -285,11 +320,13 @@ class Poll:
                 decision = self._decide()
                 if len(header.exp or "") <= REMEMBERED_CHARS_MAX:
                     pops.decisions.add(shape, decision)
+        # The attempt id is no part of the shape, so the remembered decision lacks it.
         if header.order and header.attempt_id:
             return replace(decision, terms=replace(decision.terms, attempt=header.attempt_id))
         return decision
 
     def _decide(self) -> Decision:
+        """Check the request, and choose the queues that it searches."""
         broker = self.broker
         header = self.header
         terms = self.check()
@@ -312,12 +349,16 @@ class Poll:
         )
 
     def _obeys_priority(self) -> bool:
+        """Draw whether this pop goes by priority. The group's `priority.factor` is the percentage of pops that do, by default all."""
         factor = self.broker.groups.table[self.header.consumer_group].attributes.get("priority.factor", "")
         return not factor.isdecimal() or len(factor) > 2 or self.broker.host.random.randrange(100) < int(factor)
 
     def run(self, search: Search, decision: Decision) -> None:
-        """Begin at a random queue, so that none waits for ever. In a priority topic, begin at the highest priority. Retry queues come
-        before all others."""
+        """Put the queues in order, and let `search` read them.
+
+        The search begins at a random queue, so that none waits for ever. In a priority topic, it begins at the highest priority. Retry
+        queues come before all others.
+        """
         broker = self.broker
         header = self.header
         cursors = decision.cursors
@@ -333,6 +374,10 @@ class Poll:
         search.run(decision.name, cursors, header.trmq_holder or 0)
 
     def start(self, conn: Connection) -> bytes | None:
+        """Search for the first time, and return the answer. Returns None if the request is held, for messages or for its group's turn.
+
+        After `NotInMemory` or `WouldBlock`, the caller waits and calls this again.
+        """
         broker = self.broker
         header = self.header
         decision = self.decision()
@@ -341,6 +386,7 @@ class Poll:
         if self.superseded:  # the client has repeated this pop while it waited for the disk
             return self.answer(search)
         if terms.invisible_ms is not None:
+            # This is the group's first pop of the topic, or the clock was set back. Record since when the group consumes the topic.
             if search.pop_ms < broker.offsets.began.get(decision.name, math.inf):
                 broker.offsets.begin(header.consumer_group, header.topic)
             broker.pops.stranded.popped(header.consumer_group, orderly=terms.orderly)
@@ -369,12 +415,13 @@ class Poll:
         return None
 
     def _hold(self, conn: Connection, wait_ms: int) -> Hold[Connection] | None:
-        """None at the limit of held requests."""
+        """Hold the request for up to `wait_ms`. Returns None at the limit of held requests, where a long filter counts as several."""
         weight = 1 + len(self.header.exp or "") // pull.CHARS_A_HOLD
         hold = Hold(conn, self.key, offset=0, deadline=self.broker.batcher.now() + wait_ms / 1000, request=self, weight=weight)
         return hold if self.broker.holds.hold(hold) else None
 
     def _line_up(self, conn: Connection, terms: Terms, throttle: Throttle, wait_ms: int) -> bytes | None:
+        """Hold the request until its turn at the group's throttle, and return None. Returns an answer if the request cannot wait."""
         if wait_ms <= 0:
             return self.answer(Search(self.broker.pops, terms))
         if (hold := self._hold(conn, wait_ms)) is None:
@@ -383,6 +430,7 @@ class Poll:
         return None
 
     def answer(self, search: Search) -> bytes:
+        """Encode the answer with the messages that `search` has found. `wire.pop` explains its lists of offsets."""
         header = self.header
         command = self.command
         fields = PopMessageResponse(search.pop_ms, header.invisible_time, ORDERLY if header.order else self.broker.pops.lender, search.rest)
@@ -405,12 +453,14 @@ class Poll:
         return encode_response(command, ResponseCode.SUCCESS, fields, remark="FOUND", body=b"".join(search.records))
 
     def too_many(self) -> bytes:
+        """Encode the answer for a request that cannot be held, because `holdsMax` is reached."""
         remark = "too many requests wait at this broker (holdsMax): try again later"
         return encode_response(self.command, ResponseCode.POLLING_FULL, PopMessageResponse(), remark=remark)
 
     # --- while it is held
 
     def look(self, hold: Hold[Connection], *, final: bool = False) -> bool:
+        """Search again for the held request. Returns True if it was answered. With `final`, its deadline has passed, so it always is."""
         try:
             frame = self._again(hold, final=final)
         except NeedsMaster as error:
@@ -425,11 +475,13 @@ class Poll:
         self.look(hold, final=True)
 
     def _again(self, hold: Hold[Connection], *, final: bool) -> bytes | None:
+        """Search again, and return the answer, or None if the request stays held. With `final`, there is always an answer."""
         broker = self.broker
         header = self.header
         pops = self.broker.pops
         if self.superseded:
             return self.answer(Search(pops, self.check()))
+        # `pops.dry` has the searches that found nothing. Equal held pops need not repeat them, until holds are woken again.
         if pops.dry_at != broker.holds.holds.marks:
             pops.dry = set()
             pops.dry_at = broker.holds.holds.marks
@@ -445,6 +497,7 @@ class Poll:
             terms = replace(terms, count=min(terms.count, allowed))
         search = Search(pops, terms)
         try:
+            # Cold data is loaded in a thread. After `LOADS_MAX` waits, read it on the event loop, so that the request makes progress.
             if self.loads < LOADS_MAX:
                 read_nowait(broker.host.disk, partial(self.run, search, decision))
             else:
@@ -458,20 +511,26 @@ class Poll:
             return None
         if throttle is not None and search.count and terms.invisible_ms is not None:
             throttle.took(hold.conn, self.key, search.count)
-        if search.count or final or header.poll_time <= 0:  # the last was held only for its turn
+        # A request without a polling time was held only for its turn at the throttle.
+        if search.count or final or header.poll_time <= 0:
             return self.answer(search)
-        if terms.invisible_ms is not None:  # it has passed the messages that its filter rejects
+        # A pop has passed the messages that its filter rejects, so other pops of the group would find nothing either. A notification passes
+        # none, so its result says nothing about other requests.
+        if terms.invisible_ms is not None:
             pops.dry.add(alike)
             if search.unfinished:
                 broker.holds.look_again(self.key)
         return None
 
     async def _look_after(self, blocked: WouldBlock) -> None:
+        """Wake the held requests of this queue when the blocked read or write is over."""
         await blocked.over()
         self.broker.holds.look_again(self.key)
 
 
 class Peek(Poll):
+    """A peek: it returns messages without lending them, and the group's throttle does not apply."""
+
     @property
     def invisible_ms(self) -> None:
         return None
@@ -486,11 +545,17 @@ class Peek(Poll):
 
 
 class Watch(Peek):
-    """A notification. If its filter rejects a long series of messages, the answer is yes, and the consumer's pop passes them."""
+    """A notification: it says only whether a pop would find a message.
+
+    If its filter rejects a long series of messages, the answer is yes. The consumer's pop then passes them.
+    """
 
     @property
     def throttle(self) -> Throttle | None:
-        """It waits for a turn too, but uses none. Otherwise its client would ask and pop without a break while its group is paused."""
+        """The group's throttle. A notification waits for a turn like a pop, but uses none of the rate.
+
+        Without that wait, its client would ask and pop without a break while its group is paused.
+        """
         return self.broker.throttles.get(self.header.consumer_group)
 
     def run(self, search: Search, decision: Decision) -> None:
