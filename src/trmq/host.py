@@ -27,7 +27,7 @@ Address: TypeAlias = tuple[str, int]
 
 
 class File(Protocol):
-    """An open file of one incarnation of a host. Readers see every write at once; only `sync` makes it durable."""
+    """An open file. It is valid for one run of a host's process. Readers see every write at once; only `sync` makes it durable."""
 
     @property
     def path(self) -> str: ...
@@ -61,7 +61,7 @@ class File(Protocol):
 
 
 class NotInMemory(Exception):
-    """Some of these bytes are not in memory: `Disk.load` fetches them in a thread, then the read can be tried again."""
+    """A read needs bytes that are not in memory (a cold read). `Disk.load` fetches them in a thread, then the read can be tried again."""
 
     def __init__(self, file: File, offset: int, size: int) -> None:
         super().__init__(f"{size} bytes at {offset} of {file.path}")
@@ -87,6 +87,8 @@ Write: TypeAlias = "tuple[File, int, Buffer]"
 
 
 class Disk(Protocol):
+    """The files and folders below one root folder."""
+
     memory_only: bool
     """While this is set, `File.read_at` raises `NotInMemory` instead of waiting for the disk. Set and reset it with no checkpoint in
     between. So a handler can try a whole request, and load missing bytes in a thread."""
@@ -175,10 +177,13 @@ class Disk(Protocol):
 
 
 class Descriptors(Protocol):
-    """The descriptors of a process. A broker sets some aside, so that it can change its role and delete files when no other is free."""
+    """The file descriptors of a process.
+
+    A broker sets some aside as a *reserve*, so that it can change its role and delete files when no other descriptor is free.
+    """
 
     def are_short(self) -> bool:
-        """Whether none is free beside the reserve, or new connections are not accepted."""
+        """Whether no descriptor is free beside the reserve, or new connections are not accepted."""
         ...
 
     def keep_reserve(self) -> None:
@@ -186,11 +191,13 @@ class Descriptors(Protocol):
         ...
 
     def lend_reserve(self, *, only_for_files: bool = False) -> None:
-        """Free the reserve, until the next `keep_reserve`."""
+        """Free the reserve, until the next `keep_reserve`. With `only_for_files`, new connections must not use it up."""
         ...
 
 
 class Host(Protocol):
+    """One process's access to its machine: the disk, the network, clocks, random numbers and threads."""
+
     @property
     def name(self) -> str: ...
     @property
@@ -205,16 +212,18 @@ class Host(Protocol):
     def process_id(self) -> int: ...
     @property
     def boot_id(self) -> str:
-        """Changes each time the machine starts. While it stays the same, no write was lost, synced or not. Empty if unknown."""
+        """An id that changes each time the machine starts. While it stays the same, no write was lost, synced or not. Empty if unknown."""
         ...
 
     async def probe_disk(self, log_folder: str) -> bool:
-        """Do a little of each kind of work, so that `disk_meter` knows an idle disk too. Returns whether all succeeded. It changes no file
-        of the store, and can be cancelled."""
+        """Do a little of each kind of disk work, so that `disk_meter` also has measurements of an idle disk.
+
+        Returns whether all of it succeeded. It changes no file of the store, and can be cancelled.
+        """
         ...
 
     def step_clock(self) -> float:
-        """Seconds of work, by which long loops give way (`pacing`)."""
+        """A clock in seconds. A long loop measures its work with it, to know when other tasks must run (`runtime.pacing`)."""
         ...
 
     def wall_ms(self) -> int:
@@ -222,7 +231,7 @@ class Host(Protocol):
         ...
 
     def uptime_ms(self) -> int:
-        """A clock that nobody sets. It is the same in all processes with one `boot_id`."""
+        """A monotonic clock, which nobody can set. It is the same in all processes with one `boot_id`."""
         ...
 
     def clock_is_synchronised(self) -> bool:
@@ -234,7 +243,7 @@ class Host(Protocol):
         ...
 
     async def connect(self, address: Address) -> trio.abc.Stream:
-        """Raises `OSError` when refused or unreachable."""
+        """Open a TCP connection. Raises `OSError` when refused or unreachable."""
         ...
 
     async def resolve(self, name: str) -> list[str]:
@@ -242,7 +251,10 @@ class Host(Protocol):
         ...
 
     async def listen(self, address: Address, *, key: str = "listenPort") -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
-        """Port 0 picks a free one; see `bound`. Raises `ConfigError`, which names `key` as the setting for this port."""
+        """Listen at a TCP address. Port 0 picks a free one, which `bound` tells.
+
+        Raises `ConfigError`, which names `key` as the setting for this port.
+        """
         ...
 
     def bound(self, listener: trio.abc.Listener[trio.abc.Stream]) -> Address: ...
@@ -283,15 +295,18 @@ class Receiver(NamedTuple):
     """The functions that a `Channel` calls."""
 
     wanted: Callable[[], int]
-    """The most bytes for the next read. After 0, the channel is paused until `resume`."""
+    """Returns the most bytes for the next read. After 0, the channel is paused until `resume`."""
     received: Callable[[bytes], None]
-    """No bytes mean that the peer sends no more."""
+    """Gets the bytes of each read. No bytes mean that the peer sends no more."""
     sent: Callable[[], None]
-    """`unsent` has become less."""
+    """Is called when `Channel.unsent` has become less."""
 
 
 class Channel(Protocol):
-    """A connection whose user never waits. A stream that has a cheap one offers it as `channel()`."""
+    """A connection that is used without `await`: `write` buffers what the transport does not take, and a `Receiver` gets the reads.
+
+    A stream that has a cheap implementation of this offers it as `channel()`.
+    """
 
     unsent: int
     """The written bytes that the transport has not taken yet."""
@@ -301,7 +316,7 @@ class Channel(Protocol):
     def resume(self) -> None: ...
 
     async def run(self, receiver: Receiver) -> None:
-        """Returns when the connection breaks. Raises the receiver's errors."""
+        """Call the receiver's functions until the connection breaks, and return then. Raises the receiver's errors."""
 
 
 def address_text(ip: str, port: int) -> str:
@@ -317,7 +332,7 @@ def close_and_take(listener: trio.abc.Listener[trio.abc.Stream]) -> list[trio.ab
 
 
 def layers_of(stream: trio.abc.Stream) -> Iterator[trio.abc.Stream]:
-    """The stream and those below it. TLS is a layer, and so is the reader of a balancer's header."""
+    """Yield the stream and the streams that it wraps, the transport last. TLS is a layer, and so is the reader of a balancer's header."""
     layer: trio.abc.Stream | None = stream
     while layer is not None:
         yield layer
@@ -325,21 +340,27 @@ def layers_of(stream: trio.abc.Stream) -> Iterator[trio.abc.Stream]:
 
 
 def rest_switch(stream: trio.abc.Stream) -> Callable[[bool], None]:
-    """A function that says whether the stream *rests*: nothing that it may bring now is urgent. The host may then notice its input a
-    fraction of a second late, together with that of other such streams, because waking up costs more than a small request."""
+    """Return a function that sets whether the stream *rests*: no input that may come now is urgent.
+
+    The host may then notice the input a fraction of a second late, together with that of other resting streams, because waking up costs
+    more than a small request. The function does nothing if the transport cannot rest.
+    """
     *_, transport = layers_of(stream)
     return getattr(transport, "set_resting", lambda resting: None)
 
 
 def priority_switch(stream: trio.abc.Stream) -> Callable[[bool], None]:
-    """A function that says whether the stream has *priority*: its next bytes are near, and the other tasks of its server can wait some ms.
-    The host may then return its reads without a checkpoint, because a round of the event loop costs more than a small read."""
+    """Return a function that sets whether the stream has *priority*: its next bytes come soon, and other tasks can wait some ms.
+
+    The host may then return the stream's reads without a checkpoint, because a round of the event loop costs more than a small read. The
+    function does nothing if the transport has no priorities.
+    """
     *_, transport = layers_of(stream)
     return getattr(transport, "set_priority", lambda has_priority: None)
 
 
 def reported(disk: Disk, path: str, error: Unreadable) -> Unreadable:
-    """A disk raises the result of this for each failed read."""
+    """Report a failed read to `disk.on_unreadable`, and return the error. A disk raises the result of this for each failed read."""
     if disk.on_unreadable is not None:
         disk.on_unreadable(path, error)
     return error

@@ -1,6 +1,9 @@
-"""`Access`: checks the signature of each call, and the policies of its user. See `own_user` for the proxy's own.
+"""`Access`: finds the user of each gRPC call by its signature, and checks that user's policies. `Service` asks it before each handler.
 
-Users and policies come from one broker. Apache's broker shows a Super user the password. trmq's never does, so it checks the signature.
+The proxy stores no users. It asks a broker of its cluster, and caches the result for `KEPT_S`. Apache's broker shows the client's password
+to a Super user, so the proxy checks the signature itself. trmq's broker never shows a password: it checks the signature for the proxy.
+
+`own_user` describes the user with which the proxy signs its own requests. A proxy *beside an application* admits only that user.
 
 Source: ref:grpc#2. Upholds P-ACC-1, P-ACC-2, P-PXY-17.
 """
@@ -40,11 +43,14 @@ from .signature_checks import Claimant, SignatureChecks
 from .status import Refused
 
 KEPT_S = 2.0
-"""A change of a user applies after this time at the latest."""
+"""How long the result of a signature check is cached. So a change of a user applies after this time at the latest."""
 _HEADER = re.compile(r"\S{1,40} Credential=([^,/]{1,255})[^,]{0,255}, ?SignedHeaders=[^,]{0,255}, ?Signature=(\w{40})")
+"""The header `authorization`. Its groups are the user's name and the signature."""
 
 
 class User(NamedTuple):
+    """The authenticated user of a call."""
+
     name: str
     policy: Policy | None
     """None if the user may do everything."""
@@ -52,14 +58,19 @@ class User(NamedTuple):
 
 
 ANYONE = User("", None)
+"""The user of each call while authentication is off."""
 
 
 def _signed(call: Call) -> tuple[str, str]:
+    """Return the call's `authorization` header, and the time that it signs. They are the key of the cache of users."""
     return call.text(b"authorization"), call.text(b"x-mq-date-time")[:64]
 
 
 class Access:
-    """`own` gives the address of the broker in this process."""
+    """Authenticates and authorizes the calls of one proxy.
+
+    `own` gives the address of the broker in this process. It is None if there is no such broker.
+    """
 
     def __init__(self, config: BrokerConfig, instance: Instance, tasks: Tasks, own: Callable[[], str] | None) -> None:
         self._config = config
@@ -67,29 +78,34 @@ class Access:
         self._tasks = tasks
         self._own = own
         self._known: dict[tuple[str, str], User | None] = {}
+        """The recent results, by `_signed`. None stands for a refused signature. All are dropped together after `_known_until`."""
         self._known_until = -math.inf
         self._checks = SignatureChecks()
         self._brokers: list[str] = []
-        self._generations: dict[str, int] = {}  # of the groups of these brokers
+        """The addresses of the brokers that can be asked for users, in the order in which they are asked."""
+        self._generations: dict[str, int] = {}
+        """The generation of each broker group at the time when `_brokers` was listed."""
         self._listing = trio.Lock()
         self._listed_until = -math.inf
         self._moves_seen = 0
+        """How many changes of a master the route table had counted when `_follow_switch` last asked the name servers."""
         self.authenticates = config.authentication_enabled or self.application is not None
 
     @property
     def application(self) -> Credentials | None:
-        """The only user of a proxy beside an application."""
+        """The only user of a proxy beside an application. None for any other proxy."""
         return self._instance.remoting.credentials if self._config.proxy_beside_application else None
 
     async def own_problem(self) -> str:
-        """Why the brokers do not accept this proxy, or "". Raises `TrmqError` if none answers."""
+        """Test whether the brokers accept the proxy's own user. Returns why they do not, or "". Raises `TrmqError` if none answers."""
         remoting = self._instance.remoting
         user = self._instance.remoting.credentials
         brokers = await self._listed()
-        if user is None:  # the brokers would count and log a refused request
+        # The proxy has no user. The brokers would count and log a refused request, so it only asks whether they check signatures.
+        if user is None:
             _, told = await ask_first(brokers, lambda at: remoting.request(at, RequestCode.TRMQ_NONCE), head_start=SOON)
             return NOT_ACCEPTED if told.ext.get(NONCE) else ""
-        # each user may send it, and without a group it does nothing
+        # This request tests only the signature: each user may send it, and without a group it does nothing.
         code = RequestCode.UNREGISTER_CLIENT
         fields = {"clientID": "proxy"}
         try:
@@ -99,7 +115,7 @@ class Access:
         return ""
 
     def known_user(self, call: Call) -> User | None:
-        """None unless the call's signature was found valid a moment ago."""
+        """Return the call's user from the cache, without waiting. None unless the call's signature was found valid a moment ago."""
         if not self.authenticates:
             return ANYONE
         if (now := trio.current_time()) > self._known_until:
@@ -111,6 +127,10 @@ class Access:
         return user
 
     def user_of(self, call: Call) -> Flow[User]:
+        """Return the call's user, and check its signature first if that is not cached. Calls with equal signatures share one check.
+
+        Raises `Refused` for an invalid signature or if too many checks wait, and another `TrmqError` if no broker tells the user.
+        """
         if (user := self.known_user(call)) is not None:
             return user
         if (key := _signed(call)) not in self._known and (found := _HEADER.fullmatch(key[0])) is not None:
@@ -125,15 +145,19 @@ class Access:
         return user
 
     def require(self, call: Call, user: User, need: Need) -> None:
+        """Raise `Refused` unless the user's policy allows `need` from the IP address of the call."""
         if user.policy is not None and not user.policy.allows(need, ip := call.channel.peer[0]):
             what = f"have {' or '.join(need.actions)} on {need.resource[:300]}" if need.actions else "be a Super user"
             raise Refused(Code.FORBIDDEN, f"User:{user.name} has no permission from {ip}: the user must {what}")
 
     async def _fetch(self, name: str, time: str, signature: str) -> User | None:
+        """Check a signature, and load the policy of its user. None if the user is unknown or disabled, or if the signature is wrong."""
+        # Beside an application the proxy needs no policy: it signs as this user, so the brokers check the rights.
         if (own := self.application) is not None:
             return User(name, None) if name == own.access_key and await self._is_signed_by(own, time, signature) else None
         answer = await self._ask_for_user(name, time, signature)
         info = decode_body(answer.body, UserInfo) if answer.body else UserInfo()
+        # Apache's broker answers with the password. trmq's broker answers with the result of its own check.
         valid = is_grpc_signature(info.password.encode(), time, signature) if info.password else GRPC_VALID in answer.ext
         if not valid or (info.user_status or "enable").lower() != "enable":
             return None
@@ -148,37 +172,49 @@ class Access:
         return User(name, Policy(entries), bool(info.trmq_send_rate))
 
     async def _is_signed_by(self, own: Credentials, time: str, signature: str) -> bool:
+        """Whether the signature was made with a valid password of the proxy's own user."""
         if is_grpc_signature(own.secret_key.encode(), time, signature):
             return True
-        try:  # while two passwords overlap, the application may have the other one
+        # During a change of the password, a user has two. The application may have the other one, which only a broker can check.
+        try:
             return GRPC_VALID in (await self._ask_for_user(own.access_key, time, signature)).ext
         except RemoteRefused as error:
             if is_not_accepted(error):
                 raise
-            return False  # an older broker does not tell a Normal user, and has no second password
+            # An older broker refuses this request of a Normal user. Such a broker has no second password either.
+            return False
 
     async def _ask_for_user(self, name: str, time: str, signature: str) -> Command:
         return await self._ask(RequestCode.AUTH_GET_USER, {"username": name, GRPC_TIME: time, GRPC_SIGNATURE: signature})
 
     async def _ask(self, code: int, fields: dict[str, str]) -> Command:
-        """The broker that has answered last is asked first."""
+        """Send a request about users to any broker of the cluster, and return the answer.
+
+        The broker in this process is asked first, if there is one. Then comes the broker that has answered last.
+        """
         if self._own is not None:
             with suppress(ConnectionLost):
                 return await self._ask_one(code, fields, self._own())
-        # Standbys may have been added since the last list. Then a master that has moved is the only sign of a switch.
+        # If standbys are known, a switch to another site can happen at any time. Standbys may also have been added since the last list.
+        # Then a master that has moved is the only sign of a switch.
         if self._instance.name_servers.knows_sites or self._moves_seen != self._instance.table.moves:
             await self._follow_switch()
         brokers = self._brokers or await self._listed()
         try:
             address, answer = await self._first_answer(brokers, code, fields)
         except NO_ANSWER:
+            # The list may be outdated. The next request gets a new one from the name servers.
             self._brokers = []
             raise
         self._brokers = sorted(self._brokers, key=lambda one: one != address)
         return answer
 
     async def _first_answer(self, brokers: list[str], code: int, fields: dict[str, str]) -> tuple[str, Command]:
-        """It passes over a new broker group that awaits its users. Such a group says so, or refuses the user of an application's proxy."""
+        """Ask the brokers in their order, and return the first answer with the address of its broker.
+
+        A new broker group that does not have the cluster's users yet is skipped. Such a group says so in its answer, or it refuses the user
+        of a proxy beside an application. That refusal is raised only if no other broker answers.
+        """
         refusals: list[RemoteRefused] = []
 
         async def ask(address: str) -> Command:
@@ -199,7 +235,11 @@ class Access:
             raise
 
     async def _follow_switch(self) -> None:
-        """The brokers of the former site still answer, but their users may be outdated. Without a name server, the known brokers serve."""
+        """Refresh the list of brokers, because a switch may have moved a broker group to another site.
+
+        The brokers of the former site still answer, but their users may be outdated. The name servers are asked once in `KEPT_S`, or at
+        once if a listed broker is known to be fenced. If no name server answers, the list stays, unless it has fenced brokers.
+        """
         names = self._instance.name_servers
         async with self._listing:
             if trio.current_time() < self._listed_until and not self._has_fenced():
@@ -211,15 +251,20 @@ class Access:
             self._drop_fenced()
 
     def _has_fenced(self) -> bool:
+        """Whether `_brokers` has fenced brokers: a name server has shown a later generation of one of their groups."""
         return any(self._instance.name_servers.generations.highest(name) > listed for name, listed in self._generations.items())
 
     def _drop_fenced(self) -> None:
+        """Forget the whole list of brokers if any of them is fenced."""
         if self._has_fenced():
             self._brokers = []
             self._generations = {}
 
     def _take(self, groups: Collection[BrokerData]) -> None:
-        """Keep the brokers of the proxy's cluster, the masters first. A stale or restarted name server may list none."""
+        """Set `_brokers` to the brokers of the proxy's cluster: the one that was first before, then the masters, then the slaves.
+
+        A stale or restarted name server may list none. Then the old list stays.
+        """
         stale = self._instance.name_servers.generations.stale(groups)
         own = [group for group in groups if group.cluster == self._config.broker_cluster_name and group.broker_name not in stale]
         if listed := [address for _, address in sorted(member for group in own for member in group.broker_addrs.items())]:
@@ -227,6 +272,7 @@ class Access:
             self._generations = {group.broker_name: group.generation for group in own if group.broker_addrs}
 
     async def _listed(self) -> list[str]:
+        """Fetch the list of brokers from the name servers, and return it. Raises `ConnectionLost` if it is empty."""
         cluster = self._config.broker_cluster_name
         groups, _ = await self._instance.name_servers.groups()
         self._take(groups.values())
@@ -236,11 +282,17 @@ class Access:
         return self._brokers
 
     async def _ask_one(self, code: int, fields: dict[str, str], address: str) -> Command:
+        """Send the request to one broker, and return its successful answer.
+
+        Raises `ConnectionLost` if another broker should be asked, and `RemoteRefused` for any other refusal.
+        """
         answer = await self._instance.remoting.request(address, code, fields)
+        # The broker serves this request only at its admin port, and its refusal names that port.
         if port := answer.ext.get(ADMIN_PORT):
             answer = await self._instance.remoting.request((parse_address(address)[0], int(port)), code, fields)
         if answer.code != ResponseCode.SUCCESS:
-            if isinstance(refusal_of(answer), NotTheMaster):  # it stops, or hands over; any other broker has the users too
+            # The broker is stopping or handing over. Any other broker has the users too.
+            if isinstance(refusal_of(answer), NotTheMaster):
                 raise ConnectionLost(f"broker {address} cannot tell the proxy its users now: {answer.remark}", definite=True)
             raise RemoteRefused(ResponseCode.SYSTEM_ERROR, f"broker {address} does not tell the proxy its users: {answer.remark}")
         return answer

@@ -1,6 +1,12 @@
-"""gRPC over HTTP/2. Only this module uses the library `ngh2`.
+"""The server side of gRPC over HTTP/2. Only this module uses the library `ngh2`.
+
+A `Channel` is one client connection, and a `Call` is one stream on it. The channel cuts the gRPC messages out of each read, and gives them,
+still encoded, to the `Method` of their path (see `service`). Handlers respond through the `Call`, and never wait for the write.
 
 A bad header or message ends its own stream. Only a peer that breaks HTTP/2 itself loses the connection.
+
+gRPC does not tell a server whether a response has arrived, but a push consumer's leases depend on that. So a response can be *watched*: the
+channel sends a ping after it, and the peer's answer shows that the peer has read the response (`Call.when_in_time`).
 
 Source: ref:grpc#1.
 """
@@ -33,55 +39,67 @@ from .descriptors import Proto
 log = logging.getLogger("trmq.grpc")
 
 STREAMS_MAX = 2048
-"""Of one connection. A client queues further calls."""
+"""The most open calls of one connection. A client queues further calls."""
 
-# After a large read with requests, the next one waits for these rounds of the event loop. A broker in this process commits in them. So the
-# client works on those responses during the next read. Else all its calls would travel together, and each side would wait for the other.
 READ_BYTES = 48 << 10
+"""The most bytes of one read."""
 ANSWER_ROUNDS = 3
+"""After a large read with requests, the next read waits for this many rounds of the event loop. A broker in this process commits in them.
+So the client works on those responses during the next read. Otherwise all its calls would travel together, and each side would wait for the
+other."""
 
 WINDOW_BYTES = 16 << 20
 """A connection is not read while its unanswered requests have more than this."""
 
-# A ping costs a write and a read on both sides. So the watched responses of `PING_GAP_S` share one, unless it would then leave less than
-# `PING_AHEAD_S` before the deadline of one of them. The gap is short: a response may count as lost if its connection ends before the ping.
 PING_GAP_S = 0.05
+"""The watched responses of this time share one ping, because a ping costs a write and a read on both sides. The gap is short: a response
+may count as lost if its connection ends before the ping."""
 PING_AHEAD_S = 2.0
+"""A ping does not wait for the end of the gap if it would then leave less than this before the deadline of a watched response."""
 
 
-# The frame that answers a ping. Source: RFC 9113, 6.7.
+# The size and the first bytes of the frame that answers a ping. Source: RFC 9113, 6.7.
 PING_BYTES = 17
 PING_ACK_HEAD = bytes([0, 0, 8, 6, 1, 0, 0, 0, 0])
 
 CALL_BYTES = 1024
 """The memory of a call, without the texts of its headers."""
 _OPTIONS = ngh2.Configuration(stream_reset_rate_limit=(4 * STREAMS_MAX, STREAMS_MAX))
-"""A client cancels all its calls when they time out together."""
+"""Allows many resets of streams in a short time: a client cancels all its calls when they time out together."""
 METADATA = (b"x-mq-client-id", b"authorization", b"x-mq-date-time", b"x-mq-language", b"x-mq-client-version", b":authority")
 """The headers that a call keeps."""
 _PREFIX = struct.Struct(">BI")
+"""The 5 bytes before each gRPC message: whether it is compressed, and its length."""
 _HEAD = [(b":status", b"200"), (b"content-type", b"application/grpc")]
 _FINE = [(b"grpc-status", b"0")]
+"""The trailers of a call that ends with the gRPC status OK."""
 _UNITS = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9), strict=True))
+"""The seconds of each unit of the header `grpc-timeout`."""
 _SETTINGS = bytes.fromhex("000006 04 00 00000000 0002 00000000")
-"""A frame with which a server may begin."""
+"""A SETTINGS frame, with which an HTTP/2 server may begin. It is sent to a peer that does not speak HTTP/2."""
 
 
 Fields = tuple[tuple[bytes, bytes], ...]
 
 
 def read_headers(fields: Fields) -> tuple[bytes, bytes | None, tuple[bytes, ...], int]:
-    """The path, the timeout, the values of `METADATA`, and the size of those."""
+    """Return a request's path, its `grpc-timeout`, the values of `METADATA`, and the total size of those values.
+
+    This is the Python twin of the kernel's `HeaderReader`.
+    """
     headers = dict(fields)
     metadata = tuple([headers.get(name, b"") for name in METADATA])
     return headers.get(b":path", b""), headers.get(b"grpc-timeout"), metadata, sum(map(len, metadata))
 
 
 def framed(message: Proto) -> bytes:
+    """Encode a message, with gRPC's prefix before it."""
     return _PREFIX.pack(0, len(data := message.SerializeToString())) + data
 
 
 class GrpcStatus(IntEnum):
+    """gRPC's own error codes, which travel in the trailers. RocketMQ's codes (`schema.Code`) travel inside a response."""
+
     INVALID_ARGUMENT = 3
     NOT_FOUND = 5
     RESOURCE_EXHAUSTED = 8
@@ -92,42 +110,54 @@ class GrpcStatus(IntEnum):
 
 
 class Method(msgspec.Struct, frozen=True):
-    """`take` gets the messages of one read, each with its call. Unless the client `streams`, a call has only one."""
+    """How a channel serves the calls of one path.
+
+    `take` gets the messages of one read, each with its call. Unless the client `streams`, a call has only one message. `bytes_max` limits
+    the size of a message, and 0 makes each call fail as UNIMPLEMENTED.
+    """
 
     take: Callable[[Requests], None]
     bytes_max: int
     streams: bool = False
     failed: Callable[[Call, GrpcStatus, str], None] | None = None
-    """It hears of each `Call.fail`."""
+    """Is called for each `Call.fail`, to count and log the refusal."""
 
 
 OTHER = b"/apache.rocketmq."
-"""The key of a method that only hears the refusals of unknown paths with this start. Any other path is a stranger's probe."""
+"""The key of the `Method` for unknown paths that begin like this. That method only records the refusals. Any other unknown path does not
+come from a RocketMQ client, and is refused without a record."""
 _UNKNOWN = Method(lambda requests: None, 0)
 
 
 class Call(msgspec.Struct, eq=False):
-    """One stream. When it is no longer `open`, its methods do nothing."""
+    """One gRPC call, which is one HTTP/2 stream. When it is no longer `open`, its methods send nothing."""
 
     channel: Channel
     number: int
+    """The id of the stream."""
     method: Method
     metadata: tuple[bytes, ...]
     """The values of the headers in `METADATA`."""
     size: int
+    """The memory that is counted for the call and its headers."""
     deadline: float = math.inf
+    """When the client gives up, in Trio's time."""
     open: bool = True
     taken: bool = False
+    """A complete request has arrived."""
     answered: bool = False
+    """`Channel.answer` has queued the headers of the response."""
     begun: bytearray | None = None
-    """An incomplete message."""
+    """The bytes so far of a message that is still incomplete."""
     on_end: Callable[[Call], None] | None = None
-    """Set while a send waits for its broker, to learn that the client has given up."""
+    """Is called when the call ends. A send sets it while it waits for its broker, to learn that the client has given up."""
 
     def text(self, name: bytes) -> str:
+        """Return the value of a header in `METADATA`. It is empty if the client has not sent the header."""
         return self.metadata[METADATA.index(name)].decode("utf-8", "replace")
 
     def put(self, *messages: Proto, last: bool = False) -> None:
+        """Queue responses. With `last`, the call ends after them with the gRPC status OK."""
         self.put_framed(b"".join(map(framed, messages)), last=last)
 
     def put_framed(self, data: bytes, *, last: bool = False) -> None:
@@ -135,31 +165,43 @@ class Call(msgspec.Struct, eq=False):
             self.channel.answer(self, data, _FINE if last else None)
 
     def when_in_time(self, then: Callable[[], None]) -> None:
-        """Call `then` if the client has read the response before its deadline. Its answer to a ping behind the response shows that.
-        Behind a balancer, that answer is the balancer's."""
+        """Watch the response: call `then` if the client has read it before the call's deadline.
+
+        The proof is the peer's answer to a ping that follows the response. Behind a balancer, that answer is the balancer's.
+        """
         self.channel.watched[self.number] = self.deadline, then
 
     def fail(self, status: GrpcStatus, text: str) -> None:
+        """Refuse the call with a gRPC status, and report that to `Method.failed`."""
         if self.open and self.method.failed is not None:
             self.method.failed(self, status, text)
         self.end(status, text)
 
     def end(self, status: GrpcStatus, text: str) -> None:
-        """As `fail`, for an end that is no refusal, or one that is counted already."""
+        """End the call with a gRPC status, without `Method.failed`: this end is no refusal, or it is counted already."""
         if self.open:
             self.channel.answer(self, b"", [(b"grpc-status", b"%d" % status), (b"grpc-message", quote(text, " :,;()/=").encode())])
 
     def end_for_stop(self) -> None:
-        """Clients repeat a call with this status at another endpoint."""
+        """End the call as UNAVAILABLE, because the endpoint is stopping. Clients repeat such a call at another endpoint."""
         self.end(GrpcStatus.UNAVAILABLE, "this endpoint is stopping: connect again")
 
 
 Requests = list[tuple[Call, bytes]]
 Watch = tuple[float, Callable[[], None]]
+"""A deadline, and the function to call if the peer answers a ping before it."""
 
 
 class Channel:
-    """One connection of a client. `methods` are found by their path."""
+    """One HTTP/2 connection of a client. `methods` are found by their path.
+
+    `run` reads, and a second task writes. Other code only queues frames in `ngh2` and calls `_flush`.
+
+    * A call is `open` exactly while it is in `_calls`.
+    * The service must report each request that it got to `finished`, also if the call was cancelled.
+    * A watch moves from `watched` to `_unpinged` when its response has left, and to `_pinged` with the next ping. Only one ping is in
+      flight.
+    """
 
     _nursery: trio.Nursery
 
@@ -169,14 +211,17 @@ class Channel:
         self.local = local
         self.peer = peer
         self.closed = self._spoke = self._multiplexed = self._stopping = self._refuses_calls = False
+        """`_spoke`: the peer has sent its HTTP/2 settings. `_multiplexed`: several calls have been open at once. `_stopping` and
+        `_refuses_calls`: the first and the second step of an orderly stop have begun."""
         self.needs_user = False
-        """While this is set, a new connection may replace this one at the limit of connections."""
+        """The port checks users, and no call here has had a valid signature yet. While this is set, a new connection may replace this one
+        at the limit of connections."""
         self.now = trio.current_time()
-        """The time of the last read."""
+        """The time of the last read, or of the end of a blocked write."""
         self.requests = self.request_bytes = 0
-        """Those in work. The service calls `finished` for each message that it took."""
+        """The number and the size of the requests in work. The service calls `finished` for each message that it took."""
         self.watched: dict[int, Watch] = {}
-        """By stream, until its response has left."""
+        """The watches of responses that have not left yet, by stream id."""
         self._unpinged = deque[Watch](maxlen=STREAMS_MAX)
         self._pinged = list[Watch]()
 
@@ -197,20 +242,26 @@ class Channel:
         self._read_headers = kernel.native.HeaderReader(METADATA).read if kernel.compiled else read_headers
         self._calls: dict[int, Call] = {}
         self._arrived: dict[Callable[[Requests], None], Requests] = defaultdict(list)
+        """The requests of the present read, by the `Method.take` that gets them."""
         self._call_bytes = 0
+        """The memory of the open calls and of their incomplete messages."""
         self._counted = False
+        """The server's budget counts memory for this connection."""
         self._blocked = False
+        """The transport has not taken all of the last write. Reading pauses until it has."""
         self._to_write = Signal()
         self._room = Broadcast()
+        """Wakes the reader when it may be able to go on."""
         self._scope = trio.CancelScope()
         self._is_reading = False
-        """The reader is taking the events of a read. It sees to the write of what they queue."""
+        """The reader is handling the events of a read. It starts the write afterwards, so `_flush` does nothing meanwhile."""
         self._unsent: Buffer = b""
         """What the transport has not taken, while it is `_blocked`."""
         self._set_resting = rest_switch(stream)
         self._first_client: bytes | None = None
+        """The client id of the first call."""
         self._is_shared = False
-        """Calls of several clients have come on it."""
+        """Calls of several clients have come on this connection, as from a balancer."""
 
     async def run(self, idle_s: float) -> None:
         """Serve until either side ends the connection. The caller closes the stream."""
@@ -229,7 +280,9 @@ class Channel:
             if self._spoke:
                 self.close_soon(f"HTTP/2 has ended ({errors.exceptions[0]})", logging.INFO)
             else:
-                with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # by this, trmq's client can name the port
+                # The peer may be a remoting client at the wrong port. From this frame, trmq's client can tell its user that this is a gRPC
+                # port.
+                with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
                     self._host.send_now(self._stream, _SETTINGS)
                 self.close_soon(f"it does not speak gRPC ({errors.exceptions[0]}); a client of the remoting protocol needs the name server")
         except* Exception:  # a client must not be able to stop the server with a bug
@@ -239,14 +292,18 @@ class Channel:
             self._take_end_for_answer()
             for call in list(self._calls.values()):
                 self._drop(call)
-            for watches in self.watched, self._unpinged, self._pinged:  # they point back
+            # The callbacks can refer back to this channel, which would be a reference cycle.
+            for watches in self.watched, self._unpinged, self._pinged:
                 watches.clear()
             self._budget.leave(self)
             del self._h2, self._nursery  # a session may refer to this object for a while, and would keep their memory
 
     def _take_end_for_answer(self) -> None:
-        """Some peers end the connection as soon as they have read a response, and so answer no ping behind it. nginx does that: it has one
-        call at a time on a connection. Any peer does it after a GOAWAY."""
+        """Count the end of the connection as the answer to a ping, if this peer would not have answered one.
+
+        Some peers end the connection as soon as they have read a response, and so answer no ping after it. nginx does that: it has one call
+        at a time on a connection. Any peer does it after a GOAWAY.
+        """
         if not self._calls and (self._stopping or not self._multiplexed):
             now = trio.current_time()
             for deadline, then in (*self._pinged, *self._unpinged):
@@ -254,8 +311,11 @@ class Channel:
                     then()
 
     async def _close_when_idle(self, idle_s: float) -> None:
-        """A peer with an open call is not idle: nginx gives a silent Telemetry stream a connection of its own. A ping tells whether such a
-        peer is alive, and its answer counts as a read."""
+        """Close the connection when nothing has been read for `idle_s`.
+
+        A peer with an open call is not idle: nginx gives a silent Telemetry stream a connection of its own. Such a peer gets a ping after
+        half the time. If the peer is alive, its answer counts as a read.
+        """
         while trio.current_time() < self.now + idle_s:
             heard = self.now
             await trio.sleep_until(heard + idle_s / 2)
@@ -266,25 +326,31 @@ class Channel:
         self.close_soon(f"idle for {idle_s:g} s", logging.INFO)
 
     def close_soon(self, reason: str, level: int = logging.WARNING) -> None:
+        """Log the reason, and make `run` return."""
         log.log(level, "closing the connection from %s:%d to %d: %s", *self.peer, self.local[1], reason)
         self._scope.cancel()
 
     give_up = close_soon
 
     def rest(self, resting: bool) -> None:
-        """Say whether the calls that its client may begin now can wait a moment (`host.rest_switch`). Those of other clients cannot, so
-        a connection that is shared, as a balancer's may be, never rests."""
+        """Set whether the connection may be read a moment late, because the client's next calls are not urgent (`host.rest_switch`).
+
+        The calls of other clients may be urgent. So a shared connection, as a balancer's may be, never rests.
+        """
         self._set_resting(resting and not self._is_shared)
 
     # --- an orderly stop (RFC 9113, 6.8)
 
     @property
     def calls(self) -> list[Call]:
-        """Those without their last response."""
+        """The calls that have not had their last response."""
         return list(self._calls.values())
 
     def announce_stop(self, heard: Callable[[], None]) -> None:
-        """The first GOAWAY: the peer takes new calls elsewhere. Those on their way are still served; all have arrived at `heard`."""
+        """Send the first GOAWAY, which tells the peer to take new calls elsewhere.
+
+        Calls that are on their way are still served. `heard` is called when the peer has answered a ping, so all of them have arrived.
+        """
         self._stopping = True
         if not self.closed:
             with suppress(ngh2.NGH2Error):  # the peer has ended HTTP/2
@@ -292,7 +358,7 @@ class Channel:
             self._after_ping(heard)
 
     def refuse_new_calls(self) -> None:
-        """The second GOAWAY names the last call that is served. The connection ends with the last response."""
+        """Send the second GOAWAY, which names the last call that is served. The connection ends with the last response."""
         self._refuses_calls = True
         if self.closed:
             return
@@ -306,6 +372,7 @@ class Channel:
     # --- reading
 
     async def _read(self) -> None:
+        """Read and handle the peer's frames until it closes the connection."""
         while data := await self._stream.receive_some(READ_BYTES):
             previous_read_at = self.now
             before = self.requests
@@ -314,6 +381,7 @@ class Channel:
             self._is_reading = True
             self._take_events()
             self._is_reading = False
+            # Several responses are to come, or a write is due already. The writing task gathers them into one write.
             if self.requests > before + 1 or self._to_write.is_set():
                 self._account()
                 for _ in range(ANSWER_ROUNDS if len(data) > READ_BYTES // 2 else 0):
@@ -321,10 +389,12 @@ class Channel:
                 self._flush()  # only now, so that the answer to a ping shares the write of the responses
             else:  # at most one further response is near, so a switch to the writing task would gather little
                 self._write_now(peer_is_busy=self.now < previous_read_at + PING_GAP_S)
+            # Backpressure: the peer does not read its responses, or its requests in work are too large.
             while self._blocked or self.request_bytes > WINDOW_BYTES:
                 await self._room.wait()
 
     def _take_events(self) -> None:
+        """Handle the events that `ngh2` has after a read or a write. Then give each method its new requests in one call."""
         calls = self._calls
         for event in self._h2.events():
             if type(event) is ngh2.DataReceived:
@@ -337,8 +407,10 @@ class Channel:
             elif type(event) is ngh2.StreamClosed:
                 if (call := calls.get(event.stream_id)) is not None:
                     self._drop(call)
+                # A stream that closes without an error has sent its whole response. So the next ping follows that response.
                 if self.watched and (watch := self.watched.pop(event.stream_id, None)) and not event.error_code:
                     self._unpinged.append(watch)
+                    # The call's deadline is near. After the usual gap, the answer to the ping might come too late.
                     if watch[0] < self._ping_at + PING_AHEAD_S:
                         self._ping_at = -math.inf
             elif type(event) is ngh2.PingAcknowledged:
@@ -362,6 +434,7 @@ class Channel:
                 take(requests)
 
     def _begin(self, number: int, fields: Fields) -> Call:
+        """Make the `Call` for a new stream. The call has ended already if its headers are refused, or if the endpoint is stopping."""
         path, timeout, metadata, size = self._read_headers(fields)
         if self._calls:
             self._multiplexed = True
@@ -373,7 +446,9 @@ class Channel:
         method = self._methods.get(path) or (self._methods.get(OTHER, _UNKNOWN) if path.startswith(OTHER) else _UNKNOWN)
         call = self._calls[number] = Call(self, number, method, metadata, CALL_BYTES + size)
         self._call_bytes += call.size
-        if self._refuses_calls:  # the queued GOAWAY makes the client repeat this call, so a send would be stored twice
+        # The call came after the second GOAWAY was queued. That GOAWAY makes the client repeat the call, so a send that is served here
+        # would be stored twice.
+        if self._refuses_calls:
             call.end_for_stop()
         elif not method.bytes_max:  # `_UNKNOWN`, or the method under `OTHER`
             call.fail(GrpcStatus.UNIMPLEMENTED, f"there is no method {path[:200].decode('latin-1')}: use a client for RocketMQ 5")
@@ -385,6 +460,10 @@ class Channel:
         return call
 
     def _take_data(self, call: Call, data: bytes | bytearray, ends: bool) -> None:
+        """Cut the complete gRPC messages out of a call's data, for its method. An incomplete rest waits in `call.begun`.
+
+        `ends` says that the client sends no more on this stream.
+        """
         if call.begun is not None:
             self._call_bytes -= len(call.begun)
             call.begun += data
@@ -402,7 +481,8 @@ class Channel:
                 call.fail(GrpcStatus.RESOURCE_EXHAUSTED, f"the request has {size} bytes: send at most {method.bytes_max}")
             elif call.taken and not method.streams:
                 call.fail(GrpcStatus.UNIMPLEMENTED, "the call has a second request: send one for each call")
-            elif self.requests >= 2 * STREAMS_MAX:  # the work of a cancelled call goes on
+            elif self.requests >= 2 * STREAMS_MAX:
+                # The work of a cancelled call goes on. So the limit of streams alone does not bound the work of a client that cancels.
                 call.fail(GrpcStatus.RESOURCE_EXHAUSTED, f"{self.requests} requests of this connection are in work: try again later")
             elif end > length:
                 break
@@ -429,11 +509,12 @@ class Channel:
             self._call_bytes += len(call.begun)
 
     def keep_place(self) -> None:
-        """From now on, no new connection replaces this one."""
+        """Tell the budget that no new connection may replace this one at the limit of connections."""
         self.needs_user = False
         self._budget.spoke(self)
 
     def finished(self, size: int, count: int = 1) -> None:
+        """Record that the work on `count` requests, with `size` bytes in all, has ended. A reader that has paused for them may go on."""
         if self.request_bytes > WINDOW_BYTES:
             self._room.notify_all()
         self.requests -= count
@@ -442,6 +523,7 @@ class Channel:
             self._flush()
 
     def _drop(self, call: Call) -> None:
+        """Mark a call as ended, forget it, and call its `on_end`. Its requests still count until they are `finished`."""
         del self._calls[call.number]
         self._call_bytes -= call.size if call.begun is None else call.size + len(call.begun)
         call.open = False
@@ -452,8 +534,10 @@ class Channel:
     # --- writing
 
     def answer(self, call: Call, data: bytes, trailers: list[tuple[bytes, bytes]] | None) -> None:
+        """Queue framed responses for an open call. With `trailers`, the call ends."""
         h2 = self._h2
         try:
+            # A call that ends without any response gets headers and trailers in one frame: gRPC's "Trailers-Only".
             if not call.answered and not data and trailers:
                 h2.send_response(call.number, _HEAD + trailers, end_stream=True)
             else:
@@ -463,14 +547,15 @@ class Channel:
                 h2.send_data(call.number, data)
                 if trailers:
                     h2.send_trailers(call.number, trailers)
-        except ngh2.NGH2Error:  # a later frame of the same read has ended the stream or the connection
+        except ngh2.NGH2Error:
+            # A later frame of the same read has ended the stream or the connection. Any trailers make the code below drop the call.
             trailers = _FINE
         if trailers:
             self._drop(call)
         self._flush()
 
     def complete(self, calls: Requests, responses: Iterable[bytes]) -> None:
-        """End calls that have had no response yet, each with one that is `framed`. Their requests are `finished`."""
+        """End calls that have had no response yet, each with one `framed` response. This also calls `finished` for their requests."""
         size = 0
         for (call, request), response in zip(calls, responses, strict=True):
             size += len(request)
@@ -494,6 +579,7 @@ class Channel:
             self._ping()
 
     def _ping_when_due(self) -> None:
+        """Send a ping now if the gap since the last one has passed. Otherwise let a task send it at the end of the gap."""
         if trio.current_time() >= self._ping_at:
             self._ping()
         elif not self._pings_later:
@@ -515,10 +601,13 @@ class Channel:
         self._flush()
 
     def _flush(self) -> None:
-        """All that is queued in this round of the event loop leaves in one write."""
-        if self.closed or self._is_reading:  # after its end, the work of its calls goes on
+        """Wake the writing task if it has work. So all that is queued in this round of the event loop leaves in one write."""
+        # The work of calls goes on after the end of their connection, so this is also called on a closed channel.
+        if self.closed or self._is_reading:
             return
-        if not self._spoke:  # a stop may precede the peer's first bytes, which tell whether it speaks TLS; their read writes the GOAWAY
+        # A stop may come before the peer's first bytes. Those tell whether the peer speaks TLS, so nothing can be written yet. The GOAWAY
+        # is written after they are read.
+        if not self._spoke:
             return
         try:
             if self._blocked:
@@ -531,7 +620,10 @@ class Channel:
             pass
 
     def _hold_ping_ack(self, frame: bytes) -> None:
-        """Java and Go send a ping after each response, to measure the bandwidth. Its answer can share the next response's write."""
+        """Delay the answer to the peer's ping by up to `PING_GAP_S`, so that it can share the write of the next response.
+
+        The clients for Java and Go send a ping after each response, to measure the bandwidth.
+        """
         self._ping_ack_at = self.now + PING_GAP_S
         self._ping_ack = frame
         if not self._acks_later:
@@ -539,6 +631,7 @@ class Channel:
             self._nursery.start_soon(self._ack_later)
 
     async def _ack_later(self) -> None:
+        """Send each held answer to a ping when its time is over, unless a write has taken it along."""
         while self._ping_ack:
             due = self._ping_ack_at
             await trio.sleep_until(due)
@@ -547,6 +640,7 @@ class Channel:
         self._acks_later = False
 
     async def _write(self) -> None:
+        """The writing task: it writes what is queued, and waits for the transport after a blocked write. Never returns."""
         while True:
             await self._to_write.wait()
             if self._blocked:
@@ -563,7 +657,10 @@ class Channel:
                 self._write_now()
 
     def _write_now(self, *, peer_is_busy: bool = False) -> None:
-        """Write without waiting. The writing task goes on with what is left."""
+        """Write one chunk of the queued frames without waiting. The writing task goes on with what is left.
+
+        If the `peer_is_busy`, a further response is likely to come soon. Then an answer to a ping is held for it, and not written alone.
+        """
         if not self._blocked and (data := self._h2.data_to_send(CHUNK_BYTES)):
             if peer_is_busy and len(data) == PING_BYTES and data.startswith(PING_ACK_HEAD) and not self._ping_ack:
                 self._hold_ping_ack(data)
@@ -575,6 +672,7 @@ class Channel:
         self._account()
 
     def _send(self, data: bytes) -> None:
+        """Give the transport a held answer to a ping, and then `data`. The writing task sends what the transport does not take."""
         data = self._ping_ack + data
         self._ping_ack = b""
         sent = self._host.send_now(self._stream, data)
@@ -587,6 +685,10 @@ class Channel:
             self._to_write.set()
 
     def _account(self) -> None:
+        """Report this connection's memory to the server's budget, and close the connections that the budget names.
+
+        Up to `LARGE_FRAME_BYTES`, a connection's memory is not counted.
+        """
         held = self._call_bytes + self.request_bytes + self._h2.queued_body_size()
         if held > LARGE_FRAME_BYTES:
             self._counted = True

@@ -46,8 +46,8 @@ CONFIRM_RETRY_S = 120.0
 """A failed confirmation is retried until this long after its receive began. By then the long polling (at most 60 s) and the first
 invisible time (30 s) have ended, so there is no lease left to confirm."""
 WITHOUT_LEASES_S = 12.0
-"""The pause after a liveness report of an idle consumer for which no broker keeps a lease. It may get one through another endpoint at any
-time. The next report, and a retry, come within that lease's first invisible time."""
+"""The pause after a liveness report of an idle consumer for which no broker keeps a lease. The consumer may get a lease through another
+endpoint at any time. The next report, and a retry, come within that lease's first invisible time."""
 RECEIVES_PER_REQUEST = 64
 """Bounds the size of one confirmation, and so the broker's work for it."""
 
@@ -71,9 +71,12 @@ def _by_pop(leases: list[Lease]) -> list[Lent]:
 
 
 class Keeper:
+    """Sends the confirmations and the liveness reports of one session. `holder` is the client's number from `holder_of`."""
+
     def __init__(self, holder: int, topics: Topics, links: Links, leases: Leases) -> None:
         self.holder = holder
         self.group = ""
+        """The client's consumer group. Empty until a call has named one."""
         self.is_push_consumer: bool | None = None
         """None until a receive shows the kind of consumer. Once True, it stays True."""
         self._topics = topics
@@ -82,12 +85,12 @@ class Keeper:
         self._consumed: dict[str, None] = {}
         """The topics that the client reads, oldest first. Their brokers get the liveness reports."""
         self._denied: dict[str, None] = {}
-        """The topics that it may no longer read. The next liveness report names them, and the brokers release their messages."""
+        """The topics that the client may no longer read. The next liveness report names them, and the brokers release their messages."""
         self._unreported: dict[PushReceive, None] = {}
         """The receives whose confirmation, or its withdrawal, is still to be sent."""
         self._liveness_is_due = False
         self._pauses_until = 0.0
-        """In Trio's time; see `WITHOUT_LEASES_S`."""
+        """Until this time of Trio, an idle consumer needs no liveness report. See `WITHOUT_LEASES_S`."""
         self._has_work = Signal()
 
     @property
@@ -96,10 +99,10 @@ class Keeper:
         # heartbeats. Without reports its leases would end, and other consumers would repeat its running jobs.
         return bool(self.group) and self.is_push_consumer is not False
 
-    # --- what the calls show
+    # --- input from the session and its calls
 
     def note_subscription(self, group: str, topic: str | None = None) -> None:
-        """A call has named the client's group, and perhaps a topic that it may read.
+        """Record the consumer group that a call has named, and perhaps a topic that the client may read.
 
         The topic may not exist: the name comes from the client, so its length and the number of names are bounded here.
         """
@@ -116,7 +119,7 @@ class Keeper:
             self._denied.pop(topic, None)
 
     def note_denied(self, topic: str) -> None:
-        """The client has lost its right to read this topic. It stays alive but cannot acknowledge, so its leases there must end."""
+        """Record that the client has lost its right to read this topic. It stays alive but cannot ack, so its leases there must end."""
         self._consumed.pop(topic, None)
         if len(self._denied) < ITEMS_MAX and len(topic) <= RETRY_TOPIC_BYTES_MAX:
             self._denied[topic] = None
@@ -137,7 +140,8 @@ class Keeper:
         if not is_idle or self._denied:
             self._liveness_is_due = True
             self._has_work.set()
-        elif trio.current_time() >= self._pauses_until:  # there is no confirmation to wait for
+        elif trio.current_time() >= self._pauses_until:
+            # An idle consumer has no confirmation to wait for, so the report leaves at once, without waking the task.
             run(ignoring_errors(self._report_liveness(leaves=False)))
 
     def end_held_pops(self) -> None:
@@ -149,10 +153,13 @@ class Keeper:
         for conn in self._links.connections():
             conn.request_then(RequestCode.TRMQ_KEEP_LEASES, fields, b"", lambda answer: None)
 
-    # --- its task
+    # --- the keeper's task
 
     async def run(self) -> None:
-        """Never returns. It waits for no answer: a silent broker must not delay the reports to the others."""
+        """Send the queued confirmations and the due liveness report, `CONFIRM_DELAY_S` after the first of them was asked for.
+
+        Never returns. It waits for no answer: a silent broker must not delay the reports to the others.
+        """
         while True:
             await self._has_work.wait()
             await trio.sleep(CONFIRM_DELAY_S)

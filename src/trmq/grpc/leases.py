@@ -82,11 +82,12 @@ class PushReceive(msgspec.Struct, eq=False):
     began: float
     """When the receive began, in Trio's time."""
     retry_policy: Mapping[str, Any]
-    """Of its group, at that time."""
+    """The consumer group's retry policy when the receive began."""
     repeated: bool = False
     """The client has asked with this attempt id again, so it did not get the messages. This overrides `arrived`."""
     arrived: bool = False
-    """The client has read the response before its deadline: it has answered a ping behind it, or has used one of its receipts."""
+    """The client has read the response before its deadline: it has answered a ping that followed the response, or has used one of the
+    receipts."""
     keys: list[tuple[str, str, str]] = []
     """The keys of its messages in `Leases.tracked`. A key stays here when its lease is removed there."""
     confirmed: list[Lent] = []
@@ -114,12 +115,13 @@ class Lease(msgspec.Struct, eq=False):
     until: float = 0.0
     """When its invisible time ends, in Trio's time."""
     retries: int = 0
+    """How often the message was retried before this delivery."""
     waiters: list[Resume] | None = None
     """A lock. None if it is free. While a request about this lease is in flight: the flows that wait to send theirs."""
 
     @property
     def receipt(self) -> Receipt:
-        """After a renewal it differs from the one that the client has."""
+        """The newest receipt, parsed. After a renewal it differs from the one that the client has."""
         if isinstance(self.newest, str):
             self.newest = Receipt.parse(self.newest)
         return self.newest
@@ -132,6 +134,12 @@ class Lease(msgspec.Struct, eq=False):
 
 
 class Leases:
+    """Sends the requests about one client's leases, and tracks a push consumer's leases until a broker keeps them.
+
+    At most one request about a tracked lease is in flight (`Lease.waiters`), because a change invalidates the receipt that a second request
+    would carry.
+    """
+
     def __init__(self, links: Links) -> None:
         self._links = links
         self.tracked: dict[tuple[str, str, str], Lease] = {}
@@ -143,9 +151,10 @@ class Leases:
         self._last_receives: dict[tuple[str, str, int], PushReceive] = {}
         """The latest receive of each queue, by topic, broker group and queue id. The oldest entry is first."""
         self._forwarded: dict[tuple[str, str], None] = {}
-        """The group and the client's receipt of its latest dead letters, oldest first."""
+        """The latest dead letters that the client has asked for, each as its group and the client's receipt. The oldest is first."""
 
     def alive_ms(self) -> int:
+        """For how much longer the client counts as alive. 0 if that time is over."""
         return max(0, int((self.alive_until - trio.current_time()) * 1000))
 
     def begin(self, receive: PushReceive, queue_id: int) -> PushReceive | None:
@@ -224,7 +233,10 @@ class Leases:
             raise
 
     def ack(self, caller: Caller, lease: Lease, *, strict: bool = False) -> Flow[Command]:
-        """With `strict`, the broker refuses a simple consumer's ack after the invisible time, as Apache's proxy does."""
+        """Acknowledge the message at its broker.
+
+        With `strict`, the broker refuses a simple consumer's ack after the invisible time, as Apache's proxy does.
+        """
         group = lease.group
         handle, _, lite_topic = lease.receipt
         fields = AckMessage(
@@ -289,7 +301,8 @@ class Leases:
             unit_mode=False,
             max_reconsume_times=0,
         )
-        # A client repeats a slow call, and Apache's broker accepts a receipt that was used already.
+        # A client repeats a slow call, and Apache's broker accepts a receipt that was used already. A second copy would be a duplicate
+        # dead letter.
         if (lease.group, asked_with) not in self._forwarded:
             yield from self._request(caller, lease, RequestCode.CONSUMER_SEND_MSG_BACK, fields)
         if asked_with:
@@ -316,7 +329,9 @@ class Leases:
                     units = fastjson.loads(body or b"{}").get("queueData") or ()
                     return any(unit.get("physicOffset") == phy_offset for unit in units)
         except RemoteRefused as error:
-            if lacks_right(error):  # for a Normal user, the broker itself copies only a real record of a topic that it may read
+            # The endpoint has a Normal user that may not send these requests. The check is not needed then: for such a user, the broker
+            # itself copies only a real record of a topic that the user may read.
+            if lacks_right(error):
                 return True
             # A broker answers SYSTEM_ERROR if no record begins at the offset.
             if error.code != ResponseCode.SYSTEM_ERROR:

@@ -66,7 +66,8 @@ class LinkState:
     broker: str = ""
     """The name of the broker group."""
     origins: tuple[str, ...] = ()
-    """For the mark of a repeat, if there were earlier connections to this broker. It may still handle the first try on one of them."""
+    """What the mark of a repeat says about this session's connections to the broker (see `wire.repeat`). Empty for the first connection.
+    The broker may still be handling the first try on an earlier one."""
     heard_at_probe: int | None = None
     """`Connection.heard` when the last probe was sent, until `drop_silent` has checked that it has grown."""
     knows_lite_topics: bool = False
@@ -97,12 +98,18 @@ def is_transient(error: TrmqError) -> bool:
 
 
 def is_transient_or_busy(error: TrmqError) -> bool:
-    """A master that has just been elected is busy for acks until its first commit, which takes milliseconds."""
+    """As `is_transient`, but also true for SYSTEM_BUSY.
+
+    A master that has just been elected is busy for acks until its first commit, which takes milliseconds.
+    """
     return is_transient(error) or (isinstance(error, RemoteRefused) and error.code == ResponseCode.SYSTEM_BUSY)
 
 
 class Links:
-    """`changed` is called for a new connection, and for a new route. The session then calls `drop_replaced`, and sends a heartbeat."""
+    """One session's connections to the brokers, one for each address. They are opened when a request needs them.
+
+    `changed` is called for a new connection, and for a new route. The session then calls `drop_replaced`, and sends a heartbeat.
+    """
 
     def __init__(self, instance: Instance, tasks: Tasks, remoting: RemotingClient, changed: Callable[[], None]) -> None:
         self._instance = instance
@@ -115,7 +122,8 @@ class Links:
         """By address: the latest connections as `wire.repeat` names them, the newest first."""
         self._stand_ins = instance.feature(StandIns)
         self.group = TOOLS_GROUP
-        """For the search of a slave that stands in. A Normal user may name only its own consumer group."""
+        """The consumer group that the search for a stand-in slave names. `Keeper` sets the client's group here, because a Normal user may
+        name only its own."""
         self._topics: dict[str, str] = {}
         """For each broker group that was ever connected, one topic whose route is watched to learn of a new master."""
 
@@ -152,7 +160,10 @@ class Links:
     def request(
         self, topic: str, broker: str, code: int, fields: Header | None, body: bytes = b"", mark: str | None = None
     ) -> Flow[Command]:
-        """Send a request once, connecting first if needed. An answer other than SUCCESS is raised as `RemoteRefused`."""
+        """Send a request once, connecting first if needed. An answer other than SUCCESS is raised as `RemoteRefused`.
+
+        `mark` marks a send as a repeat. The connection's `LinkState.origins` are added to it.
+        """
         address = self.consumer_address(topic, broker) if code in CONSUMER_REQUESTS else self._instance.master(topic, broker)
         conn = self.open_to(address) or (yield from self.connect_to(address, topic, broker))
         if mark is not None:
@@ -167,7 +178,10 @@ class Links:
         return self._stand_ins.find(topic, broker, self.group)
 
     def consumer_address(self, topic: str, broker: str) -> str | None:
-        """The address for a consumer's requests."""
+        """The address for a consumer's requests: the master's if it is up, else that of a slave that stands in.
+
+        Without such a slave it is the address of the lost master, or None if the route names no master.
+        """
         master = self._instance.master(topic, broker)
         is_up = master is not None and not self._instance.health.is_lost(master)
         return master if is_up else self.stand_in(topic, broker) or master
@@ -185,6 +199,7 @@ class Links:
         return None if conn is None or conn.reason else conn
 
     def connect_to(self, address: str | None, topic: str, broker: str) -> Flow[Connection]:
+        """Connect to a broker of the group `broker`. Raises a definite `ConnectionLost` if `address` is None or does not answer."""
         if address is None:
             # The master has died, and no successor has registered yet. Nothing was sent, so a send may go to another group.
             raise ConnectionLost(f"broker {broker[:255]} has no master for topic {topic} now: try again later", definite=True)
@@ -192,6 +207,7 @@ class Links:
         return (yield from self._tasks.wait(partial(self._dial, topic, broker, address), (self, address)))
 
     async def _dial(self, topic: str, broker: str, address: str) -> Connection:
+        """Open and register a connection, and begin to watch a route that names the master of its broker group."""
         try:
             conn = await self._remoting.connection(address, timeout=SOON)
             # The route may be stale, and a broker of another group may have this address now.

@@ -1,4 +1,11 @@
-"""`Service`: the table of calls, and what each call passes before its handler: its user, its session, its topic and its group."""
+"""`Service`: passes each gRPC request from its connection (`http2`) to its handler (`handlers`). `TABLE` lists the methods.
+
+Before a handler runs, the service authenticates the user, finds or creates the client's session, checks the rights for the topic and the
+consumer group, and gets the topic's route. Afterwards it sends the response, or turns the handler's error into a refusal. With the kernel,
+sends, receives and acks try a fast path first.
+
+A `Flow` is a generator that waits without a task: read `yield from` as `await`, and `run` as starting a task (see `flow`).
+"""
 
 from __future__ import annotations
 
@@ -46,18 +53,23 @@ def _topic_of_send(request: pb.SendMessageRequest) -> str:
 
 
 class Rpc(NamedTuple):
-    """A user needs one of the `actions` on the topic. With `SUB` the request names a group, which needs it too."""
+    """One method of the gRPC service: its request type, its handler and the rights that it needs.
+
+    A user needs one of the `actions` on the topic. With `SUB` the request names a consumer group, and the user needs that action on the
+    group too. `topic` and `group` get those names from a request.
+    """
 
     name: str
     request: type[Proto]
     handler: Callable[[ClientSession, Call, Topic, Any], Flow[Proto | None]] | None = None
-    """It returns the last response, unless it has ended the call itself. None for a call about the session itself."""
+    """The handler returns the last response, or None if it has ended the call itself. A method about the session itself has no handler
+    here: `Service._serve` has its code."""
     actions: tuple[str, ...] = SUB
     topic: Callable[[Any], str] = attrgetter("topic.name")
     fast_path: Callable[[Run], None] | None = None
     group: Callable[[Any], str] = attrgetter("group.name")
     read: Callable[[bytes], Any] | None = None
-    """For a handler that takes the request in another form. Raises `DecodeError`."""
+    """Decodes the request, for a handler that takes it in another form than `request`. Raises `DecodeError`."""
 
 
 SEND = Rpc("SendMessage", pb.SendMessageRequest, produce.send_message, PUB, _topic_of_send, fast_paths.take_sends)
@@ -96,11 +108,13 @@ def _path(rpc: Rpc) -> bytes:
 
 @lru_cache(maxsize=1024)
 def _check_group(group: str) -> None:
+    """Raise `Refused` unless a client may use this name for its consumer group."""
     if (complaint := check_group(group)) or is_system_group(group):
         raise Refused(Code.ILLEGAL_CONSUMER_GROUP, complaint or f"{group} is a system group: choose another name")
 
 
 def _with_equal_metadata(requests: Requests) -> list[Requests]:
+    """Split requests into consecutive runs with equal metadata. The calls of one run have the same client id and signature."""
     runs: list[Requests] = []
     metadata = None
     for request in requests:
@@ -112,6 +126,8 @@ def _with_equal_metadata(requests: Requests) -> list[Requests]:
 
 
 class Service:
+    """Serves the calls of all connections of a proxy, and owns the sessions. `methods` is the table that each `Channel` gets."""
+
     def __init__(self, shared: Shared, sessions_max: int) -> None:
         self._shared = shared
         self._sessions_max = sessions_max
@@ -127,18 +143,26 @@ class Service:
             self.methods[_path(rpc)] = Method(take, size, rpc is TELEMETRY, partial(shared.meter.failed, rpc.name))
 
     def end_if_held(self, call: Call) -> None:
-        """For a stop: end a call that only waits. Messages that a broker still lends to such a receive are given back."""
+        """At a stop of the endpoint, end the call if it only waits: a Telemetry stream, or a receive without a response so far.
+
+        If a broker still lends messages to such a receive, its handler gives them back.
+        """
         if call.method is self.methods[_path(TELEMETRY)]:
             call.end_for_stop()
         elif call.method is self.methods[_path(RECEIVE)] and call.taken and not call.answered:
             call.put(receive.NOTHING, last=True)
 
     def _take(self, rpc: Rpc, serve: Serve, go_on: GoOn, requests: Requests) -> None:
+        """Serve the requests of one read for one method: on its fast path if possible, or else each in a flow.
+
+        A fast path cannot wait or refuse. So it needs a user whose signature is cached, and a session that exists.
+        """
         self._shared.meter.requests[rpc.name] += len(requests)
         for some in (requests,) if len(requests) == 1 else _with_equal_metadata(requests):
             call = some[0][0]
             user = self._shared.access.known_user(call) if rpc.fast_path and kernel.compiled else None
-            needs_name = rpc is SEND and user is not None and user.has_send_rate  # the kernel's sends name no user
+            # This user's sends have a rate limit, so each must name the user to the broker. The kernel's sends name no user.
+            needs_name = rpc is SEND and user is not None and user.has_send_rate
             if rpc.fast_path and user is not None and not needs_name and (user.name, call.metadata[0]) in self.sessions:
                 session = self._session(call, user)
                 rpc.fast_path(Run(session, some, partial(self._permit, rpc, session, call, user), serve, go_on))
@@ -150,6 +174,8 @@ class Service:
         run(self._serve(rpc, call, data))
 
     def _go_on(self, rpc: Rpc, call: Call, request: object, size: int, rest: Flow[Proto | None]) -> None:
+        """Finish a call that a fast path has begun: run the flow `rest`, and send its response or its error as `_serve` does."""
+
         def serve() -> Flow[None]:
             try:
                 self._respond(rpc, call, (yield from rest))
@@ -160,6 +186,7 @@ class Service:
         run(serve())
 
     def _permit(self, rpc: Rpc, session: ClientSession, call: Call, user: User, topic: str, group: str) -> None:
+        """Raise `Refused` unless the user may call this method on the topic and the group. For `SUB`, the session records the result."""
         if rpc.actions is SUB:
             _check_group(group)
             session.require_sub(call, user, topic, group)
@@ -167,11 +194,13 @@ class Service:
             self._shared.access.require(call, user, on_topic(rpc.actions, topic))
 
     def _serve(self, rpc: Rpc, call: Call, data: bytes) -> Flow[None]:
+        """The ordinary path of one request: authenticate it, decode it, check the rights, run its handler, and respond."""
         shared = self._shared
         size = len(data)
         request: Any = None
         try:
-            if rpc is CHANGE:  # its refusal repeats the receipt
+            # Each refusal of this method must repeat the request's receipt (see `_refuse`). So it is decoded before the user is checked.
+            if rpc is CHANGE:
                 request = rpc.request.FromString(data)
             user = yield from shared.access.user_of(call)
             request = request or (rpc.read or rpc.request.FromString)(data)
@@ -184,7 +213,8 @@ class Service:
             elif rpc is TELEMETRY:
                 yield from telemetry.take_command(session, call, user, request)
             else:
-                if check_group(request.group.name) is None:  # a producer names none
+                # A Heartbeat or a NotifyClientTermination. That of a producer names no group.
+                if check_group(request.group.name) is None:
                     session.keeper.note_subscription(request.group.name)
                 if rpc is TERMINATION:
                     session.leave()
@@ -201,22 +231,28 @@ class Service:
             call.put(response, last=True)
 
     def _fail(self, rpc: Rpc, call: Call, request: Any, error: Exception) -> Flow[None]:
+        """Count and log a handler's error, and refuse the call. `request` is None if it was not decoded."""
         if not isinstance(error, TrmqError):
             log.error("%s failed", rpc.name, exc_info=error)
         self._shared.meter.answered(rpc.name, code_of(error), cause_of(error), call)
         if rpc.handler is not None and rpc.actions is SUB and request is not None and lacks_right(error):
             self._note_denied(call, rpc.topic(request))
-        if rpc is RECEIVE and (request is None or request.auto_renew):  # Rust's push consumer asks again at once
+        # Rust's push consumer repeats a refused receive at once. Without a pause, that would be a busy loop.
+        if rpc is RECEIVE and (request is None or request.auto_renew):
             yield from self._shared.tasks.wait(partial(trio.sleep, RETRY_PAUSE_S), "pause")
         _refuse(rpc, call, request, error)
 
     def _note_denied(self, call: Call, topic: str) -> None:
-        """Beside an application, only the brokers know its user's rights."""
+        """Tell the client's session that a broker has denied its user the right to read the topic.
+
+        This applies only beside an application, where the brokers check the user's rights and the proxy does not know them.
+        """
         user = self._shared.access.application
         if user is not None and (session := self.sessions.get((user.access_key, call.metadata[0]))) is not None:
             session.note_denied(topic)
 
     def _count(self, rpc: Rpc, call: Call, response: Any) -> None:
+        """Give the status of a response to the meter. If its entries have different results, each code of a failure is logged once."""
         meter = self._shared.meter
         status = response.status
         if status.code != Code.MULTIPLE_RESULTS:
@@ -228,6 +264,10 @@ class Service:
                 meter.log(rpc.name, Code(code), cause, call)
 
     def _session(self, call: Call, user: User) -> ClientSession:
+        """Return the session of the call's client, and record that the client is alive. A new session gets a task.
+
+        Raises `Refused` for a missing or too long client id, and at the limit of sessions.
+        """
         key = user.name, call.metadata[0]
         if (session := self.sessions.get(key)) is None:
             if not 0 < len(key[1]) <= CLIENT_ID_BYTES_MAX:
@@ -242,16 +282,19 @@ class Service:
         return session
 
     async def _keep(self, key: tuple[str, bytes]) -> None:
+        """The task of one session: run it until its client has gone, then remove and close it."""
         await self.sessions[key].run()
         await self.sessions.pop(key).aclose()
 
 
 def _refuse(rpc: Rpc, call: Call, request: object, error: Exception) -> None:
+    """End a call with an error, in the form that clients expect for this method."""
     if rpc is TELEMETRY:
         code = code_of(error)
         status = GrpcStatus.INVALID_ARGUMENT if code < Code.TOO_MANY_REQUESTS else GrpcStatus.UNAVAILABLE
         call.end(GrpcStatus.UNAUTHENTICATED if code is Code.UNAUTHORIZED else status, cause_of(error))
-    elif isinstance(request, pb.ChangeInvisibleDurationRequest):  # clients keep the receipt of any response
+    elif isinstance(request, pb.ChangeInvisibleDurationRequest):
+        # Clients keep the receipt of any response, also of a refusal. An empty one would replace their valid receipt.
         call.put(pb.ChangeInvisibleDurationResponse(status=status_of(error), receipt_handle=request.receipt_handle), last=True)
     else:
         call.put(pb.Response(status=status_of(error)), last=True)

@@ -1,7 +1,12 @@
-"""`ClientSession`: one gRPC client, as the brokers see it. It sends the client's heartbeats, and passes the brokers' requests on.
+"""`ClientSession`: the endpoint's state for one gRPC client. Towards the brokers it acts as a remoting client.
 
-A lost connection does not end a session: the client is usually back within a second, and nginx uses a new connection for each call.
-Behind a balancer, a client has a session at each endpoint, and each sees only some of its calls.
+The session owns the client's connections to the brokers (`links`) and its leases (`leases`, `keeper`). It sends the client's heartbeats,
+and passes the brokers' requests on to the client (`broker_requests`). `Service` creates it at the client's first call.
+
+A lost connection does not end a session: the client is usually back within a second, and nginx uses a new connection for each call. Behind
+a balancer, a client has a session at each endpoint, and each sees only some of its calls.
+
+A `Flow` is a generator that waits without a task: read `yield from` as `await`, and `run` as starting a task (see `flow`).
 
 Source: ref:grpc#3.
 """
@@ -60,17 +65,21 @@ GROUP_FRESH_S = 5.0
 IDLE_AFTER_S = 60.0
 """A push consumer is idle when it has got no message for this long."""
 IDLE_PROBE_S = 30.0
-"""An idle one probes only at this interval. It has a receive open at each broker group, so a silent group delays no other."""
+"""The session of an idle consumer probes its brokers only at this interval. The consumer has a receive open at each broker group, so a
+silent group delays no other."""
 LINK_TIMEOUT_S = 600.0
-"""For an idle connection to a broker, and for an incomplete answer. The probes find a silent broker much sooner, and shorter timeouts would
-only make each session check them more often."""
+"""The timeout of an idle connection to a broker, and of an incomplete answer. The probes find a silent broker much sooner, and shorter
+timeouts would only make each session check them more often."""
 FILTER_CHARS_MAX = 16 << 10
 _LANGUAGES = {"GOLANG": "GO", "DOT_NET": "DOTNET", "HTTP": "NODE_JS"} | {
     same: same for same in ("GO", "JAVA", "CPP", "PYTHON", "RUST", "PHP", "DOTNET")
 }
+"""Maps the header `x-mq-language` to the remoting protocol's name of the language."""
 
 
 class KnownGroup(NamedTuple):
+    """A broker's cached answer about a consumer group. With `limits_attempts`, that broker makes the dead letters itself."""
+
     config: SubscriptionGroupConfig
     limits_attempts: bool
     fresh_until: float
@@ -78,7 +87,7 @@ class KnownGroup(NamedTuple):
 
 @attrs.define(eq=False)
 class Shared:
-    """What all sessions of a proxy use. `host_for` gives the host that dials for the client at an address."""
+    """What all sessions of a proxy use. `host_for` gives the `Host` that connects to the brokers for the client at an address."""
 
     config: BrokerConfig
     instance: Instance
@@ -89,7 +98,7 @@ class Shared:
     meter: Meter = attrs.Factory(Meter)
     ticker: Ticker = attrs.Factory(Ticker)
     groups: dict[tuple[str, str], KnownGroup] = attrs.Factory(dict)
-    """By broker group and name."""
+    """By broker group and consumer group."""
 
     def forget_old_groups(self) -> None:
         now = trio.current_time()
@@ -98,12 +107,16 @@ class Shared:
 
 @attrs.define(eq=False)
 class Chores:
-    """What a session's task is woken for. Its parts refer to this and not to the session, which would be a reference cycle."""
+    """The pending work of a session's task, and the signal that wakes the task.
+
+    The session's `Links` refers to this object and not to the session, which would be a reference cycle.
+    """
 
     due: Signal = attrs.Factory(Signal)
     has_news: bool = False
     """The brokers must hear of a change, or there is a new connection or route."""
     must_probe: bool = False
+    """A heartbeat is due that also tests whether the brokers still answer (`Links.drop_silent`)."""
 
     def note_change(self) -> None:
         self.has_news = True
@@ -111,37 +124,46 @@ class Chores:
 
 
 class ClientSession:
-    """`call` is its first. A client has one group at most."""
+    """One client at one endpoint. `call` is the client's first call. A client has at most one consumer group."""
 
     def __init__(self, shared: Shared, call: Call, user: str) -> None:
         self.shared = shared
         self.client_id = call.text(b"x-mq-client-id")
         self.heard = call.channel.now
+        """When the client's last request arrived, in Trio's time."""
         self.channel = call.channel
+        """The connection of that request."""
         self.telemetry: Call | None = None
+        """The Telemetry stream on which the client last sent its settings. It may have ended."""
         self.group = ""
         self.request_timeout_s = API_TIMEOUT
+        """The client's timeout for a request, from its settings."""
         self.subscriptions: dict[str, SubscriptionData] = {}
         self.plans: dict[tuple[str, str, int], ReceivePlan] = {}
-        """Of the receives since the last tick, by topic, broker group and queue id."""
+        """The fast path's plans for the receives since the last tick, by topic, broker group and queue id."""
         self.transactional: dict[str, None] = {}
         """The topics whose open transactions the client may be asked about."""
-        self.lite_topics: dict[str, int] | None = None  # with the times of `LiteSubscription.trmq_since_ms`
-        """None until the client has named them."""
+        self.lite_topics: dict[str, int] | None = None
+        """The client's lite topics, with the times of `LiteSubscription.trmq_since_ms`. None until the client has named them."""
         self.limits_attempts: dict[str, bool] = {}
         """For each broker group: whether it makes the dead letters itself."""
         self.limited_sender = ""
         """The client's user, if its sends have a rate limit. The brokers count them, so the endpoint names that user."""
         self.leaving = self._is_asked = False
+        """`leaving`: the client has said that it shuts down. `_is_asked`: the last heartbeat named the client as a producer, so the brokers
+        may send it transaction checks."""
         self.language = _LANGUAGES.get(call.text(b"x-mq-language"), "OTHER")
         self._alive_s = ALIVE_S_OF.get(self.language, ALIVE_S)
         self._at_work = 0
+        """How many pieces of work have begun and not ended. See `work`."""
         self._work_ended = Broadcast()
         self.receiving: set[Call] = set()
         """The receives that may have a pop at a broker."""
         self._receives_peak = self._receives_peak_before = 0
-        """The most that were open at once since the last tick, and in the interval before. A tick may fall between two receives."""
+        """The most receives that were open at once since the last tick, and in the interval before. Two intervals count, because a tick may
+        fall between two receives."""
         self._resting: Channel | None = None
+        """The connection that `begin_receive` has told to rest."""
         self.got_message_at = self._probed_at = self._routes_asked_at = self.heard
         self._chores = Chores()
         config = shared.config
@@ -158,9 +180,14 @@ class ClientSession:
         self.leases.alive_until = self.heard + self._alive_s
         self.keeper = Keeper(holder_of(user, self.client_id), shared.topics, self.links, self.leases)
 
-    # --- what the calls show
+    # --- input from the client's calls
 
     def subscribe(self, group: str, topic: str, filter_type: int, expression: str) -> SubscriptionData:
+        """Record the client's filter for a topic, and return the subscription. A change causes a heartbeat to the brokers.
+
+        An unchanged filter returns the same object. Another `group` drops all earlier subscriptions. Raises `Refused` if the filter is too
+        long, or if the client has too many subscriptions.
+        """
         kind = SQL92 if filter_type == pb.FilterType.SQL else TAG
         text = expression or ALL_TAGS
         if group != self.group:
@@ -182,6 +209,7 @@ class ClientSession:
         return known
 
     def require_sub(self, call: Call, user: User, topic: str, group: str) -> None:
+        """Raise `Refused` unless the user may read the topic in this consumer group. `leases` and `keeper` learn the result."""
         if user.policy is not None:
             try:
                 self.shared.access.require(call, user, on_topic(("Sub",), topic))
@@ -193,18 +221,20 @@ class ClientSession:
         self.keeper.note_subscription(group, topic)
 
     def note_denied(self, topic: str) -> None:
+        """Record that the client may not read this topic, so that its leases there are no longer kept or renewed."""
         self.keeper.note_denied(topic)
         if topic in self.subscriptions:
             self.leases.denied.add(topic)
 
     def answers_checks(self, topic: str) -> None:
+        """Register the client for the transaction checks of this topic. Raises `Refused` if it has too many topics."""
         if topic not in self.transactional:
             check_count(len(self.transactional) + 1, "topics, with the client's earlier ones")
             self.transactional[topic] = None
             self._chores.note_change()
 
     def work(self, flow: Flow[T]) -> Flow[T]:
-        """For a flow that has messages in its hands, or may get some. The session and a stop of the endpoint wait for its end."""
+        """Run a flow that has popped messages, or may get some. The session and a stop of the endpoint wait for its end."""
         self.begin_work()
         try:
             return (yield from flow)
@@ -220,31 +250,38 @@ class ClientSession:
             self._work_ended.notify_all()
 
     def begin_receive(self, call: Call) -> None:
-        """An idle consumer asks for its routes and queues, and sends heartbeats. While all its receives are open, no message waits for
-        these calls, and its connection rests."""
+        """Record an open receive. If all receives of an idle consumer are open now, let its connection rest (`Channel.rest`).
+
+        Such a consumer only asks for its routes and queues, and sends heartbeats. No message waits for these calls, so they may be read
+        late.
+        """
         self.receiving.add(call)
         if (count := len(self.receiving)) > self._receives_peak:
             self._receives_peak = count
+        # The client does not say how many receives it keeps open. The recent peak stands for that number.
         are_all_open = count >= self._receives_peak and count >= self._receives_peak_before
         if are_all_open and self._resting is None and self.is_idle_at(call.channel.now):
             self._resting = call.channel
             call.channel.rest(True)
 
     def end_receive(self, call: Call) -> None:
-        """The client's next call may be an ack, or its next receive."""
+        """Record the end of a receive, and end the connection's rest: the client's next call may be an ack, or its next receive."""
         self.receiving.remove(call)
         if self._resting is not None:
             self._resting.rest(False)
             self._resting = None
 
     def is_idle_at(self, now: float) -> bool:
+        """Whether the client is a push consumer that has got no message for `IDLE_AFTER_S`, and that answers no transaction checks."""
         return now >= self.got_message_at + IDLE_AFTER_S and bool(self.keeper.is_push_consumer) and not self.transactional
 
     def leave(self) -> None:
+        """Record that the client shuts down. The session's task then ends the session."""
         self.leaving = True
         self._chores.note_change()
 
     def group_config(self, caller: Caller, topic: str, broker: str, group: str, *, fresh: bool = False) -> Flow[SubscriptionGroupConfig]:
+        """Return a consumer group's configuration at a broker group, and update `limits_attempts`. `fresh` bypasses the shared cache."""
         if (known := self.shared.groups.get((broker, group))) is None or fresh or trio.current_time() >= known.fresh_until:
             fields = GetSubscriptionGroupConfig(group)
             answer = yield from self.links.request_with_retry(caller, topic, broker, RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, fields)
@@ -254,10 +291,13 @@ class ClientSession:
         self.limits_attempts[broker] = known.limits_attempts
         return known.config
 
-    # --- its task
+    # --- the session's task
 
     async def run(self) -> None:
-        """Returns when the client has gone. Then call `aclose`."""
+        """Do the session's regular work: heartbeats, renewals and the keeper's reports. Returns when the client has gone.
+
+        Then call `aclose`.
+        """
         self.shared.ticker.call_at(trio.current_time() + TICK_S, self._tick)
         try:
             async with trio.open_nursery() as nursery:
@@ -269,18 +309,25 @@ class ClientSession:
 
     @property
     def _listens(self) -> bool:
+        """Whether the client has a Telemetry stream open at this endpoint, so that it can get the brokers' requests."""
         return self.telemetry is not None and self.telemetry.open
 
     def _is_gone(self, now: float) -> bool:
-        """An open Telemetry stream is enough to stay: a balancer may give all other calls of the client to other endpoints."""
+        """Whether the session should end: the client has shut down, or has been silent for too long with no `work` running.
+
+        An open Telemetry stream is enough to stay: a balancer may give all other calls of the client to other endpoints.
+        """
         silence_max = self._alive_s if self.channel.closed else self.shared.config.server_channel_max_idle_time_seconds
         return self.leaving or (not self._listens and not self._at_work and now > self.heard + silence_max)
 
     async def _follow_client(self) -> None:
+        """Send a heartbeat if one is due, and renew leases, each time that `Chores` wakes the task. Returns when the client has gone."""
         while True:
             await self._chores.due.wait()
             if self._chores.has_news:
-                await trio.sleep(LAST_ANSWERS_S)  # this also joins changes
+                # The news may be a new master. The old one gets this time for its last answers, before its connection is reset. Changes
+                # during the pause also share one heartbeat.
+                await trio.sleep(LAST_ANSWERS_S)
             now = trio.current_time()
             if not self._follows_on(now):
                 return
@@ -293,7 +340,7 @@ class ClientSession:
                 self.leases.renew(key, now)
 
     def _follows_on(self, now: float) -> bool:
-        """Take note of the client's last call and of new masters. False if the client has gone."""
+        """Extend the client's liveness from its last call, and reset the connections to former masters. False if the client has gone."""
         self.leases.alive_until = self.heard + self._alive_s
         if self._is_gone(now):
             return False
@@ -301,7 +348,10 @@ class ClientSession:
         return True
 
     def _tick(self, due: float) -> None:
-        """The ticker calls this. It wakes the session's task only if that has work, which is rare for an idle consumer."""
+        """Do the regular work that needs no waiting. The ticker calls this every `TICK_S`, with the time for which the tick was `due`.
+
+        It wakes the session's task only if that has work, which is rare for an idle consumer.
+        """
         now = trio.current_time()
         is_idle = self.is_idle_at(now)
         self.shared.ticker.call_at(now + TICK_S, self._tick)
@@ -314,8 +364,12 @@ class ClientSession:
         self.keeper.tick(is_idle=is_idle)
         self._receives_peak_before = self._receives_peak
         self._receives_peak = len(self.receiving)
-        if not all(call.open for call in self.receiving):  # its pop would pass messages that only the client's next filter accepts
+        # The client has cancelled a receive, but a broker still holds its pop. A pop skips the messages that its filter rejects. So the
+        # client would miss messages if it came back with a wider filter.
+        if not all(call.open for call in self.receiving):
             self.keeper.end_held_pops()
+        # A broker drops a client that sends no heartbeat for `channelExpiredTimeout` (ms). An idle session sends at least four in that
+        # time.
         interval_s = min(IDLE_PROBE_S, self.shared.config.channel_expired_timeout / 4000) if is_idle else 0
         if due >= self._probed_at + interval_s:
             self._probed_at = due
@@ -324,6 +378,11 @@ class ClientSession:
             self._chores.due.set()
 
     async def _heartbeat(self, *, is_probe: bool) -> None:
+        """Send the client's heartbeat on all connections, and begin to connect to the masters of its topics that have none.
+
+        A broker can send a transaction check only over an open connection. The heartbeat names each transactional topic as a producer
+        group, but only while the client can get the checks here.
+        """
         consumers = [ConsumerData(self.group, "CONSUME_POP", subscription_data_set=list(self.subscriptions.values()))] if self.group else []
         producers = [ProducerData(topic) for topic in self.transactional] if self._listens else []
         if self._is_asked and not producers:
@@ -340,14 +399,20 @@ class ClientSession:
                     run(ignoring_errors(self.links.connect(topic.name, broker)))
 
     async def _withdraw_producer(self) -> None:
-        """Its stream has ended, or has moved to another endpoint. A check that came here would count, and get no answer."""
+        """Unregister the client as a producer at the brokers, because its Telemetry stream has ended or moved to another endpoint.
+
+        A transaction check that came here would count as one of the transaction's checks, and get no answer.
+        """
         async for topic in paced(list(self.transactional)):
             for conn in self.links.connections():
                 conn.request_then(RequestCode.UNREGISTER_CLIENT, UnregisterClient(self.client_id, topic), b"", lambda answer: None)
 
     async def hand_over(self) -> None:
-        """For a stop of this endpoint: the brokers learn all that they need to keep the client's leases. They get back what they
-        have lent to receives that were cut short: else these messages would wait, and lose an attempt."""
+        """Prepare for a stop of this endpoint: tell the brokers all that they need to keep the client's leases.
+
+        This also ends the held pops, and waits until the messages of receives that were cut short are given back. Otherwise these messages
+        would stay invisible, and lose an attempt.
+        """
         self.leases.alive_until = self.heard + self._alive_s
         if self._at_work:
             self.keeper.end_held_pops()
@@ -356,7 +421,10 @@ class ClientSession:
             await self._work_ended.wait()
 
     async def aclose(self) -> None:
-        """A client that has vanished may still work on its messages, so only one that has left gives them back."""
+        """Close the connections to the brokers. If the client has said that it shuts down, give its messages back first.
+
+        A client that has only vanished may still work on its messages, so their leases are left to end by themselves.
+        """
         if self.leaving:
             with trio.move_on_after(API_TIMEOUT):
                 async for key in paced(list(self.leases.tracked)):
@@ -365,4 +433,5 @@ class ClientSession:
                     await trio.sleep(LAST_ANSWERS_S)
                 await self.keeper.finish(leaves=True)
         await self.links.aclose()
-        del self.requests  # it points back, and a server's collector does not free old cycles
+        # `requests` refers to this session, and a server's garbage collector does not free old reference cycles.
+        del self.requests

@@ -42,14 +42,18 @@ if TYPE_CHECKING:
     from trmq._kernel import GrpcSends, PopOfReceipt
 
 Serve = Callable[[Call, bytes], None]
+"""Starts the ordinary handler for a call and its encoded request."""
 GoOn = Callable[[Call, object, int, Flow[Proto | None]], None]
-"""Runs the rest of a handler, for a call with this request and its size."""
+"""Runs the rest of a handler, and answers the call. It gets the call, the decoded request, the request's size, and that rest as a flow."""
 RUN_MAX = 64
-"""Sends that the kernel looks at in one call."""
+"""The most sends that the kernel looks at in one call."""
 
 
 class Run(msgspec.Struct):
-    """Requests of one read that have the same session and user. `permit(topic, group)` raises `Refused`. `serve` begins the handler."""
+    """The input of a fast path: requests of one read that have the same method, session and user.
+
+    `permit(topic, group)` raises `Refused` if the user lacks the right, or if the group's name is illegal.
+    """
 
     session: ClientSession
     requests: Requests
@@ -58,7 +62,7 @@ class Run(msgspec.Struct):
     go_on: GoOn
 
     def topic(self, name: str, group: str = "") -> Topic | None:
-        """The topic, if the user may use it and its route is cached. Otherwise the ordinary handler must refuse, or wait."""
+        """Return the topic if the user may use it and its route is cached. With None, the ordinary handler must refuse, or wait."""
         try:
             self.permit(name, group)
         except TrmqError:
@@ -70,7 +74,7 @@ class Run(msgspec.Struct):
 
 
 Batches = dict[Connection, dict[int, MessageQueue]]
-"""For each broker: the numbers of its sends, in their order, each with its queue."""
+"""For each connection to a broker: the numbers of its sends, in their order, each with its queue."""
 
 
 def take_sends(run: Run) -> None:
@@ -78,6 +82,7 @@ def take_sends(run: Run) -> None:
     requests = run.requests
     at = 0
     while at < len(requests):
+        # The kernel takes requests as far as each has one valid message. None means that it cannot take the first one.
         if (sends := translator().sends(requests[at : at + RUN_MAX])) is None:
             run.serve(*requests[at])
             at += 1
@@ -88,6 +93,11 @@ def take_sends(run: Run) -> None:
 
 
 def _forward(run: Run, requests: Requests, sends: GrpcSends) -> None:
+    """Send the requests that the kernel has read into `sends` to their brokers, in their order.
+
+    A *part* is consecutive sends that agree on the topic, and on having a message group. Either a whole part joins the batches, or it goes
+    to the ordinary handler. The *number* of a send is its index in `requests`.
+    """
     size_max = run.session.shared.config.max_message_size
     tries = run.session.unanswered.tries
     batches: Batches = {}
@@ -95,7 +105,7 @@ def _forward(run: Run, requests: Requests, sends: GrpcSends) -> None:
     for topic, groups, body_size in sends.parts():
         first = end
         end = end + len(groups)
-        # Only the handler marks a send that the client tries again.
+        # The client retries a send that a broker may have stored. Only the ordinary handler adds the mark that prevents a duplicate.
         has_retry = bool(tries) and any(SendName(*sends.name(number)) in tries for number in range(first, end))
         if has_retry or body_size > size_max or not _add_part(run, batches, topic, groups, first):
             _post(run, requests, sends, batches)  # the handler's sends must not overtake the earlier ones
@@ -106,7 +116,10 @@ def _forward(run: Run, requests: Requests, sends: GrpcSends) -> None:
 
 
 def _add_part(run: Run, batches: Batches, name: str, groups: list[str | None], first: int) -> bool:
-    """Choose the queues for consecutive sends to one topic, from number `first` on. False if the ordinary handler must take them all."""
+    """Choose the queues for consecutive sends to one topic, from number `first` on, and add the sends to `batches`.
+
+    `groups` has the message group (sharding key) of each send. Returns False if the ordinary handler must take them all.
+    """
     topic = run.topic(name)
     session = run.session
     if topic is None or not topic.writable or topic.uncounted or (FIFO if groups[0] else NORMAL) not in topic.types:
@@ -116,7 +129,9 @@ def _add_part(run: Run, batches: Batches, name: str, groups: list[str | None], f
     batch_of: dict[str, dict[int, MessageQueue]] = {}
     for broker in topic.brokers if len(topic.brokers) == 1 else dict.fromkeys(queue.broker_name for queue in queues):
         if (conn := session.links.connected(name, broker)) is None:
-            topic.turn = turn  # the handler must choose the same queues, or it may never connect to their group
+            # The session has no connection to this master, and only the handler can open one. So undo the round robin: the handler must
+            # choose the same queues, or it may never connect to their broker group.
+            topic.turn = turn
             return False
         batch_of[broker] = batches.setdefault(conn, {})
     for number, queue in enumerate(queues, first):
@@ -126,14 +141,16 @@ def _add_part(run: Run, batches: Batches, name: str, groups: list[str | None], f
 
 def _post(run: Run, requests: Requests, sends: GrpcSends, batches: Batches) -> None:
     for conn, queues in batches.items():
-        if queues:  # none if their part has gone to the handler, for want of a connection to another broker
+        # A batch is empty if its part has gone to the handler, because the connection to another broker was missing.
+        if queues:
             Sends(run, requests, sends, queues).post(conn)
 
 
 class Sends:
     """The sends of a run that go to one broker. The keys of `queues` are their indexes in `requests`.
 
-    `_take_answers` handles runs of successful answers. The connection calls this object with each other answer.
+    This object is also the callback for their answers. `_take_answers` handles runs of successful answers. The connection calls this object
+    with each other answer.
     """
 
     def __init__(self, run: Run, requests: Requests, sends: GrpcSends, queues: dict[int, MessageQueue]) -> None:
@@ -145,9 +162,11 @@ class Sends:
         self._unanswered = run.session.unanswered
         self._meter = run.session.shared.meter
         self._channel = requests[0][0].channel
-        self._waiting: dict[int, int] = {}  # by opaque
+        self._waiting: dict[int, int] = {}
+        """The number of each send that has no answer yet, by its opaque."""
 
     def post(self, conn: Connection) -> None:
+        """Write all sends to the broker's connection, and let the kernel decode the successful answers on it."""
         queue_ids = [queue.queue_id for queue in self._queues.values()]
         first = conn.requests_then(len(queue_ids), partial(self._sends.frames, self._numbers, queue_ids, HEADER_END), self)
         self._waiting = dict(enumerate(self._numbers, first))
@@ -159,9 +178,11 @@ class Sends:
         conn.flush_sends()
 
     def _given_up(self, call: Call) -> None:
+        """Note a send whose call has ended before the broker's answer. The broker may still store it, and the client may retry it."""
         self._note_try(next(number for number in self._numbers if self._requests[number][0] is call))
 
     def stored(self, opaques: list[int], offsets: list[int]) -> None:
+        """Answer the calls whose messages the broker has stored. `offsets` has the queue offset for each of the `opaques`."""
         numbers = list(map(self._waiting.pop, opaques))
         for number in numbers:
             call = self._requests[number][0]
@@ -171,12 +192,16 @@ class Sends:
         self._channel.complete([self._requests[number] for number in numbers], self._sends.stored(numbers, offsets))
 
     def _note_try(self, number: int) -> None:
+        """Record that the broker may have stored this send, so that a later try can be marked as a repeat (see `unanswered`)."""
         call, data = self._requests[number]
         born_ms = pb.ms_of(pb.SendMessageRequest.FromString(data).messages[0].system_properties.born_timestamp)
         self._unanswered.note(SendName(*self._sends.name(number)), self._queues[number], born_ms, call.number)
 
     def __call__(self, answer: Command | ConnectionLost) -> None:
-        """A lost connection calls this once for each send that waits."""
+        """Handle the outcome of one send: answer its call, or let the ordinary handler retry it.
+
+        A lost connection calls this once for each send that waits.
+        """
         try:
             if not isinstance(answer, Command):
                 raise answer
@@ -184,6 +209,7 @@ class Sends:
                 raise refusal_of(answer)
             self.stored([answer.opaque], [answer.header(SendMessageResponse).queue_offset])
         except TrmqError as error:
+            # `ConnectionLost` names no request. It stands for the oldest send that still waits.
             number = self._waiting.pop(answer.opaque if isinstance(answer, Command) else next(iter(self._waiting)))
             call, data = self._requests[number]
             call.on_end = None
@@ -199,6 +225,10 @@ class Sends:
 
 
 def _take_answers(conn: Connection, run: FrameRun) -> None:
+    """Pass a run of successful answers to the `Sends` objects that wait for them, and advance `run.at`.
+
+    It stops at an answer for which no `Sends` waits, and leaves that one to the connection.
+    """
     opaques, offsets = run.frames.offsets()
     sends, count = conn.claim(opaques[run.at :], Sends)
     while sends is not None:
@@ -212,7 +242,7 @@ def _take_answers(conn: Connection, run: FrameRun) -> None:
 
 
 class Acks:
-    """The acks that go to one broker in one request. If that fails, each is repeated alone, and gets its own result."""
+    """The acks that go to one broker in one request. If that fails, the ordinary handler repeats each ack, so each gets its own result."""
 
     def __init__(self, run: Run, broker: str) -> None:
         self.requests: Requests = []
@@ -231,6 +261,7 @@ class Acks:
         conn.flush_now()
 
     def _answered(self, answer: Command | ConnectionLost) -> None:
+        """Unlock the leases. Then answer all calls if the batch has succeeded, or else give the open ones to the ordinary handler."""
         done = isinstance(answer, Command) and not answer.code
         for key, lease in self.leases:
             self._run.session.leases.unlock(key, lease, ends=done)
@@ -246,7 +277,7 @@ class Acks:
 
 
 class Pop:
-    """The acks of one pop in one queue."""
+    """The acks of one pop in one queue: one entry of a batch. A new object adds itself to `acks`."""
 
     __slots__ = ("acks", "bits", "entry")
 
@@ -254,7 +285,7 @@ class Pop:
         self.acks = acks
         self.entry = entry
         self.bits = 0
-        """They go into the entry when the batch is sent."""
+        """Bit `i` acknowledges the offset `entry.start_offset + i`. The bits go into `entry` when the batch is sent."""
         acks.pops.append(self)
 
 
@@ -268,11 +299,13 @@ def take_acks(run: Run) -> None:
         if (ack := read(data)) is not None:
             group, topic, receipt, named, offset, response = ack
             lease = tracked.get(lease_key := (group, topic, receipt))
-            if lease is not None and not isinstance(lease.newest, str):  # a renewal may have given it a new receipt
+            # A renewal may have given the lease a new receipt. The client still has the first one, which the broker would refuse.
+            if lease is not None and not isinstance(lease.newest, str):
                 named = lease.newest.handle[:-1]
             if (key := (group, topic, named)) not in pops:
                 pops[key] = _pop_of(run, batches, group, topic, named, strict=lease is None)
             pop = pops[key]
+            # Another request about this lease is in flight, and may change its receipt. Only the ordinary handler can wait for that.
             is_locked = lease is not None and lease.waiters is not None
             if pop is not None and not is_locked and 0 <= (bit := offset - pop.entry.start_offset) <= SPREAD_MAX:
                 pop.bits |= 1 << bit
@@ -291,6 +324,11 @@ def take_acks(run: Run) -> None:
 
 
 def _pop_of(run: Run, batches: dict[Connection, Acks], group: str, topic: str, named: PopOfReceipt, *, strict: bool) -> Pop | None:
+    """Add an entry for the pop that a receipt has `named` to its broker's batch, and return the entry.
+
+    None leaves the acks of this pop to the ordinary handler: the pop is orderly, `Run.topic` gives no topic, or no connection to the broker
+    is open. For `strict`, see `Leases.ack`.
+    """
     start_offset, pop_ms, invisible_ms, revive_qid, flag, broker, queue_id = named
     if revive_qid == ORDERLY or run.topic(topic, group) is None:
         return None

@@ -69,6 +69,7 @@ INLINE_BYTES_MAX = 512 << 10
 NOTHING = pb.ReceiveMessageResponse(status=pb.Status(code=Code.MESSAGE_NOT_FOUND, message="no new message"))
 FOUND = pb.ReceiveMessageResponse(status=OK)
 ANY_RETRIES = (1 << 31) - 1
+"""As `ReceivePlan.retries_max`, it means that the endpoint makes no dead letters."""
 SINGLE_MESSAGE_LANGUAGES = ("GO", "RUST", "CPP")
 """In an orderly group, the push consumers of these languages get one message for each receive. After a failure within a batch they would
 go on with the rest, which breaks the order, or retry for ever."""
@@ -82,6 +83,7 @@ _EMPTY = (ResponseCode.POLLING_TIMEOUT, ResponseCode.PULL_NOT_FOUND, ResponseCod
 
 
 def receive_message(session: ClientSession, call: Call, topic: Topic, request: ReceiveRequest) -> Flow[pb.ReceiveMessageResponse | None]:
+    """The ordinary handler of ReceiveMessage. Its fast path is in `repeats`."""
     # A stop of the endpoint waits for this flow, so that it can give back what it has popped.
     return session.work(_receive(session, call, topic, request))
 
@@ -96,7 +98,10 @@ def _receive(session: ClientSession, call: Call, topic: Topic, request: ReceiveR
 
 
 def respond(session: ClientSession, call: Call, search: Flow[tuple[Receive, Command] | None]) -> Flow[pb.ReceiveMessageResponse | None]:
-    """The rest of a receive, after `ClientSession.begin_receive`."""
+    """Wait for `search`, then deliver its messages, or give them back if the client cannot get them.
+
+    Call `ClientSession.begin_receive` first. Returns None if this has ended the call, or else the response that says there is no message.
+    """
     try:
         found = yield from search
     finally:
@@ -106,7 +111,8 @@ def respond(session: ClientSession, call: Call, search: Flow[tuple[Receive, Comm
     receive, popped = found
     request = receive.plan.request
     if session.is_idle_at(trio.current_time()):
-        # Its connection may have rested until now. The reader goes first, because the client may have cancelled this call meanwhile.
+        # An idle consumer's connection may be read late (`Channel.rest`), so a cancellation of this call may still be unread. Let the
+        # connection's reader run first.
         yield from session.shared.tasks.wait(trio.lowlevel.checkpoint, (session, "read"))
     session.got_message_at = trio.current_time()
     # An operator may have revoked the user's right during the long polling. The check at the start of the call is too old.
@@ -125,13 +131,13 @@ def respond(session: ClientSession, call: Call, search: Flow[tuple[Receive, Comm
 
 
 def polling_end(session: ClientSession, call: Call, request: ReceiveRequest, now: float) -> float:
-    """When the long polling ends, in Trio's time."""
+    """Return when the long polling of this receive ends, in Trio's time."""
     # Older clients do not send their long polling time. They add it to their request timeout, so the deadline reveals it.
     wait_s = call.deadline - now - session.request_timeout_s if request.wait_ms is None else request.wait_ms / 1000
     is_idle = request.auto_renew and session.is_idle_at(now)
     longest_s = BUSY_WAIT_S if request.auto_renew and not is_idle else WAIT_MAX_S
     until = min(now + wait_s, now + longest_s, call.deadline - DEADLINE_MARGIN_S)
-    # On the grid, the receives of many idle consumers end, and come again, together.
+    # Rounded to the ticker's grid, the receives of many idle consumers end, and come again, together. So the process wakes less often.
     return on_grid(until) if is_idle and until > now + BUSY_WAIT_S else until
 
 
@@ -162,7 +168,7 @@ class Search:
         return self._pop_in_passes(named)
 
     def _pop_in_passes(self, named: str) -> Flow[tuple[Receive, Command] | None]:
-        """Ask all broker groups again and again. The client has `named` one of them."""
+        """Pop at all broker groups again and again, until one has messages or the time ends. The client has `named` one of them."""
         readable = self._topic.readable_brokers
         for number in range(1 + max(0, math.ceil((self._until - trio.current_time()) / POLL_SLICE_S))):
             # The broker group that the client has named comes first, if it is available.
@@ -209,6 +215,10 @@ class Search:
         return is_rate_limited and trio.current_time() + TURN_WAIT_S + DEADLINE_MARGIN_S > self._call.deadline
 
     def _pop(self, broker: str, caller: Caller, until: float) -> Flow[tuple[Receive, Command] | None]:
+        """Pop at one broker group, with long polling up to `until`, and retries up to the deadline of `caller`.
+
+        None if no message came.
+        """
         if (receive := self._receives.get(broker)) is None:
             group = yield from self._session.group_config(caller, self._topic.name, broker, self._request.group)
             plan = plan_of(self._session, self._topic, self._request, broker, group)
@@ -217,7 +227,10 @@ class Search:
 
 
 def plan_of(session: ClientSession, topic: Topic, request: ReceiveRequest, broker: str, group: SubscriptionGroupConfig) -> ReceivePlan:
-    """This also tells the session the client's subscription and its kind. Raises `Refused`."""
+    """Make the plan for a request at one broker group: the header of its pops, and the limit of a message's retries.
+
+    This also tells the session the client's subscription, and whether the client is a push consumer. Raises `Refused`.
+    """
     _warn_of_disorder(topic, group)
     subscription = session.subscribe(group.group_name, request.topic, request.filter_type, request.expression)
     orderly = group.consume_message_orderly
@@ -252,7 +265,10 @@ def _warn_of_disorder(topic: Topic, group: SubscriptionGroupConfig) -> None:
 
 
 def _outcome(answers: list[Command | ConnectionLost]) -> Flow[Command]:
-    """End as `Links.request` does with this answer. It is taken from a list, because a variable and its error would form a cycle."""
+    """Return or raise an answer that has arrived already, as `Links.request` would.
+
+    The answer is taken from a list, because a variable and its error would form a reference cycle.
+    """
     answer: Command = yield lambda resume: resume(answers.pop())
     if answer.code:
         raise refusal_of(answer)
@@ -273,7 +289,7 @@ class Receive:
         self._call = call
         self.plan = plan
         self.answers: list[Command | ConnectionLost] | None = None
-        """The answer to the fast path's pop, if that leaves the rest to `pop`. It counts as the first attempt."""
+        """The answer to a pop of the fast path (`repeats`), if the fast path leaves it to `pop`. It counts as the first attempt."""
         if len(attempt_id) > ATTEMPT_CHARS_MAX:  # too long for a broker; equal ids stay equal
             attempt_id = hashlib.sha256(attempt_id.encode()).hexdigest()
         header = plan.header
@@ -296,6 +312,7 @@ class Receive:
                 session.keeper.queue_report(lost)
 
     def header(self, wait_s: float) -> PopMessage:
+        """Return the header of a pop that the broker may hold for `wait_s`."""
         return replace(self.plan.header, poll_time=int(wait_s * 1000) if wait_s > 0 else 0, attempt_id=self._attempt_id)
 
     def pop(self, caller: Caller, until: float) -> Flow[tuple[Receive, Command] | None]:
@@ -310,6 +327,7 @@ class Receive:
             raise
 
     def _messages(self, answer: Command) -> list[Delivery]:
+        """Decode the messages in the answer to a pop."""
         plan = self.plan
         instance = self._session.shared.instance
         group = plan.header.consumer_group
@@ -331,6 +349,7 @@ class Receive:
         return self._session.links.request(header.topic, self.plan.broker, RequestCode.POP_MESSAGE, header)
 
     def _pop_lite(self, header: PopMessage) -> Flow[Command]:
+        """Send one pop for a lite group, with the values of `header`."""
         session = self._session
         # A broker has lite subscriptions only in memory. After its restart or a failover, the pop would find nothing without them.
         yield from restore_subscriptions(session, header.topic, self.plan.broker, header.consumer_group)
@@ -427,7 +446,7 @@ class Receive:
         return True
 
     def _end(self, responses: bytes, delivered: list[tuple[str, int]], now: float) -> None:
-        """End the call behind these responses. `delivered` has the receipt and the retries of each of its messages."""
+        """Write these framed responses, and end the call. `delivered` has the receipt and the retries of each message in them."""
         # The call may have ended while a thread unpacked a body. The client may lack the messages then, so their leases must expire.
         if self._call.open and self._push_receive is not None and delivered:
             self._track(self._push_receive, delivered, now)
