@@ -27,8 +27,11 @@ from trmq.message import BORN_HOST_V6, HOSTS_V6, STORE_HOST_V6
 
 REPAIR = f"do not truncate the log here, which would lose messages; {NEW_COPY}"
 _WINDOW = 16 << 20
+"""Bytes of the log that one read takes."""
 _RECORD_MAX = 8 << 20
+"""No record is larger than this, in bytes."""
 _PAIR = struct.Struct(">iI")
+"""The first two fields of a record or a blank: size and magic. A blank marks the unused rest of a segment."""
 
 
 class Seen(NamedTuple):
@@ -52,8 +55,11 @@ def check_store(
     index_layout: tuple[int, int] | None = None,
     keys_max: int = 100_000,
 ) -> CheckReport:
-    """Verify the store at the disk's root without writing. `index_layout` is (slots, entries), for index files with an unusual layout.
-    `keys_max` limits the key look-ups. The report's facts give their number."""
+    """Verify the store at the disk's root without writing, and return the findings.
+
+    `index_layout` is (slots, entries), for index files with an unusual layout. `keys_max` limits the key look-ups. The report's facts give
+    their number.
+    """
     report = CheckReport()
     facts = report.facts
     facts["clean"] = not disk.exists("abort")
@@ -76,7 +82,10 @@ def check_store(
 
 
 class LogCheck:
-    """Walks the segments. After `records()` is exhausted `max_phy` is the end of the last good record."""
+    """Checks the commit log: the constructor checks the names and sizes of the segments, and `records` checks their content.
+
+    After `records()` is exhausted, `max_phy` is the end of the last good record. `size` is the segment size that the files suggest.
+    """
 
     def __init__(self, disk: Disk, folder: str, report: CheckReport, progress: Progress | None) -> None:
         self._disk = disk
@@ -138,13 +147,17 @@ class LogCheck:
         self._report.facts.update(max_phy=self.max_phy, bytes=self.max_phy - self.min_phy)
 
     def _segment(self, file: File, path: str, base: int) -> Iterator[Seen | int]:
-        """Yield records and, from time to time, a position. The last position is the end of the records, or -1 for a full segment."""
+        """Yield the records of one segment up to the first unreadable one, and from time to time the position in the file.
+
+        The last item is the position at which the records end, or -1 for a full segment.
+        """
         position = 0
         size = file.size
         self._checksums.segment(base)
         view = memoryview(b"")
         start = reported = 0
         while position < size:
+            # The next record may reach beyond the bytes that were read, and would then look malformed.
             if position - start + _RECORD_MAX > len(view) and start + len(view) < size:
                 start = position
                 view = file.read_at(position, _WINDOW)
@@ -165,7 +178,10 @@ class LogCheck:
         yield position if position < size else -1
 
     def _parse(self, view: memoryview, at: int, phy: int, path: str, position: int) -> Seen | None:
-        """The record at `at` of `view`, or None if it is malformed. A wrong CRC or offset is reported, and the record is kept."""
+        """Parse the record at `view[at:]`, which has log offset `phy`. Returns None if it is malformed.
+
+        A wrong CRC or log offset is reported for byte `position` of the file `path`, and the record is still returned.
+        """
         if len(view) - at < HEAD_V4.size:
             return None
         fields = HEAD_V4.unpack_from(view, at)
@@ -209,7 +225,11 @@ class LogCheck:
         )
 
     def _judge_end(self, number: int, position: int) -> bool:
-        """Report an unfinished record, or good records after a bad one, at `position` of a segment. Returns True if the log ends here."""
+        """Decide why the records stop at `position` of segment `number`, and report it. Returns True if the log ends there.
+
+        If only zeros follow, this is the normal end. Other bytes are an unfinished record. If a good record follows, the log is damaged,
+        and the check goes on with the next segment.
+        """
         good = self._good_behind(number, position)
         path = f"{self._folder}/{self._bases[number]:020d}"
         phy = self._bases[number] + position
@@ -231,7 +251,10 @@ class LogCheck:
         return False
 
     def _good_behind(self, number: int, position: int) -> int | None:
-        """The log offset of a good record after the bad position. -1 if only other bytes follow, None if only zeros follow."""
+        """Search the rest of the log for a good record after `position` of segment `number`, and return its log offset.
+
+        Returns None if only zeros follow, and -1 if there are other bytes but no good record.
+        """
         other = False
         for base in self._bases[number:]:
             file = self._disk.open_read(f"{self._folder}/{base:020d}")
@@ -243,11 +266,17 @@ class LogCheck:
                     found = self._find_record(file, chunk, at, base, position if base == self._bases[number] else -1)
                     if found is not None:
                         return found
+                # The chunks overlap, so that a record's header on the border between two chunks is found too.
                 at += max(len(chunk) - 64, 1) if at + len(chunk) < file.size else len(chunk)
             file.close()
         return -1 if other else None
 
     def _find_record(self, file: File, chunk: bytes, start: int, base: int, bad: int) -> int | None:
+        """Return the log offset of a good record that begins in `chunk`, after byte `bad` of the file. None if there is none.
+
+        `chunk` begins at byte `start` of the segment at log offset `base`. A candidate has a record's magic, and its header states the log
+        offset at which it lies.
+        """
         for magic in (MAGIC_V1, MAGIC_V2):
             pattern = magic.to_bytes(4, "big")
             at = chunk.find(pattern)
@@ -255,6 +284,7 @@ class LogCheck:
                 position = start + at - 4
                 whole = at >= 4 and at + 32 <= len(chunk)
                 if position > bad and whole and int.from_bytes(chunk[at + 24 : at + 32], "big") == base + position:
+                    # `_parse` reports what it finds. A candidate may be no record at all, so its findings go to a separate report.
                     quiet = LogCheck.__new__(LogCheck)
                     quiet._report = CheckReport()
                     view = file.read_at(position, _RECORD_MAX)
@@ -290,7 +320,10 @@ def check_checkpoint(disk: Disk, report: CheckReport, last_ms: int) -> None:
 
 
 def check_config(disk: Disk, report: CheckReport) -> set[str] | None:
-    """Every `config/*.json` must be readable, or its `.bak`. Returns the topics of topics.json, None if it isn't there."""
+    """Check that each `config/*.json`, or else its `.bak`, is readable.
+
+    Returns the topics of `topics.json`, or None if that file is missing or unreadable.
+    """
     topics = None
     for name in disk.names("config"):
         if not name.endswith(".json"):

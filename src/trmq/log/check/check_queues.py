@@ -1,4 +1,7 @@
-"""Compares the consume queues with the log. The expected units are gathered per queue and compared as bytes."""
+"""The part of `check_store` that compares the consume queues with the log.
+
+It computes the unit that each record should have. These expected units are gathered per queue, and compared with the files as bytes.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +21,19 @@ from trmq.log.consumequeue.topic_folders import TopicFolders
 from trmq.message import TRANSACTION_MASK, java_hash
 
 _COMPARE_BYTES = 64_000
+"""A queue's expected units are compared with its files when they have reached this size."""
 _OPEN_MAX = 256
 _ADDRESS_BELOW = -(1 << 31)
+"""A tags code below this value is no hash, but an address in Apache's extension files (`enableConsumeQueueExt`)."""
 _pack = UNIT.pack
 
 
 class QueueFiles:
-    """Read-only view of one queue's files. The file size is taken from them."""
+    """Read-only view of one queue's files.
+
+    `starts` has the queue offset at which each file begins. `per_file` is the number of units in a file. It is taken from the files, and is
+    0 if there are none.
+    """
 
     def __init__(self, disk: Disk, folder: str, handles: ReadOnlyFiles) -> None:
         self.folder = folder
@@ -37,11 +46,12 @@ class QueueFiles:
             self.per_file = self.starts[1] - self.starts[0]
 
     def path(self, unit: int) -> str:
+        """The path of the file for queue offset `unit`. The file need not exist."""
         start = unit // self.per_file * self.per_file if self.per_file else 0
         return f"{self.folder}/{start * UNIT_SIZE:020d}"
 
     def read(self, unit: int, count: int) -> bytes:
-        """`count` units from `unit`; zeros where there is no file."""
+        """Read `count` units from queue offset `unit` on. Missing files and parts of files read as zeros."""
         if not self.per_file:
             return bytes(count * UNIT_SIZE)
         parts = []
@@ -65,21 +75,25 @@ class QueueFiles:
 
 
 class _Queue:
+    """The state of the check for one queue that has records in the log."""
+
     __slots__ = ("expected", "files", "first", "last_phy", "missing", "next", "schedule", "suspects", "topic")
 
     def __init__(self, topic: str, files: QueueFiles) -> None:
         self.topic = topic
-        self.schedule = topic in TIMED_TOPICS
+        self.schedule = topic in TIMED_TOPICS  # its units hold a delivery time in place of the tags code
         self.files = files
-        self.expected = bytearray()  # units [first, next)
+        self.expected = bytearray()  # the units of queue offsets [first, next), not yet compared
         self.first = self.next = -1
         self.last_phy = -1
-        self.missing = -1  # first unit that isn't there
-        self.suspects: list[tuple[int, tuple[int, ...], tuple[int, ...]]] = []  # units whose log offset is too high
+        self.missing = -1  # the first queue offset whose unit the files lack, -1 if there is none
+        # (queue offset, expected, found) of the units that point to a later log offset than expected. They are errors, unless a later
+        # record uses their queue offset again.
+        self.suspects: list[tuple[int, tuple[int, ...], tuple[int, ...]]] = []
 
 
 def _deletions(disk: Disk, report: CheckReport) -> dict[bytes, int]:
-    """Topic -> the log offset below which its records have no units."""
+    """Read the deleted topics: for each, the log offset below which its records have no units. Reports a damaged file."""
     try:
         return {topic.encode(): end for topic, end in read_deleted_topics(disk).items()}
     except StoreMismatch as error:
@@ -88,7 +102,11 @@ def _deletions(disk: Disk, report: CheckReport) -> dict[bytes, int]:
 
 
 class QueueCheck:
-    """Call `record` for every record in log order, then `finish`."""
+    """Checks that each record has its unit, and that no queue goes on behind its last record.
+
+    Call `record` for every record in log order, then `finish`. `topics` are the configured topics, None if they are unknown. `clean` says
+    whether the store was stopped cleanly. If it was not, a queue may lag behind the log or run ahead of it.
+    """
 
     def __init__(self, disk: Disk, report: CheckReport, topics: set[str] | None, *, clean: bool, min_phy: int) -> None:
         self._deleted = _deletions(disk, report)
@@ -99,7 +117,7 @@ class QueueCheck:
         self._min_phy = min_phy
         self._queues: dict[tuple[bytes, int], _Queue] = {}
         self._handles = ReadOnlyFiles(disk, _OPEN_MAX)
-        self._codes: dict[bytes, int] = {}
+        self._codes: dict[bytes, int] = {}  # a cache of the hash of each tag
         self._units = 0
         self._folders = TopicFolders(self._disk, "consumequeue")
         self._folders.load()
@@ -107,7 +125,7 @@ class QueueCheck:
     def record(
         self, phy: int, size: int, topic: bytes, queue_id: int, queue_offset: int, sys_flag: int, store_ms: int, properties: bytes
     ) -> None:
-        """Expect the record's units, if it has any."""
+        """Add the record's units, if it has any, to the expected units of its queue. Report a queue offset that is out of order."""
         if sys_flag & TRANSACTION_MASK in UNQUEUED or phy < self._deleted.get(topic, 0):
             return
         queue = self._queues.get((topic, queue_id))
@@ -127,7 +145,9 @@ class QueueCheck:
                     f"the record at log offset {phy} has queue offset {queue_offset} where {queue.next} comes next",
                     f"the log itself is inconsistent; {NEW_COPY}",
                 )
-            else:  # the files hold the later messages
+            else:
+                # The queue offsets went back. At 0 the topic was created again, which needs no warning. The files hold the units of the
+                # later messages, so the differences that were noted for these offsets do not count.
                 if queue_offset:
                     self._report.add(
                         "warning",
@@ -141,6 +161,7 @@ class QueueCheck:
                     queue.missing = -1
                 queue.suspects = [suspect for suspect in queue.suspects if suspect[0] < queue_offset]
             queue.first = queue_offset
+        # In the properties, byte 1 ends a name and byte 2 ends a value.
         at = properties.find(b"TAGS\x01")
         code = 0
         if at >= 0 and (at == 0 or properties[at - 1] == 2):
@@ -148,6 +169,7 @@ class QueueCheck:
             tags = properties[at + 5 : end if end >= 0 else len(properties)]
             known = self._codes.get(tags)
             code = self._codes[tags] = java_hash(tags.decode("utf-8", "replace")) if known is None else known
+        # An inner batch is one record with several messages. Each of them has a unit.
         inner = inner_count(sys_flag, queue_offset, properties)
         queue.expected += _pack(phy, size, INNER_TAGS) * inner if inner else _pack(phy, size, code)
         queue.next = queue_offset + (inner or 1)
@@ -169,8 +191,9 @@ class QueueCheck:
         for number, (want, have) in enumerate(pairs, first):
             if want == have:
                 continue
+            # Only the tags code differs, and the unit holds something else there: a delivery time, or an address in an extension file.
             if want[:2] == have[:2] and (queue.schedule or have[2] < _ADDRESS_BELOW):
-                continue  # a deliver time, or the address of an extension
+                continue
             if have[1] == 0:
                 queue.missing = number if queue.missing < 0 else queue.missing
             elif have[0] > want[0]:
@@ -180,12 +203,17 @@ class QueueCheck:
                 self._wrong(queue, number, want, have)
 
     def _wrong(self, queue: _Queue, number: int, want: tuple[int, ...], have: tuple[int, ...]) -> None:
+        """Report that the unit of queue offset `number` differs from its record."""
         path = queue.files.path(number)
         at = number % queue.files.per_file * UNIT_SIZE
         problem = f"unit {number} is (offset, size, tags) {have}, the record is {want}"
         self._report.add("error", "queue-unit", path, at, problem, REMEDY)
 
     def _missing(self, queue: _Queue, unit: int) -> None:
+        """Report that the queue's files lack queue offset `unit`.
+
+        This is an error only after a clean stop, and not for a deleted topic or for a queue that Apache keeps in its batch format.
+        """
         files = queue.files
         if not files.starts and self._disk.is_folder(f"{BATCH_FOLDER}/{queue.topic}"):
             problem = f"this queue of a batch topic is in Apache's {BATCH_FOLDER}/, which is not checked"
@@ -206,7 +234,7 @@ class QueueCheck:
             )
 
     def finish(self, max_phy: int) -> None:
-        """Compare the rest, then look for units that have no record."""
+        """Compare the remaining expected units, then look for units that have no record. `max_phy` is the log's end."""
         for queue in self._queues.values():
             self._compare(queue)
             for suspect in queue.suspects:
@@ -214,7 +242,8 @@ class QueueCheck:
             if queue.missing >= 0:
                 self._missing(queue, queue.missing)
         count = 0
-        for topic in self._folders.load():  # again: its broker may be running
+        # The folders are listed again, because a broker may be running on the store.
+        for topic in self._folders.load():
             for name in self._disk.names(folder := self._folders.of(topic)):
                 if not name.isdecimal():
                     continue
@@ -226,6 +255,11 @@ class QueueCheck:
         self._report.facts.update(queues=count, units=self._units)
 
     def _check_end(self, files: QueueFiles, known: _Queue | None, min_phy: int, max_phy: int) -> None:
+        """Report a queue whose files go on behind its last record in the log.
+
+        `known` is None if the log has no record of the queue. Then the last unit is checked, else the first surplus one. A unit that points
+        below `min_phy` is fine: its record has expired, or its topic was deleted.
+        """
         end = files.end()
         if known is None or end > known.next:
             unit = end - 1 if known is None else known.next

@@ -33,12 +33,14 @@ from trmq.message import BORN_HOST_V6, STORE_HOST_V6
 
 FOLDER = "trmq/checksums"
 _GROUP = struct.Struct(">QII")
+"""The header of a group: start, count, check."""
 _HEAD = struct.Struct(">QI")
 _GROUP_COUNT_MAX = 1 << 20
 _GROUPS_AT_ONCE = 256
 _SEARCH_BYTES = 16 << 10
+"""The bisection of a file reads this many bytes for each probe, and ends when the remaining range is no longer than that."""
 Group = tuple[int, int, Sequence[int]]
-"""Position in the file, start, crcs."""
+"""One group: its position in the checksum file, the log offset of its first record, and the checksum of each record."""
 
 
 class KeptChecksums(NamedTuple):
@@ -59,6 +61,7 @@ def record_check(record: bytes | memoryview) -> int:
 
 
 def encode_group(start: int, checks: Sequence[int]) -> bytes:
+    """Encode one group with the checksums of consecutive records. The first record is at log offset `start`."""
     if kernel.compiled:
         return kernel.native.checksum_group(start, checks)
     count = len(checks)
@@ -77,7 +80,10 @@ class BlockedWrite(NamedTuple):
 
 
 class ChecksumFile:
-    """The checksum file of the segment at `base`. Appends go to `position`. Earlier bytes are never rewritten."""
+    """Writes the checksum file of the segment at log offset `base`. The file is opened when it is first needed.
+
+    Appends go to `position`. Earlier bytes are never rewritten.
+    """
 
     __slots__ = ("_disk", "_file", "base", "blocked", "lent", "path", "position", "stale")
 
@@ -93,7 +99,7 @@ class ChecksumFile:
         self.stale = False
         """The file was truncated, and a power cut could undo that. Sync it before new records count as durable."""
         self.lent = False
-        """A flush may be about to sync the file, so it must stay open."""
+        """The file was given to a flush, which may be about to sync it. So it must stay open."""
         self.blocked: BlockedWrite | None = None
 
     @property
@@ -103,12 +109,13 @@ class ChecksumFile:
         return self._file
 
     def append(self, start: int, checks: Sequence[int]) -> None:
+        """Append a group for the records from log offset `start` on. Unlike `write`, this blocks while the disk is slow."""
         group = encode_group(start, checks)
         self.file.write_at(self.position, group)
         self.position += len(group)
 
     def write(self, start: int, checks: Sequence[int]) -> None:
-        """Append without waiting for a slow disk. Call `settle` before any other use of the file."""
+        """Append a group without waiting for a slow disk. Call `settle` before any other use of the file."""
         assert self.blocked is None
         group = encode_group(start, checks)
         try:
@@ -142,10 +149,10 @@ class ChecksumFile:
             self.stale = True
 
     def keep(self, kept: KeptChecksums) -> None:
-        """Drop all other checksums. The next flush syncs the file."""
+        """Drop all checksums but `kept`, for a truncation of the log. The next flush syncs the file."""
         self.cut(kept.position)
         if kept.checks:
-            with suppress(DiskFull):  # then these records are judged by their own fields
+            with suppress(DiskFull):  # recovery then checks these records by their own fields
                 self.append(kept.start, kept.checks)
         self.stale = self._disk.exists(self.path)
 
@@ -164,6 +171,7 @@ def read_groups(disk: Disk, base: int, position: int = 0) -> Iterator[Group]:
 
 
 def _read_some(disk: Disk, base: int, position: int) -> list[Group]:
+    """Read up to `_GROUPS_AT_ONCE` groups from `position` on. An invalid group or a read error ends the list."""
     path = f"{FOLDER}/{segment_name(base)}"
     found: list[Group] = []
     if disk.exists(path):
@@ -176,6 +184,7 @@ def _read_some(disk: Disk, base: int, position: int) -> list[Group]:
 
 
 def _group_at(file: File, size: int, position: int) -> Group | None:
+    """Read the group at `position` of a file of `size` bytes. Returns None if it is incomplete or fails its own check."""
     if position + _GROUP.size > size:
         return None
     start, count, check = _GROUP.unpack(file.read_at(position, _GROUP.size))
@@ -196,31 +205,35 @@ class GroupCursor:
 
     @property
     def next_start(self) -> int:
-        """The start of the first group at or after the last log offset that `at` got."""
+        """The start of the first group at or after the last log offset that was passed to `at`. Beyond any log if there is none."""
         return 1 << 62 if self._next is None else self._next[1]
 
     def at(self, phy: int) -> Group | None:
-        """The group that starts at this log offset."""
+        """Skip the groups that start below log offset `phy`. Return the group that starts exactly there, or None."""
         while self._next is not None and self._next[1] < phy:
             self._next = next(self._groups, None)
         return self._next if self._next is not None and self._next[1] == phy else None
 
 
 def files_of(disk: Disk, bases: Iterable[int]) -> list[File]:
-    """The existing checksum files of these segments. Sync them with the unproven records: a killed process may have replaced older groups,
-    and a power cut would bring those back."""
+    """Open the existing checksum files of the segments at `bases`.
+
+    Recovery syncs them together with the records that are not proven durable. A killed process may have replaced older groups, and a power
+    cut would bring those back.
+    """
     paths = [f"{FOLDER}/{segment_name(base)}" for base in bases]
     return [disk.open(path) for path in paths if disk.exists(path)]
 
 
 def checks_until(disk: Disk, segment: Segment | None, phy: int) -> KeptChecksums:
-    """The checksums of the records below `phy`, which is a record's start in `segment`."""
+    """Find the checksums that a truncation at `phy` keeps. `phy` is a record's start in `segment`."""
     if segment is None or segment.base == phy:
         return KeptChecksums(0, phy, [])
     position, start, checks = group_before(disk, segment, phy - 1)
     if not checks:
         return KeptChecksums(0, phy, [])
     at = start
+    # A group states only where its first record is. The sizes in the log lead to the other records.
     for count in range(len(checks)):
         if at >= phy:
             return KeptChecksums(position, start, list(checks[:count]))
@@ -252,6 +265,7 @@ def _position_before(disk: Disk, segment: Segment, phy: int) -> int:
     if high > _SEARCH_BYTES:
         with closing(disk.open_read(path)) as file, suppress(Unreadable):
             while high - low > _SEARCH_BYTES:
+                # The middle, rounded down to a multiple of 4.
                 middle = (low + high) // 8 * 4
                 group = _next_group(file, segment, middle)
                 low, high = (group[0], high) if group is not None and group[1] < phy else (low, middle)

@@ -1,17 +1,17 @@
 """The commit log: records gathered in memory, written with one call per touched segment, read back as views.
 
-**Gather, then commit.** `place(size)` returns the physical offset of the next record, in the next segment if necessary. The caller encodes
-the record, adds the pieces to `parts` and moves `next_phy` to its end. `commit` joins and writes the pieces. Until then `rollback` can drop
-them. A failed write may leave whole records after `max_phy`. They are overwritten with zeros, at once or before the next write, so that
-recovery never finds a refused record.
+**Gather, then commit.** `place(size)` returns the log offset of the next record, in the next segment if necessary. The caller encodes the
+record, adds the pieces to `parts` and its checksum to `checks`, and moves `next_phy` to its end. The gathered records are a *group*.
+`commit` joins and writes the pieces. Until then `rollback` can drop them. A failed write may leave whole records after `max_phy`. They are
+overwritten with zeros, at once or before the next write, so that recovery never finds a refused record.
 
 **Writes use `write_at`, never a mapping**, because a full disk must raise an exception. Reads return views.
 
-**Rolling.** The next segment is created under its final name, sparse and with its full size. So a small store takes little space, and a
-full disk shows at a write. `new_names` is true until the folder is synced. A flush syncs the folder before any record in a new segment
-counts as durable.
+**The next segment** is created under its final name, sparse and with its full size. So a small store takes little space, and a full disk
+shows at a write. `new_names` is true until the folder is synced. A flush syncs the folder before any record in a new segment counts as
+durable. A *blank* marks the unused rest of the previous segment.
 
-All offsets are physical, in bytes; ends are exclusive. Source: `CommitLog#asyncPutMessage`, `DefaultAppendMessageCallback#doAppend`;
+All offsets are log offsets, in bytes; ends are exclusive. Source: `CommitLog#asyncPutMessage`, `DefaultAppendMessageCallback#doAppend`;
 ref:store#1.1. Upholds P-LOG-1, P-LOG-2, P-LOG-5, P-LOG-6.
 """
 
@@ -29,6 +29,7 @@ from trmq.log.commitlog.checksums import ChecksumFile, KeptChecksums, encode_gro
 from trmq.log.commitlog.segment import OpenSegments, Segment, blank, zero_again, zero_out
 
 ZEROED_AT_ONCE = 4 << 20
+"""Bytes that one step of a truncation overwrites with zeros."""
 HELD_BYTES_MAX = 512 << 10
 """This many bytes may be gathered during a blocked write. Further appends must wait."""
 
@@ -44,6 +45,9 @@ class Chunk(NamedTuple):
 
 class CommitLog:
     """The segments of one log and the group of records that is being written.
+
+    The records in [min_phy, max_phy) are written and can be read, but need not be durable yet. Those in [max_phy, next_phy) are gathered,
+    or are part of a blocked write. The segments are in order and have no gap. At most one write of records is blocked.
 
     A group and its checksums are written, held or taken back together, and every send runs this path.
     """
@@ -61,25 +65,33 @@ class CommitLog:
         self.write_limit = 1 << 62
         """The checkpoint promises recovery that no byte is written at or above this offset. `MarkKeeper` keeps it ahead of `max_phy`."""
         self.checksums: ChecksumFile | None = None
+        """The checksum file that takes the next checksums. It is replaced when they belong to another segment."""
         self.blocked: WouldBlock | None = None
         """The write of a group that the operating system is delaying."""
         self.failed = False
         """A write failed. Only the next start can find out what the files contain."""
-        self._blocked_end = 0
-        self._growing: tuple[ChecksumFile | None, int] = None, 0
-        self._partial_end: int | None = None
-        self._checks_before: tuple[int, int] | None = None
-        self._checks_begun = False
-        self._stale_checks: list[File] = []
-        self._chunks: list[Chunk] = []
+        self._blocked_end = 0  # the log offset at which the blocked group ends
+        self._growing: tuple[ChecksumFile | None, int] = None, 0  # a checksum file, and the bytes that the running write adds to it
+        self._partial_end: int | None = None  # an unfinished or failed write may have left bytes in [max_phy, _partial_end)
+        self._checks_before: tuple[int, int] | None = None  # base and position of the checksum file before the last commit
+        self._checks_begun = False  # checksums may be written for records that are not in the log
+        self._stale_checks: list[File] = []  # checksum files out of use, which the next flush syncs and closes
+        self._chunks: list[Chunk] = []  # the gathered records of the segments before `_segment`
         self.parts: list[bytes | bytearray | memoryview] = []
         self.checks: list[int] = []
         self._segment: Segment | None = None  # the segment of `next_phy`
         self._start = self.next_phy = self.max_phy
-        self.room = 0  # the largest end of a record in this segment that leaves room for the blank
+        self.room = 0
+        """The log offset up to which records fit without a call of `_roll`.
+
+        It leaves space for the segment's blank. It is lower during a blocked write, and -1 if the next record needs a new segment.
+        """
 
     def start_at(self, max_phy: int, checksum_position: int | None = None) -> None:
-        """The log ends at `max_phy` (recovery decided)."""
+        """Let the log end at `max_phy`, as recovery or a truncation has decided.
+
+        The next checksums go to `checksum_position` of that segment's checksum file. None means the file's end.
+        """
         self.max_phy = max_phy
         self.rollback()
         if self._segment is not None:
@@ -88,8 +100,11 @@ class CommitLog:
     # --- writing
 
     def place(self, size: int) -> int:
-        """The physical offset for a record of `size` bytes. It is taken only when the caller moves `next_phy`, so a failed encoding leaves
-        no gap. Raises `MessageIllegal` if no segment can hold it, `DiskFull`, or `WouldBlock` during an earlier write."""
+        """Return the log offset for a record of `size` bytes, in the next segment if necessary.
+
+        The offset is taken only when the caller moves `next_phy`, so a failed encoding leaves no gap. Raises `MessageIllegal` if no segment
+        can hold the record, `DiskFull`, or `WouldBlock` during an earlier write.
+        """
         phy = self.next_phy
         return phy if phy + size <= self.room else self._roll(size)
 
@@ -113,8 +128,11 @@ class CommitLog:
             at += size
 
     def begin_at(self, base: int) -> None:
-        """Let an empty log begin at `base`, and remove its unused segment. `write_limit` moves along without a checkpoint: until one says
-        that the log begins here, the next start removes these segments whole."""
+        """Let an empty log begin at `base`, and remove its unused segment. A new slave does this to skip its master's older log.
+
+        `write_limit` moves along without a checkpoint. That is safe: until a checkpoint says that the log begins here, the next start
+        removes the new segments whole.
+        """
         assert self.min_phy == self.max_phy
         assert base % self.segment_size == 0
         while self.segments:
@@ -142,9 +160,12 @@ class CommitLog:
             raise MessageIllegal(f"a record or batch of {size} bytes does not fit a segment of {self.segment_size}; send less at once")
 
     def _roll(self, size: int) -> int:
+        """Close the present segment with a blank, and go on in the next one. Returns its base, where the record of `size` bytes goes."""
         self.must_fit(size)
+        # During a blocked write, the segment is full or `HELD_BYTES_MAX` are gathered. The caller must wait. This also holds if the write
+        # has ended, because `commit` must read its result first.
         if self.blocked is not None:
-            raise self.blocked  # even if the write has ended: `commit` must read its result first
+            raise self.blocked
         segment = self._segment
         base = self.next_phy if segment is None else segment.end
         following = self.segment_at(base) or self._new_segment(base)
@@ -156,6 +177,7 @@ class CommitLog:
         return base
 
     def _enter(self, segment: Segment, at: int) -> None:
+        """Begin to gather records in `segment`, from log offset `at` on."""
         self._segment = segment
         self._start = self.next_phy = at
         self.room = segment.end - BLANK_SIZE_MIN
@@ -163,6 +185,7 @@ class CommitLog:
         self.checks = []
 
     def _close_chunk(self, segment: Segment) -> None:
+        """Keep the records that were gathered in `segment` as a chunk, for the next commit."""
         if self.parts:
             self._chunks.append(Chunk(segment, self._start, self.parts, self.checks))
 
@@ -188,10 +211,12 @@ class CommitLog:
             return end
         assert segment is not None
         try:
+            # An earlier commit was refused, and the disk was too full to undo its records or its checksums at once.
             if self._partial_end is not None:
                 self._zero_partial_write(self._partial_end)
             if self._checks_begun:
                 self._forget_checks()
+            # No checkpoint has raised the limit in time. Recovery would not clear the bytes above it.
             if end > self.write_limit:
                 raise DiskFull("the disk is too far behind the writes, or has no room for the checkpoint; send again later")
             if self._chunks:
@@ -247,7 +272,7 @@ class CommitLog:
             chunk.segment.file.write_at(chunk.start - chunk.segment.base, data)
 
     def _end_at(self, end: int) -> None:
-        """Everything below `end` is written."""
+        """Note that the write has succeeded, so that the log ends at `end`."""
         checksums, grown = self._growing
         if checksums is not None:
             checksums.position += grown
@@ -269,7 +294,7 @@ class CommitLog:
         raise DiskFull(f"{error}; {hint}") from error
 
     def _hold(self, blocked: WouldBlock, segment: Segment) -> None:
-        """The operating system delays this group's write. Begin to gather the next group."""
+        """Note that the operating system delays this group's write, and begin to gather the next group."""
         self.blocked = blocked
         self._blocked_end = self.next_phy
         self._blocked_segment = segment
@@ -285,22 +310,29 @@ class CommitLog:
             raise self.blocked
         error = self.blocked.error
         self.blocked = None
-        self._blocked_segment.dirty = True  # a sync may have run meanwhile
+        # A flush may have synced the segment while the write was blocked. That sync need not cover these records.
+        self._blocked_segment.dirty = True
         if isinstance(error, DiskFull):
             self._refuse(error)
         if error is not None:
             self.failed = True
             raise error
         self._end_at(self._blocked_end)
+        # Lift the limit that `_hold` has set.
         if self._segment is not None and self.room >= 0:
             self.room = self._segment.end - BLANK_SIZE_MIN
         return self.max_phy
 
     def _begin_checks(self) -> None:
+        """Note where the checksums end before this commit, so that `_forget_checks` can return there."""
         self._checks_before = None if self.checksums is None else (self.checksums.base, self.checksums.position)
         self._checks_begun = True
 
     def _checksums_of(self, segment: Segment, position: int | None) -> ChecksumFile:
+        """Return the checksum file of `segment`, and make it the present one.
+
+        If another file was in use, the returned one is truncated at `position`. None keeps all its content.
+        """
         checksums = self.checksums
         if checksums is None or checksums.base != segment.base:
             if checksums is not None:
@@ -313,6 +345,7 @@ class CommitLog:
         """Remove the checksums of a failed commit. Any that remain are overwritten when the next segment begins."""
         if self._checks_begun and (checksums := self.checksums) is not None:
             base, position = self._checks_before or (checksums.base, 0)
+            # The failed commit had gone on to another segment's checksum file. Empty that file, and return to the earlier one.
             if checksums.base != base:
                 checksums.cut(0)
                 self._leave(checksums)
@@ -321,14 +354,17 @@ class CommitLog:
         self._checks_begun = False
 
     def _leave(self, checksums: ChecksumFile) -> None:
+        """Stop using a checksum file. If it needs a sync, or a flush may be using it, the next flush closes it."""
         if checksums.stale or checksums.lent:
             self._stale_checks.append(checksums.file)
         else:
             checksums.close()
 
     def take_stale_checks(self) -> tuple[list[File], list[File]]:
-        """The truncated checksum files, which need a sync before new records count as durable. The files of the second list are no longer
-        in use: close them after the sync."""
+        """Give a flush the truncated checksum files, which need a sync before new records count as durable.
+
+        The first list has the file that is still in use. The files of the second list are out of use: close them after the sync.
+        """
         left = self._stale_checks
         self._stale_checks = []
         checksums = self.checksums
@@ -353,6 +389,7 @@ class CommitLog:
             self.checks = []
 
     def _try_zero_partial_write(self) -> None:
+        """Zero the bytes of a failed write, unless the disk is too full even for that."""
         try:
             if self._partial_end is not None:
                 self._zero_partial_write(self._partial_end)
@@ -360,7 +397,7 @@ class CommitLog:
             pass  # tried again before the next write; only a crash in between could show refused records
 
     def _zero_partial_write(self, end: int) -> None:
-        """Zero the bytes that a failed write left in [max_phy, end)."""
+        """Zero the bytes in [max_phy, end). A failed write has left them, or a truncation drops them."""
         at = self.max_phy
         while at < end:
             segment = self.segment_at(at)
@@ -370,6 +407,7 @@ class CommitLog:
             try:
                 zero_out(segment.file, at - segment.base, stop - segment.base)
             except Unreadable:
+                # `zero_out` reads first, to write only what is necessary. `zero_again` needs no read.
                 zero_again(segment.file, at - segment.base, stop - segment.base)
             segment.dirty = True
             at = stop
@@ -378,6 +416,7 @@ class CommitLog:
     # --- reading
 
     def segment_at(self, phy: int) -> Segment | None:
+        """The segment that contains log offset `phy`, or None. The offset may be beyond `max_phy`."""
         if not self.segments:
             return None
         if (last := self.segments[-1]).base <= phy < last.end:
@@ -406,14 +445,17 @@ class CommitLog:
         return stale or any(segment.dirty for segment in self.segments)
 
     def take_dirty(self) -> list[Segment]:
-        """The segments with unsynced writes, in order. They count as synced from now on, because a failed sync is fatal."""
+        """Return the segments with unsynced writes, in order, and mark them as synced. That is safe because a failed sync is fatal."""
         dirty = [segment for segment in self.segments if segment.dirty]
         for segment in dirty:
             segment.dirty = False
         return dirty
 
     def shrink(self, at: int) -> bool:
-        """Remove one segment or zero some megabytes of the tail after `at`. Returns whether more is left. `truncate` must follow."""
+        """Do one short step of a truncation at `at`: remove the last segment, or zero the last `ZEROED_AT_ONCE` bytes.
+
+        Returns whether to call again. `truncate` must follow.
+        """
         if self._partial_end is not None:
             self._zero_partial_write(self._partial_end)
         last = self.segments[-1]

@@ -1,8 +1,8 @@
 """Parses the log from disk, strictly. It decides which records recovery accepts.
 
-A record is good if its magic is known, its lengths add up to its total size, it lies within one segment, its physical offset is its
-position (ref:store#S6: a stale record of a truncated log is not), its body matches its CRC, and the rest matches its checksum in the
-checksum file if there is one (ref:store#S20). The first bad record ends the scan; `Scan` then says where, and why.
+A record is good if its magic is known, its lengths add up to its total size, it lies within one segment, the log offset in its header is
+its true one (ref:store#S6: this fails for a stale record of a truncated log), its body matches its CRC, and the rest matches its checksum
+in the checksum file if there is one (ref:store#S20). The first bad record ends the scan; `Scan` then says where, and why.
 
 Source: `CommitLog#checkMessageAndReturnSize`; ref:store#1.
 """
@@ -27,10 +27,13 @@ INDEXED_HEAD = struct.Struct(">IIIi4xqqi16xq20xi")
 """The fields of `HEAD_V4` that the indexes need."""
 assert INDEXED_HEAD.size == HEAD_SIZE
 WINDOW = 4 << 20
+"""Bytes that a scan reads at once, unless a record is larger."""
 RUN_RECORDS = 500
+"""The most records in one `ScannedRun`."""
 _FIRST_BYTES = 8 << 20
 """Larger than any record."""
 _SEARCHED_BYTES = 16 << 20
+"""How far behind a bad record `good_after` searches in the same segment."""
 SECTOR = 512
 LOST_SECTOR = bytes(SECTOR - 1)
 """The zeros that a lost sector leaves in properties. One byte is left out, because it may be the last byte of their length."""
@@ -58,17 +61,22 @@ class ScannedRun(NamedTuple):
     units: list[tuple[bytes, int, int, int, int, bytes]]
     """Topic, queue id, first queue offset, start and end in the log, units."""
     keys: bytes
+    """For the key index: a `PACKED_KEY` for each key."""
 
 
 def parse_record(view: memoryview, at: int, room: int, phy: int, *, check_body: bool = True) -> Scanned | str:
-    """Parse the record at `view[at:]`, or return why there is none. It must have physical offset `phy` and fit the `room` bytes left in its
-    segment. A record that is longer than the view counts as bad."""
+    """Parse the record at `view[at:]`, or return a text that says why there is none.
+
+    The record must state log offset `phy`, and fit the `room` bytes left in its segment. A record that is longer than the view counts as
+    bad.
+    """
     there = len(view) - at
     if there < FIXED_SIZE:
         return "fewer bytes than any record has"
     size, magic, crc, queue_id, queue_offset, own, sys_flag, store_ms, body_size = _unpack(view, at)
     body_at = at + HEAD_SIZE
     topic_at = body_at + body_size
+    # The fast path, for a good record in the usual layout: IPv4 hosts, and one byte for the topic's length.
     if magic == MAGIC_V1 and own == phy and not sys_flag & HOSTS_V6 and size <= there and size + BLANK_SIZE_MIN <= room and body_size >= 0:
         tail = bytes(view[topic_at : at + size])  # topic length 1, topic, properties length 2, properties
         cut = tail[0] + 1 if tail else 0
@@ -126,14 +134,20 @@ _unpack = INDEXED_HEAD.unpack_from
 
 
 class Scan:
-    """Iterates over the good records from `start`, a record boundary. Afterwards `end` is the log's end (exclusive), and `reason` says why
-    (None: only zeros follow). The last checksum file is valid below `group_position`. The group there starts at `group_start`, and
-    `group_kept` has its valid checksums."""
+    """Iterates over the good records from `start`, a record boundary, up to the first bad one.
+
+    Afterwards `end` is the log's end (exclusive), and `reason` says why the log ends there (None: only zeros follow). The last checksum
+    file is valid below `group_position`. The group there starts at log offset `group_start`, and `group_kept` has its valid checksums.
+    """
 
     def __init__(
         self, log: CommitLog, start: int, *, checksum_position: int | None = None, proven: int | None = None, check_body: bool = True
     ) -> None:
-        """`checksum_position` is in the file of `start`'s segment; None ignores all checksums. Records from `proven` on may be torn."""
+        """Prepare the scan. Nothing is read yet.
+
+        `checksum_position` is where reading begins in the checksum file of `start`'s segment. None ignores all checksums. Records from log
+        offset `proven` on may be torn by a power cut, so those without a checksum must pass `_looks_torn`. None skips that test.
+        """
         self.start = start
         self.end = start
         self.reason: str | None = None
@@ -153,7 +167,10 @@ class Scan:
         return cast("Iterator[Scanned]", self.in_runs(None))
 
     def in_runs(self, borders: Sequence[int] | None) -> Iterator[Scanned | ScannedRun]:
-        """Like iterating, but the kernel gathers the records that it knows. No run reaches across one of these log offsets."""
+        """Iterate over the records, and let the kernel gather consecutive ordinary ones into a `ScannedRun`.
+
+        No run reaches across one of the log offsets in `borders`. With None, or without the kernel, all records come one by one.
+        """
         self._borders = borders if kernel.compiled else None
         log = self._log
         at = self.start
@@ -169,6 +186,7 @@ class Scan:
             at = following
 
     def _load_checksums(self, segment: Segment) -> None:
+        """Begin to read the checksum groups of `segment`, unless this scan ignores checksums."""
         self._groups = GroupCursor()
         self.group_kept = []
         self.group_position = self._position or 0
@@ -178,22 +196,25 @@ class Scan:
         self._position = 0  # the next segment's file from its beginning
 
     def _looks_torn(self, record: Scanned, base: int) -> bool:
-        """Whether a record without a checksum looks as if a power cut zeroed its end or whole sectors of its text. Other zeros come from
-        the producer. `base` is its segment's start."""
+        """Whether a record without a checksum looks as if a power cut zeroed its end, or whole sectors of its topic and properties.
+
+        Other zeros come from the producer. `base` is the start of the record's segment.
+        """
         if record.phy < self._suspicious_from:
             return False
         text = record.properties
+        # The position in the properties of the last sector border.
         last = len(text) - (record.phy - base + record.size) % SECTOR
         return "\0" in record.topic or text.endswith(b"\0") or any(text.endswith(LOST_SECTOR, 0, at) for at in range(last, 0, -SECTOR))
 
     def _segment(self, segment: Segment, at: int) -> Generator[Scanned | ScannedRun, None, int | None]:
-        """The records of one segment from `at`; returns the next segment's base, or None if the log ends here."""
+        """Yield the records of one segment from log offset `at` on. Returns the next segment's base, or None if the log ends here."""
         view = memoryview(b"")
-        low = at
+        low = at  # the log offset of `view[0]`
         copied = view
-        data = b""
-        checks: Sequence[int] = ()
-        taken = 0
+        data = b""  # a copy of the view `copied`, because the kernel takes bytes
+        checks: Sequence[int] = ()  # the checksums of the present group
+        taken = 0  # how many of them belong to records that were already read
         while True:
             self.end = at
             room = segment.end - at
@@ -208,8 +229,10 @@ class Scan:
             size, magic = BLANK.unpack_from(view, at - low)
             if magic == MAGIC_BLANK and size == room:
                 return segment.end
+            # Nothing was written here: the normal end of the log.
             if magic == 0 and size == 0:
                 return None
+            # The record reaches beyond the bytes that were read.
             if at - low + size > len(view) and size <= room:
                 view = segment.file.read_at(at - segment.base, min(max(WINDOW, size), room))
                 low = at
@@ -245,7 +268,11 @@ class Scan:
             yield found
 
     def _run(self, data: bytes, low: int, segment: Segment, checks: Sequence[int]) -> ScannedRun | None:
-        """Take the next records if they match `checks`. Without any, take those before the next group. `data` begins at `low`."""
+        """Let the kernel parse the next records, and move `end` behind them. `data` begins at log offset `low`.
+
+        The records must match `checks`. If `checks` is empty, the run stops before the next checksum group. Returns None if the first
+        record is not an ordinary one, or if a checksum differs. The caller then parses one record in Python.
+        """
         at = self.end
         stop = segment.end if checks else self._groups.next_start
         stop = min([stop, *(border for border in self._borders or () if border > at)])
@@ -261,7 +288,10 @@ class Scan:
 
 
 def look_torn(phy: int, records: memoryview) -> bool:
-    """Whether one of these whole records and blanks, which begin at `phy`, has zeros in its properties as a lost sector leaves them."""
+    """Whether one of these records has zeros in its properties, as a lost sector leaves them. A slave asks this of copied records.
+
+    `records` holds whole records and blanks, and begins at log offset `phy`.
+    """
     many_zeros = LOST_SECTOR in bytes(records)
     at = 0
     while at < len(records):
@@ -275,7 +305,11 @@ def look_torn(phy: int, records: memoryview) -> bool:
 
 
 def good_after(log: CommitLog, end: int, durable_ms: int) -> int | None:
-    """The offset of a good record after `end` that was stored by `durable_ms`, or None. Such a record proves damage at `end`."""
+    """Search for a good record after log offset `end` that was stored by `durable_ms`. Returns its log offset, or None.
+
+    Such a record was durable, so it proves that the log is damaged at `end` and does not end there. The search covers the first record of
+    each later segment, and `_SEARCHED_BYTES` after `end`, unless the size field at `end` is zero.
+    """
     segment = log.segment_at(end)
     for later in log.segments:
         if later.base > end:
@@ -288,9 +322,11 @@ def good_after(log: CommitLog, end: int, durable_ms: int) -> int | None:
 
 
 def _good_within(segment: Segment, end: int, durable_ms: int) -> int | None:
+    """The part of `good_after` that searches the segment of `end`, by looking for the magic of a record."""
     data = segment.file.read_at(end - segment.base, min(segment.end - end, 2 * _SEARCHED_BYTES))
     raw = bytes(data[:_SEARCHED_BYTES])
     for magic in (b"\xda\xa3\x20\xa7", b"\xda\xa3\x20\xab"):
+        # The magic at byte 4 would be that of the bad record itself.
         at = raw.find(magic, 5)
         while at >= 0:
             phy = end + at - 4

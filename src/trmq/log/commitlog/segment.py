@@ -1,12 +1,12 @@
 """One file of the commit log, and the rules for a folder of them.
 
-**Shape.** A segment is `segment_size` bytes long; its name is the 20-digit decimal of its first physical offset. It is filled from byte 0
+**Shape.** A segment is `segment_size` bytes long; its name is the 20-digit decimal of its first log offset. It is filled from byte 0
 with whole records and, when the next record and 8 more bytes no longer fit, closed with a blank (remaining size 4 bytes, magic 4 bytes);
-what follows the blank is unspecified. No record crosses an edge (P-LOG-1, P-LOG-2).
+what follows the blank is unspecified. No record crosses the border between two segments (P-LOG-1, P-LOG-2).
 
-Java refuses a folder with a file of another length (ref:store#S1), except an empty last file. A segment is created under its final name and
-then extended. A kill in between leaves an empty file, which both brokers remove at their next start. After a power cut before the first
-flush, the last file may have any length. None of its records counted as durable.
+Apache's broker refuses a folder with a file of another length (ref:store#S1), except an empty last file. A segment is created under its
+final name and then extended. A kill in between leaves an empty file, which both brokers remove at their next start. After a power cut
+before the first flush, the last file may have any length. None of its records counted as durable.
 
 Source: `MappedFileQueue#doLoad`, `UtilAll#offset2FileName`.
 """
@@ -27,7 +27,7 @@ NAME = re.compile(r"\d{20}\Z")
 BLANK = struct.Struct(">II")
 PAGE = 4096
 OPEN_MAX = 256
-"""Segments that are kept open."""
+"""The limit of open segments. It is exceeded while none of them is durable."""
 _ZEROS = bytes(1 << 20)
 
 
@@ -36,7 +36,7 @@ def segment_name(base: int) -> str:
 
 
 class Segment:
-    """One segment; the file is opened when first needed. `base` is the physical offset of its byte 0."""
+    """One segment, with the log offsets [base, end). The file is opened when it is first needed."""
 
     __slots__ = ("_disk", "_file", "base", "begun_ms", "dirty", "end", "on_open", "path", "size")
 
@@ -55,7 +55,10 @@ class Segment:
 
     @property
     def file(self) -> File:
-        """Raises `Unreadable` for a removed segment. Opening it would create an empty file, which would prevent every start."""
+        """The segment's file, opened if necessary.
+
+        Raises `Unreadable` for a removed segment. Opening it would create an empty file, which would prevent every start.
+        """
         if self._file is None:
             if not self._disk.exists(self.path):
                 raise Unreadable(f"{self.path} was removed meanwhile")
@@ -77,7 +80,7 @@ class Segment:
 
 
 class OpenSegments:
-    """The open segments of one log. A log may have more segments than the process has descriptors."""
+    """Limits the number of open segments of one log. A log may have more segments than the process has descriptors."""
 
     def __init__(self, disk: Disk, segments: Iterable[Segment]) -> None:
         self.durable = 0
@@ -88,7 +91,7 @@ class OpenSegments:
             segment.on_open = self.add
 
     def add(self, segment: Segment) -> None:
-        """Note an opened segment. Close another one if too many are open."""
+        """Note an opened segment. If too many are open, close the durable one that was opened first."""
         if len(self._open) >= min(OPEN_MAX, self._disk.files_max // 4):
             for other in [other for other in self._open if other.end <= self.durable][:1]:
                 other.close()
@@ -97,12 +100,15 @@ class OpenSegments:
 
 
 def load_segments(disk: Disk, folder: str, segment_size: int, proven: int | None, write_limit: int = 0) -> tuple[list[Segment], list[str]]:
-    """The segments of `folder` in order, and the paths of files that were removed, brought to full size, or may not be durable.
+    """List the segments of `folder` at a start, and repair what a crash has left.
 
-    `proven` is the physical offset below which everything is known to be durable, None if we can't know (then Apache's rule holds:
-    only the last file may be short, and only if there is nothing in it). Above it a power cut may have left files short of their
-    size or missing in the middle; nothing was written at or above `write_limit` (0: unknown). Raises `StoreMismatch` for any other length,
-    `CorruptRecord` for any other hole.
+    Returns the segments in order, and the paths of files that were removed, brought to full size, or may not be durable.
+
+    `proven` is the log offset below which everything is known to be durable. Above it, a power cut may have left files short of their size,
+    or missing in the middle. If `proven` is None (unknown), Apache's rule holds: only the last file may be short, and only if there is
+    nothing in it. Nothing was written at or above `write_limit` (0: unknown).
+
+    Raises `StoreMismatch` for any other length, and `CorruptRecord` for any other hole or for a durable segment that was cut off.
     """
     names = [name for name in disk.names(folder) if NAME.match(name) and not disk.is_folder(f"{folder}/{name}")]
     segments: list[Segment] = []
@@ -115,14 +121,19 @@ def load_segments(disk: Disk, folder: str, segment_size: int, proven: int | None
             changed.append(segment.path)
             continue
         segments.append(segment)
-        if last if proven is None else segment.base >= proven:  # made and never used: it may exist without being durable
+        # This segment may have been created after the last flush, so it may exist without being durable.
+        if last if proven is None else segment.base >= proven:
             segment.dirty = True
             changed.append(segment.path)
     return segments, changed
 
 
 def _continues(disk: Disk, before: list[Segment], segment: Segment, proven: int | None, write_limit: int) -> bool:
-    """False if a power cut took the name of the file before `segment`. Then nothing in it was acknowledged as durable."""
+    """Whether `segment` continues the segments `before` it without a gap.
+
+    Returns False if a power cut can have removed the file before it. Then nothing in `segment` was acknowledged as durable, and the caller
+    removes it. Raises `CorruptRecord` for any other gap.
+    """
     if not before:
         return _may_be_first(segment, proven)
     previous = before[-1]
@@ -138,7 +149,12 @@ def _continues(disk: Disk, before: list[Segment], segment: Segment, proven: int 
 
 
 def _may_be_first(segment: Segment, proven: int | None) -> bool:
-    if proven and segment.base > proven:  # no power cut takes a file with durable bytes: this log was copied here and may be the only copy
+    """Whether the log may begin with `segment`. Raises `CorruptRecord` if it begins above bytes that were proven durable.
+
+    Returns False if nothing was proven durable and the segment does not begin at 0, as after an early crash of a new slave.
+    """
+    # No power cut removes a file with durable bytes. So this log was copied here, and it may be the only copy: do not remove it.
+    if proven and segment.base > proven:
         raise CorruptRecord(
             f"{segment.path} is the first file of the log, which reached {proven} when this store was last used: {NEW_COPY}; "
             "if the log was copied from another broker, run `trmq store forget STORE trmq/checkpoint consumequeue`, because these "
@@ -148,7 +164,10 @@ def _may_be_first(segment: Segment, proven: int | None) -> bool:
 
 
 def _repair_size(disk: Disk, segment: Segment, proven: int | None, *, last: bool) -> bool:
-    """Give its full size to a file that a power cut left short. False for an empty last file of another size."""
+    """Check the size of a segment's file, and extend a file that a power cut left short.
+
+    Returns False for an empty last file of another size, which the caller removes. Raises the error of `_wrong_size` for any other size.
+    """
     size = disk.size_of(segment.path)
     unproven = proven is not None and segment.base >= proven
     if size == segment.size:
@@ -163,6 +182,7 @@ def _repair_size(disk: Disk, segment: Segment, proven: int | None, *, last: bool
 
 
 def _wrong_size(segment: Segment, size: int, *, size_known: bool) -> Exception:
+    """The error for a file of `size` bytes. With `size_known`, a checkpoint confirms the configured size, so a short file is damage."""
     if size_known and size < segment.size:
         return CorruptRecord(f"{segment.path} has {size} bytes where segments have {segment.size}: it was cut off; {NEW_COPY}")
     return StoreMismatch(
@@ -191,7 +211,7 @@ def last_nonzero(file: File, start: int, end: int) -> int | None:
 
 
 def zero_out(file: File, start: int, end: int) -> bool:
-    """Make [start, end) zero where it isn't; True if anything was written."""
+    """Make the bytes [start, end) zero, and write only up to the last one that is not. Returns True if anything was written."""
     last = last_nonzero(file, start, end)
     if last is None:
         return False

@@ -3,6 +3,9 @@
 Unit (20 bytes, big-endian): commitLogOffset 8 | size 4 | tagsCode 8. Unit *i* of the queue is at byte `i * 20`; a file holds
 `units_per_file` of them, always has its full size (sparse), and is named by its first byte, 20 digits.
 
+In this file, the *tail* is the newest units of the queue, which are only in memory. A *write-back* moves them to the files. A *stale* unit
+is one that a truncation or a crash has left in a file, behind the queue's end.
+
 Rules
 - An append changes memory only. `write_back` writes the tail and returns the files to sync. All units below the last proven point are
   durable. Recovery drops the later units and appends them again, so a torn unit is never kept.
@@ -42,13 +45,16 @@ class LostUnit(Unreadable):
 
 
 class QueueIndex:
-    """One queue. `min_offset` is the first message that consumers get, `max_offset` the next one to be appended. The units begin at
-    `stored_from`, which is lower if the records below log offset `hidden_below` are hidden. A truncation may need their units again.
+    """One consume queue: its older units are in files, and its newest in memory. Call `recover` first to read the files.
 
-    These offsets decrease only in `truncate` and when the topic is created again. `end_phy` is the exclusive log end of the last indexed
-    record. No unit points below `corrected_phy`. Call `recover` first to read the files.
+    `min_offset` is the first message that consumers get, and `max_offset` the next one to be appended. The units begin at `stored_from`.
+    That is below `min_offset` if the records below log offset `hidden_below` are hidden from consumers. Their units stay, because a
+    truncation may need them again. These offsets decrease only in `truncate` and when the topic is created again.
 
-    Every operation depends on the border between the units in files and the units in memory.
+    `end_phy` is the log offset at which the last indexed record ends (exclusive). No unit points below `corrected_phy`. `on_dirty` is
+    called when the queue needs a write-back.
+
+    Every operation depends on the border between the units in files and the units in memory, which is `_base`.
     """
 
     def __init__(
@@ -71,7 +77,7 @@ class QueueIndex:
         self._per_file = units_per_file
         self._file_size = units_per_file * UNIT_SIZE
         self._starts: list[int] = []  # first units of the files that exist, ascending
-        self._base = 0  # units below are in files
+        self._base = 0  # the units below this queue offset are in files
         self._tried_end = 0  # a failed write-back may have put units [_base, _tried_end) into files, too
         self._tail = bytearray()  # units [_base, max_offset); the kernel reads them too
         self._before_tail = -1, 0  # `max_offset` and `end_phy` when the tail began: a truncation of the tail needs no file
@@ -80,13 +86,17 @@ class QueueIndex:
         self._rest_unknown = False  # the file may hold stale units from _base on
         self._cut_due = False  # truncate the file even if no unit follows
         self._unlisted = False  # there may be other files than those in _starts
-        self._unsynced: dict[str, File] = {}
+        self._unsynced: dict[str, File] = {}  # by path: the changed files that `write_back` has not yet returned
 
     # --- append
 
     def append(self, queue_offset: int, phy: int, size: int, tags: int) -> bool:
-        """Add the unit of a record (`phy`, `size` in log bytes). Returns True if the queue now has the unit, and False if the record
-        belongs to a deleted topic of the same name. An inner batch repeats its unit. Raises `CorruptIndex` for a gap or a contradiction."""
+        """Add the unit of the record of `size` bytes at log offset `phy`.
+
+        Returns True if the queue has the unit afterwards, and False if the record belongs to a deleted topic of the same name. An inner
+        batch (one record with several messages) repeats its unit. Raises `CorruptIndex` for a gap or a contradiction.
+        """
+        # The record does not continue the queue. It may be dispatched a second time, or its topic may have been deleted and created again.
         if queue_offset != self.max_offset or (phy < self.end_phy and (tags != INNER_TAGS or phy + size != self.end_phy)):
             built = self._built(queue_offset, phy)
             if built is not None:
@@ -116,7 +126,11 @@ class QueueIndex:
         self.end_phy = end
 
     def _built(self, queue_offset: int, phy: int) -> bool | None:
-        """The result of `append` for a record that is not the next one. None if the queue restarts with it."""
+        """Decide what `append` does with a record that does not continue the queue.
+
+        Returns True if the record is indexed already, False if it belongs to a deleted topic, and None if the queue must restart with it.
+        Raises `CorruptIndex` for a gap or a contradiction.
+        """
         behind = phy >= self.end_phy  # after all indexed records
         if behind and queue_offset == 0:
             return None  # deleted and created again
@@ -128,9 +142,11 @@ class QueueIndex:
             raise CorruptIndex(
                 f"queue {self.folder}: unit {queue_offset} (log offset {phy}) would leave a gap after unit {self.max_offset - 1}; {REMEDY}"
             )
+        # The queue begins after this record, so there is no unit to compare it with.
         if queue_offset < self.stored_from and not behind:
             return True
         there = self._phy(queue_offset) if queue_offset >= self.stored_from else -1
+        # If the unit points to a later record, this record belongs to a deleted topic of the same name.
         if there >= phy:
             return there == phy
         raise CorruptIndex(
@@ -176,7 +192,7 @@ class QueueIndex:
         return b"".join(parts)
 
     def units_in_memory(self, offset: int, count: int) -> bytes:
-        """Like `units`, but empty if the first is only in a file, or hidden."""
+        """Like `units`, but reads no file. The result is empty if the first unit is only in a file, or is hidden."""
         at = (offset - self._base) * UNIT_SIZE
         return bytes(self._tail[at : at + count * UNIT_SIZE]) if at >= 0 and offset >= self.min_offset else b""
 
@@ -188,10 +204,11 @@ class QueueIndex:
         return UNIT.unpack(raw) if len(raw) == UNIT_SIZE else None
 
     def _phy(self, offset: int) -> int:
+        """The log offset in the unit of queue offset `offset`."""
         return int.from_bytes(bytes(self.units(offset, 1))[:8], "big")
 
     def after_end(self, count: int, skip: int = 0) -> bytes:
-        """The file's bytes for `count` units, from `skip` units after the queue's end."""
+        """Read the file's bytes for `count` units, from `skip` units after the queue's end. `EndCheck` looks there for lost units."""
         at = self.max_offset % self._per_file
         start = self.max_offset - at
         return bytes(self._file(start).read_at((at + skip) * UNIT_SIZE, count * UNIT_SIZE)) if start in self._starts else b""
@@ -210,6 +227,7 @@ class QueueIndex:
 
     @property
     def dummies_due(self) -> int:
+        """How many `DUMMY` units are still to be written before the first unit."""
         return 0 if self._fill_from is None else self._base - self._fill_from
 
     @property
@@ -231,6 +249,7 @@ class QueueIndex:
         return files
 
     def _write_until(self, end: int) -> None:
+        """Write the tail up to queue offset `end`, after the dummies and the truncation of the file if these are due."""
         at = self._base
         self._tried_end = max(self._tried_end, end)
         if self._fill_from is not None and (at < end or self._fill_alone):
@@ -238,6 +257,7 @@ class QueueIndex:
             file.write_at(self._fill_from % self._per_file * UNIT_SIZE, DUMMY * (at - self._fill_from))
             self._fill_from = None
             self._fill_alone = False
+        # The queue was truncated. Opening the file clears its stale units, even if no new unit follows.
         if self._cut_due and self._rest_unknown and at // self._per_file * self._per_file in self._starts:
             self._open_to_write(at)
         while at < end:
@@ -251,10 +271,11 @@ class QueueIndex:
         self._cut_due = False
 
     def _open_to_write(self, at: int) -> File:
-        """The file of unit `at`. It is created if missing, cleared from `at` on, and noted as unsynced."""
+        """Return the file of unit `at`, ready for a write. It is created if missing, cleared from `at` on, and noted as unsynced."""
         start = at // self._per_file * self._per_file
         if start not in self._starts:
-            if self._unlisted:  # an existing file was not durable at the power cut
+            # `resume` has not listed the folder. A file of this name may be left from before the crash, and its units were not durable.
+            if self._unlisted:
                 self._disk.remove(f"{self.folder}/{start * UNIT_SIZE:020d}")
             self._starts.append(start)
             self._starts.sort()
@@ -280,11 +301,15 @@ class QueueIndex:
     # --- the two ends
 
     def truncate(self, phy: int, *, followed: bool = False) -> None:
-        """Drop the units from log offset `phy` on. The next `write_back` truncates the file, so that no handle stays open per queue.
-        `followed` means that the caller appends at once. The file then stays unchanged until those units are written."""
+        """Drop the units from log offset `phy` on.
+
+        The next `write_back` truncates the file, so that no handle stays open per queue. `followed` means that the caller appends at once.
+        The file then stays unchanged until those units are written.
+        """
         if self.end_phy <= phy:
             return
         end = self.find(phy)
+        # Exactly the tail is dropped. The end of the record before it is known without a read.
         if end == self._base and self._only_in_tail(phy):
             self.end_phy = self._before_tail[1]
         else:
@@ -292,6 +317,7 @@ class QueueIndex:
         self.min_offset = min(self.min_offset, end)
         self.max_offset = end
         del self._tail[max(0, end - self._base) * UNIT_SIZE :]
+        # Some dropped units may be in files. Remove the later files at once, and let a write-back clear the rest of the last one.
         if end < max(self._base, self._tried_end):
             self._base = self._tried_end = min(end, self._base)
             self._remove_files(self._base // self._per_file * self._per_file + 1)
@@ -300,6 +326,7 @@ class QueueIndex:
             self._plan_cut()
 
     def _plan_cut(self) -> None:
+        """Have the next `write_back` make a truncation durable, even if no new unit follows."""
         for start in sorted(set(self._list_files()) - set(self._starts), reverse=True) if self._unlisted else ():
             self._remove_file(start)  # `resume` did not look at it, and it may hold dropped units
         self._cut_due = self._rest_unknown
@@ -319,19 +346,21 @@ class QueueIndex:
             self._on_dirty(self)
 
     def hide_below(self, phy: int) -> None:
-        """Raise `min_offset` beyond the records below log offset `phy`, also those that come later. It changes no file, and shows nothing
-        again."""
+        """Hide the records below log offset `phy` from consumers, by raising `min_offset`.
+
+        This also holds for such records that are appended later. It changes no file, and never lowers `min_offset`.
+        """
         if phy > self.hidden_below:
             first = self.max_offset if self.end_phy <= phy else self.min_offset
             self.min_offset = first_true(first, self.max_offset, lambda i: not expired(self, i, phy))
         self.hidden_below = phy
 
     def find(self, phy: int) -> int:
-        """The first unit that points at or after log offset `phy`, or `max_offset` if there is none."""
+        """The queue offset of the first unit that points at or after log offset `phy`, or `max_offset` if there is none."""
         return first_true(self._base if self._only_in_tail(phy) else self.stored_from, self.max_offset, lambda i: self._phy(i) >= phy)
 
     def _only_in_tail(self, phy: int) -> bool:
-        """True if the files have units, and all of them are known to end at or below log offset `phy`."""
+        """Whether a search for log offset `phy` can skip the files: they have units, and all are known to end at or below `phy`."""
         return bool(self._tail) and self.stored_from < self._base == self._before_tail[0] and self._before_tail[1] <= phy
 
     def holds_below(self, offset: int, phy: int) -> bool:
@@ -350,7 +379,7 @@ class QueueIndex:
         self.new_folders = {self.folder.rpartition("/")[0]}
 
     def forget(self) -> None:
-        """The files are gone: the queue is empty and starts at 0 again."""
+        """Reset the queue in memory, after its files were removed or moved away. It is empty and starts at 0 again."""
         for known in (self._starts, self._unsynced, self.new_folders, self._tail):
             known.clear()
         self._fill_from = None
@@ -367,10 +396,14 @@ class QueueIndex:
     # --- recovery
 
     def recover(self, *, clean: bool = False, min_phy: int = 0, below: int | None = None, counter: UnitCounter | None = None) -> None:
-        """Find the queue's ends in its files. After an unclean stop, scan the last files for holes. Leave out the unproven units, from log
-        offset `below` on: the caller appends them again at once. Files that point only below log offset `min_phy` may be missing. Raises
-        `CorruptIndex` if another file in the middle is missing, and `StoreMismatch` for files of another size. `counter` holds the progress
-        of an earlier attempt that had to wait for the disk."""
+        """Find the queue's ends in its files. Unless the stop was `clean`, scan the last files for holes.
+
+        The units from log offset `below` on are not proven durable. They are left out, and the caller appends them again at once. Files
+        that point only below log offset `min_phy` may be missing. `counter` holds the progress of an earlier attempt that had to wait for
+        the disk.
+
+        Raises `CorruptIndex` if another file in the middle is missing, and `StoreMismatch` for files of another size.
+        """
         self._starts = self._list_files()
         if not self._starts:
             return
@@ -380,7 +413,9 @@ class QueueIndex:
         few = self._read_few(first) if len(self._starts) == 1 else None
         if few is None:
             self._base = end = self._find_end(clean, counter or UnitCounter(self._disk))
-        else:  # search in memory: a start may have to do this for 100,000 queues
+        else:
+            # The units of a short queue serve as the tail during this call, so that the searches below need no further read. A start may
+            # have to do this for 100,000 queues.
             end = first + len(few) // UNIT_SIZE
             self._base = first
             self._tail = few
@@ -394,7 +429,8 @@ class QueueIndex:
         self.correct_min(min_phy)
         if below is not None:
             self.truncate(below, followed=True)
-        if few is not None:  # they are in the file
+        # These units are in the file already, so they must not stay in the tail.
+        if few is not None:
             self._base = self.max_offset
             self._tail = bytearray()
 
@@ -408,6 +444,7 @@ class QueueIndex:
         data = data[: end * UNIT_SIZE]
         if valid_prefix(data) != end or data.startswith(DUMMY):
             return False
+        # The file has a further unit below `below`, so the queue is longer than the caller expects.
         if valid_prefix(following) and int.from_bytes(following[:8], "big") < below:
             return False
         phy, size, _ = UNIT.unpack_from(data, len(data) - UNIT_SIZE)
@@ -420,12 +457,17 @@ class QueueIndex:
         return True
 
     def _read_few(self, start: int) -> bytearray | None:
-        """The units of a file that has few of them, None if it has more."""
+        """Read all units of the file that begins at `start`. Returns None if the file is full, or has `CHUNK_UNITS` or more."""
         data = bytes(self._file(start).read_at(0, min(self._per_file, CHUNK_UNITS) * UNIT_SIZE))
         count = valid_prefix(data)
         return bytearray(data[: count * UNIT_SIZE]) if count < min(self._per_file, CHUNK_UNITS) else None
 
     def _find_end(self, clean: bool, counter: UnitCounter) -> int:
+        """Return the queue offset of the first invalid unit in the last files.
+
+        After a clean stop, only the last file with units is searched. Otherwise a write-back may have left a hole in any of the last
+        `_SCAN_FILES` files.
+        """
         k = len(self._starts) - 1
         while k > 0 and not counter.count(self._file(self._starts[k]), 1):
             k -= 1  # a file made ahead, or made and never written
@@ -439,6 +481,7 @@ class QueueIndex:
         return end
 
     def _list_files(self) -> list[int]:
+        """Return the first queue offset of each file in the folder. Raises `StoreMismatch` if they were written with another size."""
         names = [name for name in self._disk.names(self.folder) if len(name) == 20 and name.isdecimal()]
         starts: list[int] = []
         for name in names:
@@ -465,7 +508,10 @@ class QueueIndex:
                     return
 
     def _drop_after_gap(self, clean: bool) -> None:
-        """Remove the files after a gap. The missing file's name was not durable at the power cut, so later files are unproven too."""
+        """Remove the files after a missing one. After a clean stop, raise `CorruptIndex` instead.
+
+        The missing file's name was not durable at the power cut, so the later files are not proven durable either.
+        """
         for before, after in pairwise(self._starts):
             if after != before + self._per_file:
                 if clean:
@@ -493,6 +539,7 @@ class QueueIndex:
         self._note_names()
 
     def _note_names(self, *, with_parents: bool = False) -> None:
+        """Note that the queue's folder needs a sync. `with_parents` adds the topic's folder and the folder of all topics."""
         self.new_folders.add(self.folder)
         if with_parents:
             topic_folder = self.folder.rpartition("/")[0]
@@ -500,7 +547,11 @@ class QueueIndex:
 
 
 def expired(queue: QueueIndex, offset: int, min_phy: int) -> bool:
-    """Whether a unit points below `min_phy`. For one that is lost, or may be in part as it follows such a one, a later one answers."""
+    """Whether the unit of queue offset `offset` points below log offset `min_phy`.
+
+    A damaged file may have lost that unit. A unit that follows a lost one may be lost in part. In both cases a later unit decides, or else
+    the end of the queue's last record.
+    """
     step = 1
     while offset < queue.max_offset:
         first = max(offset - 1, queue.stored_from)

@@ -26,7 +26,11 @@ REMOVED = "trmq/removed"
 
 
 class QueueIndexSet:
-    """The queues under `folder` ("consumequeue"). Call `load` once before anything else."""
+    """The table of all queues under `folder` ("consumequeue"). Call `load` once before anything else.
+
+    A queue is either *open* or *closed*. An open queue has a `QueueIndex`. Of a closed (unopened) queue, only the folder is known. A queue
+    becomes open at its first use, and stays open until it is removed.
+    """
 
     def __init__(
         self, disk: Disk, folder: str = "consumequeue", units_per_file: int = UNITS_PER_FILE, *, open_files_max: int = OPEN_FILES_MAX
@@ -39,7 +43,8 @@ class QueueIndexSet:
         self._folders = TopicFolders(disk, folder)
         self._per_file = units_per_file
         self._open: dict[tuple[str, int], QueueIndex] = {}
-        self._closed: dict[tuple[str, int], UnitCounter | None] = {}  # on disk, not yet read or read in part
+        # The value is the progress of an opening that had to wait for the disk, or None.
+        self._closed: dict[tuple[str, int], UnitCounter | None] = {}
         self._writer = QueueWriter(self.files)
         self._numbers = count(1)  # for the folders in `bins`
         self._clean = True
@@ -53,7 +58,7 @@ class QueueIndexSet:
         """No unopened queue has a record from this log offset on. Recovery sets it."""
         self.removed = 0
         """Grows whenever queues are removed, or a slave's queue begins again at a lower offset."""
-        self._expected: dict[tuple[str, int], tuple[int, int]] = {}  # recorded ends of unopened queues
+        self._expected: dict[tuple[str, int], tuple[int, int]] = {}  # (min offset, max offset) of unopened queues at the last clean stop
         self._expected_at = 0  # the log's start when those ends were recorded
 
     def load(self, *, clean: bool) -> None:
@@ -65,8 +70,10 @@ class QueueIndexSet:
                     self._closed[topic, int(name)] = None
 
     def get(self, topic: str, queue_id: int, below: int | None = None) -> QueueIndex | None:
-        """The queue, or None if it never had a record. Opening it may raise `CorruptIndex` or `StoreMismatch`, and leaves out the units
-        from log offset `below` on: see `QueueIndex.recover`."""
+        """Return the queue, and open it if necessary. Returns None if it never had a record.
+
+        Opening leaves out the units from log offset `below` on: see `QueueIndex.recover`. It may raise `CorruptIndex` or `StoreMismatch`.
+        """
         key = (topic, queue_id)
         queue = self._open.get(key)
         if queue is None and key in self._closed:
@@ -87,6 +94,10 @@ class QueueIndexSet:
         self._expected_at = min_phy
 
     def _compare(self, queue: QueueIndex, key: tuple[str, int]) -> None:
+        """Raise `CorruptIndex` if a queue that was just read has other ends than at the last clean stop.
+
+        The queue may begin later than it did, if the log's start has moved since.
+        """
         low, high = self._expected.get(key, (queue.stored_from, queue.max_offset))
         if queue.max_offset == high and (queue.stored_from <= low or self.min_phy != self._expected_at):
             self._expected.pop(key, None)
@@ -97,7 +108,7 @@ class QueueIndexSet:
         )
 
     def unknown(self) -> list[tuple[str, int]]:
-        """The queues that need `correct_min` before `ends` is right for them."""
+        """The queues for which `ends` is missing or out of date until `correct_min` is called."""
         moved = self.min_phy != self._expected_at
         return [key for key in self.stale() if moved or key in self._open or key not in self._expected]
 
@@ -108,7 +119,7 @@ class QueueIndexSet:
         return found
 
     def ends_by_topic(self) -> dict[str, dict[int, int]]:
-        """Topic -> queue id -> max offset, without a read. After a crash, an unopened queue has `UNKNOWN_END`."""
+        """The max offset of each queue, by topic and queue id. It reads no file, so after a crash an unopened queue has `UNKNOWN_END`."""
         found = defaultdict[str, dict[int, int]](dict)
         expected = self._expected
         for key in self._closed:
@@ -129,7 +140,7 @@ class QueueIndexSet:
         return self._closed.keys()
 
     def beyond(self, counts: Mapping[str, int]) -> list[tuple[str, int]]:
-        """The queues whose id is at least their topic's count, sorted. A topic without a count is left out."""
+        """The queues whose id is at least their topic's number of queues in `counts`, sorted. Other topics are left out."""
         return sorted([key for key in chain(self._closed, self._open) if key[1] >= counts.get(key[0], UNKNOWN_END)])
 
     def get_or_create(self, topic: str, queue_id: int) -> QueueIndex:
@@ -140,8 +151,11 @@ class QueueIndexSet:
         return queue
 
     def resume(self, topic: str, queue_id: int, queue_offset: int, below: int) -> QueueIndex:
-        """Open the queue without the units from log offset `below` on. The caller appends them again, beginning with `queue_offset`. A
-        start may have to do this for 100,000 queues."""
+        """Open a queue for recovery, without the units from log offset `below` on.
+
+        The caller appends those units again, beginning with `queue_offset`. A start may have to do this for 100,000 queues, so the fast
+        `QueueIndex.resume` is tried first.
+        """
         key = (topic, queue_id)
         if key in self._closed and key not in self._expected:
             queue = self._make(topic, queue_id)
@@ -218,15 +232,16 @@ class QueueIndexSet:
             queue.correct_min(self.min_phy)
 
     def open_of(self, topics: Container[str]) -> list[tuple[str, int]]:
+        """The open queues of these topics."""
         return [key for key in self._open if key[0] in topics]
 
     def hide(self, topic: str, queue_id: int) -> None:
-        """Let an open queue follow `hidden_below`. Reads a little of it. Raises one of `UNUSABLE`."""
+        """Apply a raised `hidden_below` to a queue, if it is open. Reads a little of the queue. Raises one of `UNUSABLE`."""
         if (queue := self._open.get((topic, queue_id))) is not None:
             queue.hide_below(self.hidden_below(topic))
 
     def show(self, topic: str, queue_id: int) -> None:
-        """Like `hide`, after `hidden_below` has gone down."""
+        """Apply a lowered `hidden_below` to a queue, if it is open, so that consumers get the hidden messages again."""
         if (queue := self._open.get((topic, queue_id))) is not None:
             queue.hidden_below = self.hidden_below(topic)
             queue.min_offset = queue.find(max(self.min_phy, queue.hidden_below))
@@ -236,7 +251,7 @@ class QueueIndexSet:
         return max((queue.end_phy for queue in self), default=0)
 
     def remove_queue(self, topic: str, queue_id: int) -> None:
-        """Remove one queue from memory and disk, readable or not: a deleted topic's, or one to be built again."""
+        """Remove one queue from memory and disk, even an unreadable one. Its topic was deleted, or it is to be built again."""
         key = (topic, queue_id)
         self.removed += 1
         self._expected.pop(key, None)
@@ -264,6 +279,7 @@ class QueueIndexSet:
                     queue.forget()
                     self._writer.discard(queue)
         else:
+            # The folder could not be moved, so its files are removed here.
             for _, queue_id in self.of_topic(topic):
                 self.remove_queue(topic, queue_id)
             with suppress(OSError):  # the folder holds other files
@@ -274,13 +290,17 @@ class QueueIndexSet:
         self._writer.removals.add(self.folder)
 
     def _put_aside(self, folder: str) -> bool:
-        """Move a topic's folder to one of `bins`, under a name that is no queue id. Returns False if it stays. Needs no descriptor."""
+        """Move a topic's folder into one of `bins`, under a name that is no queue id. This needs no file descriptor.
+
+        Returns True if the folder is gone or never existed, and False if it could not be moved.
+        """
         for place in self.bins:
             aside = next(path for number in self._numbers if not self._disk.exists(path := f"{place}/topic-{number}"))
             try:
                 self._disk.rename(folder, aside)
             except (OSError, DiskFull, ConfigError):
-                if self._disk.exists(folder):  # else nothing was written yet
+                # Try the next bin. If the folder does not exist, no queue of the topic was written yet, and there is nothing to move.
+                if self._disk.exists(folder):
                     continue
             else:
                 self._writer.removals.add(place)

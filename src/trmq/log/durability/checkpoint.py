@@ -40,9 +40,11 @@ from trmq.log.base.config_file import drop_torn
 APACHE_PATH = "checkpoint"
 APACHE_SIZE = 4096
 ABORT_PATH = "abort"
+"""This file exists while the store is open, and so also after a crash."""
 SPARE_PATH = "trmq/abort"
 """The name of `abort` while the store is closed. A start renames it and so needs no free space."""
 LOCK_PATH = "lock"
+"""The file whose lock keeps a second broker out of the store."""
 OWN_PATH = "trmq/checkpoint"
 _APACHE = struct.Struct(">qqqqq")
 _MAGIC = b"trmqckp2"
@@ -52,7 +54,7 @@ _OWN_SIZE = 8192
 
 
 class ApacheMarks(Struct, frozen=True):
-    """Apache's five fields; times in ms since the epoch."""
+    """The five fields of Apache's checkpoint. Times are in ms since 1970."""
 
     log_ms: int = 0
     queues_ms: int = 0
@@ -69,7 +71,7 @@ class ApacheMarks(Struct, frozen=True):
 
 
 def read_apache(disk: Disk) -> ApacheMarks:
-    """Apache's checkpoint; all zero without one."""
+    """Read Apache's checkpoint. All fields are zero if it is missing or unreadable."""
     raw = _read(disk, APACHE_PATH, 0, _APACHE.size)
     return ApacheMarks(*_APACHE.unpack(raw)) if len(raw) == _APACHE.size else ApacheMarks()
 
@@ -88,10 +90,15 @@ def _read(disk: Disk, path: str, offset: int, size: int) -> bytes:
 
 
 class Marks(Struct, frozen=True):
-    """The offsets that are proven durable, see the module. They are physical and exclusive. The fields are in the order of the slot."""
+    """The content of one slot of our checkpoint: above all, the log offsets (exclusive) that are proven durable.
+
+    The module's docstring explains the offsets. The fields are in the order of the slot.
+    """
 
     clean: bool = False
+    """The store was closed in order."""
     incarnation: int = 0
+    """Grows by one each time the store is opened."""
     segment_size: int = 0
     flushed: int = 0
     queues: int = 0
@@ -100,7 +107,9 @@ class Marks(Struct, frozen=True):
     last_store_ms: int = 0
     write_limit: int = 0
     has_queues: bool = False
+    """The store had queues. If recovery finds none, it builds them again. `has_index` says the same of the key index."""
     has_index: bool = False
+    # The CRCs of Apache's checkpoint before and after the save that wrote this slot. A crash may leave either content.
     apache_old: int = 0
     apache_new: int = 0
 
@@ -110,7 +119,7 @@ class Marks(Struct, frozen=True):
 
 
 def decode_slot(raw: bytes) -> tuple[int, Marks] | None:
-    """(sequence, marks) of one slot, None if it is empty or damaged."""
+    """Decode one slot into (sequence, marks). Returns None if it is empty or damaged."""
     if len(raw) < _SLOT.size + 4 or zlib.crc32(raw[: _SLOT.size]) != int.from_bytes(raw[_SLOT.size : _SLOT.size + 4], "big"):
         return None
     magic, sequence, *fields = _SLOT.unpack_from(raw)
@@ -133,7 +142,11 @@ async def disown_if_foreign(disk: Disk) -> None:
 
 
 class Checkpoints:
-    """Both checkpoint files of an open store. `marks` holds the values written last."""
+    """Reads and writes both checkpoint files of a store.
+
+    `marks` and `apache` hold the values that were read or written last. `marks` is None if our checkpoint has no valid slot. New marks
+    never go to the slot that was synced last, so a power cut leaves at least that slot.
+    """
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
@@ -152,6 +165,7 @@ class Checkpoints:
         self._apache_file: File | None = None
 
     def _load(self) -> None:
+        """Read the valid slot with the higher sequence, if there is one."""
         for slot, position in enumerate(_SLOT_POSITIONS):
             found = decode_slot(_read(self._disk, OWN_PATH, position, _SLOT.size + 4))
             if found is not None and found[0] > self._sequence:
@@ -159,32 +173,40 @@ class Checkpoints:
                 self._synced_slot = slot
 
     def foreign(self) -> bool:
-        """Whether another program, usually Apache's broker, wrote the store after `marks`. They are invalid then."""
+        """Whether there are no valid `marks`: they are missing, or another program, usually Apache's broker, wrote the store since."""
         if self.marks is None or self.apache.crc not in (self.marks.apache_old, self.marks.apache_new):
             return True
         return self._disk.exists(ABORT_PATH) and not self.abort_is_ours()
 
     def abort_is_ours(self) -> bool:
+        """Whether `abort` shows no sign of Apache's broker: it ends with our line feed, or is empty or missing."""
         content = _read(self._disk, ABORT_PATH, 0, 64)
         return content.endswith(b"\n") or not content
 
     async def disown(self) -> None:
-        """After Apache ran: invalidate `marks` durably, for any version of Apache's checkpoint that a power cut may leave."""
+        """Invalidate `marks` durably, after Apache's broker ran.
+
+        They stay invalid with any version of Apache's checkpoint that a power cut may leave.
+        """
         assert self.marks is not None
         await self._save_disowned(self.marks)
 
     async def note_building(self, start: int) -> None:
-        """During a takeover: record durably that the queues are complete only below log offset `start`. `save` ends this state."""
+        """Record durably that the queues are complete only below log offset `start`, while a store is taken over from Apache's broker.
+
+        `save` ends this state.
+        """
         await self._save_disowned(replace(self.marks or Marks(), segment_size=0, queues=start))
         for folder in ("trmq", ""):
             await self._disk.sync_directory(folder)
 
     @property
     def building_from(self) -> int | None:
-        """The offset that an interrupted start passed to `note_building`."""
+        """The offset that an interrupted start passed to `note_building`, or None."""
         return None if self.marks is None or self.marks.segment_size else self.marks.queues
 
     async def _save_disowned(self, marks: Marks) -> None:
+        """Save `marks` durably with CRCs that match no known content of Apache's checkpoint, so that `foreign` stays true."""
         taken = (self.apache.crc, marks.apache_old, marks.apache_new)
         unused = next(crc for crc in range(4) if crc not in taken)
         slot = await self._write(replace(marks, clean=False, apache_old=unused, apache_new=unused))
@@ -193,7 +215,10 @@ class Checkpoints:
         self._synced_slot = slot
 
     def note(self, marks: Marks) -> None:
-        """Write `marks` without a sync, unless a sync is running. They survive a kill, but perhaps not a power cut."""
+        """Write `marks` without a sync. They survive a kill, but perhaps not a power cut.
+
+        Does nothing while `save` is syncing, or while the previous write is blocked.
+        """
         if self._blocked is not None and not self._blocked.done:
             return  # the previous write is still running
         if not self._syncing:
@@ -207,13 +232,16 @@ class Checkpoints:
             self.marks = marks
 
     def _free_slot(self) -> int:
+        """The slot that may be overwritten: the one that was not synced last."""
         return 1 - self._synced_slot if self._synced_slot is not None else 0
 
     def _file(self) -> File:
         if self._own is None:
             fresh = not self._disk.exists(OWN_PATH)
             self._own = self._disk.open(OWN_PATH, _OWN_SIZE)
-            if fresh:  # a hole needs room when it is first written, and the disk may be full by then
+            # A hole in a sparse file needs disk space when it is first written, and the disk may be full by then. So take the space at
+            # once.
+            if fresh:
                 self._own.write_at(0, bytes(_OWN_SIZE))
         return self._own
 

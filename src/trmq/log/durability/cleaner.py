@@ -1,4 +1,7 @@
-"""Applies retention: each round removes old segments, then their index entries. `retention` and `clock` decide which segments.
+"""Applies retention: a background task of the store removes old segments, then their index entries.
+
+In this file, a *round* is one pass of the cleaner. `base.retention` and `base.clock` decide which segments have expired. The broker's
+`RetentionPolicy` may keep segments longer. Each round also decides whether the disk is too full for puts.
 
 **A message ages only while the broker runs**, or follows a master, because after a reboot only the wall clock could measure the stop.
 So a log holds at most the messages of `fileReservedTime` of running time, however often and long its broker was stopped.
@@ -32,13 +35,13 @@ from trmq.runtime.durable_file import replace_file, sync_name
 from trmq.runtime.signals import paced
 
 NOTE_S = 600.0
-"""How often the clock is saved: a crash makes messages younger by this at most."""
+"""Seconds between two saves of the group's clock. A crash makes messages younger by at most this time."""
 UNINDEXED_BYTES_MAX = 1 << 30
 """Puts are refused when the indexes of this much log are in memory only. The indexes may be on another, full disk."""
 
 
 class Cleaner:
-    """The retention of one open store."""
+    """Applies retention to one open store. Only one round runs at a time, and it removes segments from the oldest on."""
 
     def __init__(self, host: Host, durability: Durability, clock_file: ClockFile) -> None:
         self.policy = RetentionPolicy()
@@ -57,6 +60,7 @@ class Cleaner:
         self._noted_s = -inf
 
     async def run(self) -> None:
+        """Run a round every `clean_interval_s`, until cancelled. Also remove the files of deleted topics, and save the clock."""
         while True:
             with suppress(DiskFull, ConfigError):  # no space, descriptor or permission: the next round tries again
                 await self.clear_removed()
@@ -76,7 +80,8 @@ class Cleaner:
         indexes = self._store.indexes
         waiting = [f"{place}/{name}" for place in indexes.bins for name in disk.names(place)]
         if waiting:
-            for folder in (indexes.folder, *filter(disk.exists, indexes.bins)):  # a topic that a power cut brings back has all its files
+            # First make the move of the folders durable. Otherwise a power cut could bring a topic back with only some of its files.
+            for folder in (indexes.folder, *filter(disk.exists, indexes.bins)):
                 await disk.sync_directory(folder)
         for folder in waiting:
             for queue in (*(f"{folder}/{name}" for name in disk.names(folder)), folder):
@@ -86,16 +91,19 @@ class Cleaner:
                 await trio.lowlevel.checkpoint()
 
     async def note_clock(self) -> None:
-        """Raises `DiskFull`, `DiskFailed`."""
+        """Save the group's clock. Raises `DiskFull`, `DiskFailed`."""
         self._noted_s = trio.current_time()
         await self._clock_file.save()
 
     async def expire(self, *, any_hour: bool = False) -> int:
-        """Run one round now. The wall clock gives the hour of the day, and the group's clock gives the ages."""
+        """Run one round, and return the number of removed segments. `any_hour` ignores the configured hours of deletion.
+
+        The wall clock gives the hour of the day, and the group's clock gives the ages.
+        """
         return await self.clean(None, due=any_hour or self._is_hour(self._host.wall_ms()))
 
     async def expired_end(self) -> int:
-        """The end of the segments that are older than the store's own time, whoever holds them."""
+        """The log offset up to which the segments are older than the store's `reserve_ms`, even if a topic's retention holds them."""
         store = self._store
         ages = await self.segment_ages()
         return store.min_phy + count_expired(store.config, ages) * store.log.segment_size
@@ -104,14 +112,27 @@ class Cleaner:
         return datetime.fromtimestamp(wall_ms / 1000).hour in self._store.config.delete_when
 
     async def clean(self, now_ms: int | None, *, at_once: bool = False, due: bool | None = None) -> int:
-        """One round: refuse or allow puts by disk usage, remove old segments, then their index entries. Returns the number removed.
-        `at_once` treats all segments but the last as expired, and skips `may_remove` and `on_removed`. `due` says whether it is the hour of
-        deletion (None: decide by the time). `now_ms` stands in for the group's clock."""
+        """Run one round: refuse or allow puts by disk usage, remove old segments, then their index entries.
+
+        Returns the number of removed segments. `at_once` treats all segments but the last as expired, and skips the policy's `may_remove`
+        and `on_removed`. `due` says whether it is the hour of deletion (None: decide by the time). `now_ms`, if given, replaces the time of
+        the group's clock.
+        """
         is_hour = self._is_hour(now_ms or self._clock.now_ms())  # so an idle broker also notices a wall clock that was set
         async with self._cleaning:
             return await self._clean(now_ms, at_once, is_hour if due is None else due)
 
     async def _clean(self, now_ms: int | None, at_once: bool, due: bool) -> int:
+        """Plan how many segments may go, then remove them one by one. The caller holds `_cleaning`.
+
+        The plan has three numbers, each counted from the oldest segment:
+
+        - `expired`: segments that are old enough, and that no topic's retention holds.
+        - `spare`: expired segments that no slave or waiting message needs. A forced round counts them only if the policy can refuse force.
+        - `count`: the most that this round removes. In a forced round (a full disk, or `at_once`), it may exceed both.
+
+        Other tasks run while the round waits for the disk, so the reasons are checked again before each removal.
+        """
         self.rounds += 1
         level = self._admit().level
         if level is not Pressure.NONE:
@@ -125,51 +146,66 @@ class Cleaner:
         expired = await self._not_held(deletable(planned_by, ages, Pressure.EXPIRED))
         spare = 0 if forced and not (expired and self.policy.can_refuse_force) else min(expired, await self._unneeded())
         count = deletable(planned_by, ages, Pressure.FORCE) if forced else spare
-        if count:  # a full disk may need only one segment
+        if count:
             size = self._store.log.segment_size
+            # A full disk may need only one segment, so the policy is not asked for all that force would allow.
             wanted = count if at_once else min(count, max(expired, 1))
             kept = await self.policy.kept_from(self._store.min_phy + wanted * size)
             count = max(0, min(count, (kept - self._store.min_phy) // size))
+        # The log would begin above the durable flush mark. After a power cut, recovery would conclude that the first file was lost.
         if count and self._store.min_phy + count * self._store.log.segment_size > self._durability.durable_flushed:
-            await self._durability.marks.save()  # else recovery would conclude that the log's first file was lost
+            await self._durability.marks.save()
         gone = 0
         start = self._store.min_phy
+        # Unexpired segments go only for `at_once`, or as long as the disk is too full.
         while gone < count and (gone < expired or at_once or self._pressure().level is Pressure.FORCE):
+            # Only the full disk justifies this removal, so the policy may refuse it.
             if gone >= spare and not at_once and not await self._still_forced():
                 break
             if not (at_once or await self.policy.may_remove(self._store.log.segments[0].end)):
                 break
-            if gone < expired and not at_once and not await self._not_held(1):  # a rule has changed, or this slave became the master
+            # A topic holds the segment by now: a retention rule has changed, or this slave became the master.
+            if gone < expired and not at_once and not await self._not_held(1):
                 break
             by_age = gone < expired and not at_once
             if not await self._remove_oldest(partial(self._is_still_spare, planned_by, truncations, forced=forced, by_age=by_age)):
                 break
             gone += 1
         if gone:
-            self._admit()  # the next steps may take minutes
+            # There may be space for puts again. Allow them at once, because the next steps may take minutes.
+            self._admit()
             if not at_once:
                 await self.policy.on_removed(start, max(0, gone - expired))
             await self.follow_min()
         return gone
 
     async def _not_held(self, count: int) -> int:
-        """How many of the oldest `count` segments no topic holds."""
+        """How many of the oldest `count` segments are held by no topic's own retention rule."""
         if not count:
             return count
         held_from = await self.policy.held_from()
         return sum(segment.end <= held_from for segment in self._store.log.segments[:count])
 
     async def _still_forced(self) -> bool:
+        """Whether a segment may go only because the disk is full.
+
+        A policy that can refuse must agree, and the disk must still be full after its answer.
+        """
         return not self.policy.can_refuse_force or (await self.policy.may_force() and self._pressure().level is Pressure.FORCE)
 
     async def segment_ages(self, now_ms: int | None = None) -> list[int | None]:
+        """Return `Store.segment_ages`, after reading the time of each segment's first record without blocking the event loop."""
         store = self._store
         async for segment in paced([segment for segment in store.log.segments if segment.begun_ms is None]):
             await loaded(store.disk, partial(store.begun_ms, segment, 0))
         return store.segment_ages(self._clock.now_ms() if now_ms is None else now_ms)
 
     def _is_still_spare(self, planned_by: StoreConfig, truncations: int, *, forced: bool, by_age: bool) -> bool:
-        """While a round waits, an operator may raise the retention or reset a group, a slave may connect, or the log may be truncated."""
+        """Whether the round's plan still allows the removal of the oldest segment. This check never waits.
+
+        While a round waits, an operator may raise the retention or reset a group, a slave may connect, or the log may be truncated.
+        `planned_by` and `truncations` are the configuration and the number of truncations at the time of the plan.
+        """
         if self._store.config != planned_by or self._durability.truncating or self._durability.truncations != truncations:
             return False
         if by_age and self.policy.may_hold_more():
@@ -177,7 +213,11 @@ class Cleaner:
         return forced or self.policy.needed_by_new_slaves() >= self._store.log.segments[0].end
 
     async def _remove_oldest(self, is_still_spare: Callable[[], bool]) -> bool:
-        """Remove the first segment, unless its queue offsets find no room. `is_still_spare` is asked in the step that removes it."""
+        """Remove the first segment durably, and return whether it was removed.
+
+        It stays if the disk has no space to save its queues' offsets, or if `is_still_spare` returns False. No other task runs between that
+        call and the removal.
+        """
         log = self._store.log
         disk = self._host.disk
         try:
@@ -194,8 +234,11 @@ class Cleaner:
         return True
 
     async def _save_oldest_units(self) -> None:
-        """On a full disk the segment's checksums make room for `queue_starts`. A record below the durable mark needs no checksum.
-        Raises `DiskFull`."""
+        """Make the queue units of the oldest segment durable, so that no queue loses its numbering with that segment.
+
+        If the disk is too full for that and forces the removal, save only the queues' first offsets, in the small file of `queue_starts`.
+        The segment's checksum file gives the space for it: a record below the durable mark needs no checksum. Raises `DiskFull`.
+        """
         durability = self._durability
         oldest = self._store.log.segments[0]
         disk = self._host.disk
@@ -208,7 +251,7 @@ class Cleaner:
             await _reuse_file(disk, f"{CHECKSUM_FOLDER}/{segment_name(oldest.base)}", starts_path(oldest.end), starts)
 
     async def _unsaved_starts(self, end: int) -> Starts:
-        """The first offset from log offset `end` on, of each queue whose files may lack units."""
+        """For each queue whose files may lack units, find the queue offset of its first message from log offset `end` on."""
         store = self._store
         starts = Starts()
 
@@ -251,13 +294,13 @@ class Cleaner:
         return f"queues and key index find no room for the last {behind >> 20} MiB of the log: {why}; free some space for them"
 
     async def _unneeded(self) -> int:
-        """How many of the oldest segments are no longer needed."""
+        """How many of the oldest segments no slave or waiting message needs (`RetentionPolicy.needs`)."""
         log = self._store.log
         needed = min([log.max_phy, *[await loaded(self._host.disk, needed_from) for needed_from in self.policy.needs]])
         return sum(segment.end <= needed for segment in log.segments)
 
     async def follow_min(self) -> None:
-        """The log's beginning moved: raise the queues' minimums, drop index files that lie below."""
+        """Adapt the indexes to a new start of the log: raise the queues' minimums, and remove the key index files below it."""
         store = self._store
         min_phy = store.indexes.min_phy = store.min_phy
         await self.correct(store.indexes.stale())
@@ -274,9 +317,11 @@ class Cleaner:
 
 
 async def _reuse_file(disk: Disk, spare: str, path: str, data: bytes) -> None:
-    """Write `path` on a full disk, into the blocks of the file `spare` or its own. Blocks that were freed could go to another writer first.
+    """Write `data` durably to `path` on a full disk, by overwriting the file `spare`, or else the old file at `path`.
 
-    A crash may leave no file at `path`. Raises `DiskFull` or `DiskFailed`."""
+    Removing that file first would not do, because another writer could take the freed blocks. A crash may leave no file at `path`. Raises
+    `DiskFull` or `DiskFailed`.
+    """
     temporary = f"{path}.new"
     await disk.ready()
     try:
@@ -287,7 +332,8 @@ async def _reuse_file(disk: Disk, spare: str, path: str, data: bytes) -> None:
             file.write_at(0, data)
             file.truncate(len(data))
             await file.sync()
-    except DiskFull:  # this file system copies on write
+    except DiskFull:
+        # On a copy-on-write file system, even an overwrite needs space. So free the blocks after all, and write a new file.
         disk.remove(spare)
         disk.remove(temporary)
         await disk.freed()

@@ -11,8 +11,8 @@ simulator runs them from its event queue. `opening.py` has the order of a start.
 **Recovery relies on two rules.** Queue files hold no unit of a record that is not durable in the log. The checkpoint claims only what was
 synced before it was written.
 
-**A failed sync is never repeated.** The kernel may have dropped the pages and report success next time (ref:store#S15). `flushed` does not
-move any more, and `close` leaves `abort` in place, so that the next start recovers.
+**A failed sync is never repeated.** The operating system may have dropped the pages and report success next time (ref:store#S15). `flushed`
+does not move any more, and `close` leaves `abort` in place, so that the next start recovers.
 
 Source: `GroupCommitService`, `FlushRealTimeService`; ref:store#5, #6.4.
 """
@@ -38,21 +38,24 @@ from trmq.log.store import Store
 
 
 class ReopenNeeded(DiskFailed):
-    """After a truncation the indexes do not fit the log. Close the store and open it again: recovery repairs them."""
+    """Raised when the indexes do not fit the log after a truncation. Close the store and open it again: recovery repairs them."""
 
 
 class FlushGroup(NamedTuple):
     """The writes that one flush makes durable. Later writes belong to the next group."""
 
-    end: int
-    position: Position
+    end: int  # the log's end when the flush began
+    position: Position  # up to where the checksums were written then
     files: list[File]
     retired: list[File]  # these members of `files` are closed after the sync
     new_names: bool  # the log's folder needs a sync, too
 
 
 class Durability:
-    """Makes one open store durable. The driver runs one flush or truncation at a time."""
+    """Makes one open store durable: it flushes the log, writes the indexes back, truncates and closes.
+
+    The driver runs one flush or truncation at a time. The lock `_writing_back` keeps write-backs of the indexes and truncations apart.
+    """
 
     def __init__(self, store: Store, checkpoints: Checkpoints, scheduling: Scheduling) -> None:
         self.store = store
@@ -61,11 +64,15 @@ class Durability:
         """Once this is set, every flush and write-back raises it."""
         self.truncating = False
         self.truncations = 0
+        """Counts the truncations, so that a task can tell whether one ran while it waited."""
         self.looks_torn_below = 0
-        """The end of the last record whose properties recovery could take for a lost sector. It is safe only below the durable mark."""
+        """The end of the last record with so many zeros in its properties that recovery could take them for a lost sector.
+
+        Such a record is safe only below the durable flush mark.
+        """
         self.on_flushed: Callable[[int], None] = lambda _end: None
         self.stays_unclean = False
-        """`close` leaves the store as a kill would."""
+        """If set, `close` leaves the store as a kill would."""
         self.on_write_back_step: Callable[[], None] = lambda: None
         self._disk = store.disk
         self._scheduling = scheduling
@@ -90,6 +97,7 @@ class Durability:
 
     @property
     def unflushed(self) -> bool:
+        """Whether a flush has anything to do."""
         return self.store.log.max_phy > self.store.flushed or self.store.log.unsynced
 
     def begin_flush(self) -> FlushGroup:
@@ -123,19 +131,24 @@ class Durability:
         if group.end <= self.store.flushed:
             return
         await self.save_log_start()
+        # After a power cut, recovery could drop a record of this group as torn. Save the mark before the record counts as flushed.
         if self.store.flushed < self.looks_torn_below:
             await self.marks.save(synced=group.end)
         self.marks.note_flushed(group.position)
         self.store.mark_flushed(group.end)
         self.on_flushed(group.end)
         with suppress(DiskFull):  # the store refuses puts at the write limit, and the next checkpoint saves again
+            # The log comes close to its write limit, and only a synced checkpoint raises that. Otherwise the marks need no sync.
             if group.end > self.store.log.write_limit - self.marks.margin:
                 await self.marks.save()
             else:
                 self.marks.note()
 
     async def save_log_start(self) -> None:
-        """Recovery removes a log that begins above the durable mark, as a new slave's log does. So that mark is saved first."""
+        """Save the marks if the log begins above the durable flush mark, as a new slave's log does.
+
+        Otherwise recovery would remove that log. Raises `DiskFull`, unless the store is closed.
+        """
         store = self.store
         store.flushed = max(store.flushed, store.log.min_phy)
         if self.durable_flushed < store.log.min_phy:
@@ -148,11 +161,15 @@ class Durability:
     # --- checkpoint
 
     async def checkpoint(self, *, write_back: bool = True, clean: bool = False) -> None:
-        """Make the indexes durable up to `flushed`, then both checkpoints. Raises `DiskFull`, `DiskFailed`."""
+        """Make the indexes durable up to `flushed`, then both checkpoints.
+
+        Without `write_back`, only the checkpoints are saved. `clean` records a clean stop. Raises `DiskFull`, `DiskFailed`.
+        """
         while True:
             async with self._writing_back:
                 await settle_checksums(self.store.log)
                 target = self.marks.write_back_target()
+                # A truncation waits for the lock. Let it run, then begin again with a new target.
                 if write_back and not await self._write_queues(target[0]):
                     continue
                 if write_back and self.store.index is not None:
@@ -168,7 +185,10 @@ class Durability:
                     return
 
     async def _write_queues(self, below: int) -> bool:
-        """Returns False if it gave way to a truncation, which must not wait for thousands of queues."""
+        """Write and sync the queue units below log offset `below`.
+
+        Returns False if it gave way to a truncation, which must not wait for thousands of queues.
+        """
         self.raise_if_failed()
         await self._disk.ready()
         for step in self.store.indexes.write_back(below, stop=lambda: self.truncating):
@@ -219,9 +239,14 @@ class Durability:
             self._disk.unlock(LOCK_PATH)
 
     async def _mark_stopped(self, tidy: Callable[[], Awaitable[None]]) -> None:
+        """Save the last checkpoint. If the whole log is flushed and dispatched, record a clean stop and remove `abort`.
+
+        Otherwise, or on a full disk, `abort` stays, and the next start recovers the store.
+        """
         store = self.store
         store.confirm_all()
-        if self.durable_flushed >= store.min_phy:  # else the next start begins with an empty log and must find no indexes
+        # If the log's start was never saved (see `save_log_start`), the next start begins with an empty log and must find no indexes.
+        if self.durable_flushed >= store.min_phy:
             with suppress(DiskFull):  # the log is durable, and the next start completes the indexes
                 await tidy()
                 if store.behind:
@@ -234,7 +259,10 @@ class Durability:
 
 
 class Truncation:
-    """One truncation. The marks go first, then the indexes, which must never reach further than the log, then the log."""
+    """One truncation of the store at log offset `at`.
+
+    It lowers the marks first. Then it truncates the indexes, which must never reach further than the log. The log comes last.
+    """
 
     def __init__(self, durability: Durability, at: int, scheduling: Scheduling) -> None:
         self._durability = durability
@@ -245,18 +273,20 @@ class Truncation:
         self._kept = checks_until(self._store.disk, self._store.log.segment_at(at), at)
 
     async def run(self) -> None:
+        """Find the queues that have units in the tail, then truncate. The second part cannot be cancelled."""
         queues = await queues_of_tail(self._store, self._at, self._kept, self._scheduling.pause)
         with self._scheduling.shield():
             await self.lower_marks()
             await self._remove_tail(queues)
 
     async def lower_marks(self) -> None:
-        """From now on, recovery reads the tail again and accepts a log that ends anywhere in it."""
+        """Lower the marks to `at`, durably. From then on, recovery reads the tail again and accepts a log that ends anywhere in it."""
         self._marks.lower((self._at, self._kept.position))
         self._store.flushed = self._store.log.open.durable = self._at
         try:
             await self._marks.save()
         except DiskFull:
+            # The truncation is refused, and the whole log is still there and flushed.
             self._store.mark_flushed(self._store.max_phy)
             raise
         except BaseException:
@@ -264,8 +294,9 @@ class Truncation:
             raise
 
     async def _remove_tail(self, queues: list[tuple[str, int]]) -> None:
+        """Truncate the indexes, then the log. Any error is final. A full disk or an unreadable index raises `ReopenNeeded`."""
         store = self._store
-        # no append and no dispatch meanwhile
+        # Consumers must not see the tail any more. `follows` stops appends and dispatch during the truncation.
         store.confirm = min(store.confirm, self._at)
         store.follows = True
         try:
@@ -279,10 +310,15 @@ class Truncation:
         if damage is not None:
             self._durability.failure = ReopenNeeded
             raise ReopenNeeded(f"the store must be opened again after the truncation at {self._at}: {damage}")
+        # Appends stay refused if copied records below `at` are not dispatched yet.
         store.follows = store.confirm < self._at
 
     async def _truncate_indexes(self, queues: list[tuple[str, int]]) -> str | None:
-        """An unreadable index cannot be truncated. Then all indexes are removed, and the result says why."""
+        """Truncate these queues and the key index durably. Returns None on success.
+
+        An unreadable index cannot be truncated. Then all indexes are removed, so that the next start builds them from the log, and the
+        error's text is returned.
+        """
         store = self._store
         pause = self._scheduling.pause
         try:
@@ -297,18 +333,23 @@ class Truncation:
         return None
 
     async def _truncate_log(self) -> None:
+        """Truncate the log and its checksums in steps, and sync them."""
         log = self._store.log
         while log.shrink(self._at):
             await self._scheduling.pause()
         log.truncate(self._at, self._kept)
         await self._durability.sync(self._durability.begin_flush())
         await self._store.disk.sync_directory(CHECKSUM_FOLDER)
+        # The truncation may have written the kept part of a checksum group again. The mark's checksum position must be behind that part.
         if self._durability.indexed == self._at:
-            self._marks.indexed = self._marks.write_back_target()  # after the checksums that were written again
+            self._marks.indexed = self._marks.write_back_target()
 
 
 async def _save_queue_ends(store: Store, incarnation: int) -> None:
-    """The file becomes valid when the checkpoint says that the stop was clean."""
+    """Save the ends of all queues, by which the next start notices lost queue files.
+
+    The file becomes valid when the checkpoint says that the stop was clean.
+    """
     ends = QueueEnds(incarnation, store.flushed, store.min_phy, store.config.queue_units * UNIT_SIZE, store.indexes.ends())
     with suppress(DiskFull):  # without it, the next start trusts the queue files
         file = write_ends(store.disk, ends)
@@ -319,6 +360,7 @@ async def _save_queue_ends(store: Store, incarnation: int) -> None:
 
 
 def _remove_abort_marker(store: Store) -> None:
+    """Remove `abort`. If possible, keep the file at `SPARE_PATH`, so that the next start needs no free space for it."""
     try:
         store.disk.rename(ABORT_PATH, SPARE_PATH)
     except OSError:  # the folder is on another file system

@@ -40,7 +40,7 @@ ENTRY_SIZE = 20
 PACKED_KEY = struct.Struct(">iqq")
 """Key hash, log offset and store time, as the kernel gives them."""
 WALK_MAX = 256
-"""Entries of a chain that one step reads."""
+"""Entries that one step of a look-up or of `shrink` reads."""
 LOAD_SLOTS = 256 * PAGE_SLOTS
 """Slots that one step loads."""
 NEAR_BYTES = 4 << 20
@@ -54,6 +54,8 @@ _pack = ENTRY.pack
 
 
 class KeyEntry(NamedTuple):
+    """One entry: the hash of a key, and the log offset and store time of a record with that key."""
+
     key_hash: int
     phy: int
     seconds: int
@@ -63,7 +65,10 @@ class KeyEntry(NamedTuple):
 
 
 class IndexFile:
-    """One index file. `count` is the next index, so `count - 1` entries are in it; `end_phy` and `end_ms` belong to the last one.
+    """One file of the key index, with its changes in memory. `KeyIndex` holds the list of these files.
+
+    An *index* here is the number of an entry. `count` is the next index, so the file has `count - 1` entries. The entries below `_written`
+    are in the file, and the others in `_pending`. `begin_phy` and `begin_ms` belong to the first entry, `end_phy` and `end_ms` to the last.
 
     Put, truncation and write-back must keep header, slots and entries in one crash-safe order.
     """
@@ -83,9 +88,9 @@ class IndexFile:
         self._written = 1
         self._saved = 1  # next index of the header on disk
         self._repair: tuple[bytes, dict[int, bytes]] | None = None  # header and slots to be durable before entries are overwritten
-        self._checked: set[int] = set()  # pages whose values were checked
-        self._generation = 0
-        self._left = False
+        self._checked: set[int] = set()  # pages of slots that `_load_page` has checked for impossible values
+        self._generation = 0  # grows with each truncation, so that a paused look-up or write-back notices it
+        self._left = False  # puts go to a newer file, see `leave`
         self._near: tuple[int, bytes] = 0, b""  # first entry, entries: read at once while slots are settled
         self.made = False
         """The file exists on disk. A new file is created by its first write-back."""
@@ -94,6 +99,7 @@ class IndexFile:
 
     @property
     def dirty(self) -> bool:
+        """Whether `write_back` has work: changes to write, or, after `leave`, slots to free."""
         has_changes = self._pending or self._saved != self.count or self._repair or self._slots.has_dirty
         return bool(has_changes or (self._left and self._slots.has_loaded))
 
@@ -129,7 +135,7 @@ class IndexFile:
                     seconds = 0 if seconds < 0 else _SECONDS_MAX
                 last_ms = store_ms
             slot = key_hash % slots
-            number = slot >> 10
+            number = slot >> 10  # the slot's page
             if states[number] != DIRTY:
                 try:
                     self._load_page(number)
@@ -149,6 +155,7 @@ class IndexFile:
         return None
 
     def _put_packed(self, keys: bytes) -> None:
+        """Do `put_all` in the kernel, for a sequence of `PACKED_KEY`."""
         if self.count == 1:
             _, self.begin_phy, self.begin_ms = PACKED_KEY.unpack_from(keys)
         entries, used = kernel.native.link_slots(keys, self.count, self.begin_ms, self._slots.values, self._slots.states, self._load_page)
@@ -166,14 +173,17 @@ class IndexFile:
     # --- look up
 
     def find(self, key_hash: int, begin_ms: int, end_ms: int) -> Iterator[int | NotInMemory | None]:
-        """Yield the log offsets of entries with this hash stored in [begin_ms, end_ms], to the second, newest first. A chain can be as long
-        as the file, so None is yielded as a pause every `WALK_MAX` entries. With `Disk.memory_only` it also yields the ranges to load.
-        Raises `CorruptIndex` if a link does not lead to a lower index."""
+        """Yield the log offsets of the entries with this hash that were stored in [begin_ms, end_ms], newest first.
+
+        Times are exact to the second. A chain can be as long as the file, so None is yielded as a pause every `WALK_MAX` entries. With
+        `Disk.memory_only` it also yields the ranges to load. Raises `CorruptIndex` if a link does not lead to a lower index.
+        """
         if self.count <= 1 or end_ms < self.begin_ms or begin_ms >= self.end_ms + 1000:
             return
         generation = -1
         last = 1 << 63
-        while generation != self._generation:  # a truncation breaks the chain, so the walk starts again
+        # A truncation during a pause breaks the chain. The walk then starts again, and skips the log offsets that it has passed.
+        while generation != self._generation:
             generation = self._generation
             below = last
             for found in self._walk(key_hash, begin_ms, end_ms):
@@ -185,6 +195,7 @@ class IndexFile:
                     break
 
     def _walk(self, key_hash: int, begin_ms: int, end_ms: int) -> Iterator[int | NotInMemory | None]:
+        """Follow the chain of the hash's slot once, and yield what `find` yields. A read is repeated after its range was yielded."""
         slot = key_hash % self.slots
         index = self._slots.get(slot)
         walked = 0
@@ -202,6 +213,7 @@ class IndexFile:
             except NotInMemory as missing:
                 yield missing
                 continue
+            # In a file of Apache's broker, the seconds of the first entry count from the end of the previous file.
             at = self.begin_ms + (0 if index == 1 else seconds * 1000)
             if entry_hash == key_hash and at + 999 >= begin_ms and at <= end_ms:
                 yield phy
@@ -220,7 +232,10 @@ class IndexFile:
         return KeyEntry(*ENTRY.unpack(self._file().read_at(self._entries_at + index * ENTRY_SIZE, ENTRY_SIZE)))
 
     def slots_to_load(self) -> Iterator[NotInMemory]:
-        """Yield the ranges of all slots for `Disk.load`, and keep them in memory. A put may need any slot and cannot wait for the disk."""
+        """Load all slots into memory, in steps. Before each step, yield its range of the file for `Disk.load`.
+
+        A put may need any slot, and cannot wait for the disk.
+        """
         for at in range(0, self.slots if self.made else 0, LOAD_SLOTS):
             count = min(LOAD_SLOTS, self.slots - at)
             yield NotInMemory(self._file(), HEADER_SIZE + at * 4, count * 4)
@@ -229,7 +244,7 @@ class IndexFile:
                     self._load_page(number)
 
     def leave(self) -> None:
-        """End the puts to this file. Its slots stay in memory until a `write_back` has made them durable."""
+        """Note that puts go to a newer file. The slots stay in memory until a `write_back` has made them durable."""
         self._left = True
 
     def entries_of_last(self, phy: int) -> int:
@@ -257,6 +272,7 @@ class IndexFile:
         if count <= 1:
             return
         sane = count <= self.entries_max and 0 <= self.slots_used <= self.slots and 0 <= self.begin_phy <= self.end_phy
+        # The header contradicts itself or the entries.
         if not sane or self.entry(count - 1).phy != self.end_phy or self.entry(1).phy != self.begin_phy:
             self._derive_header()
         if not clean:
@@ -265,7 +281,10 @@ class IndexFile:
                 self._repair = self._header(), self._slots.for_disk(changed)
 
     def save_again(self) -> None:
-        """Have the next `write_back` make the header durable before any entry is overwritten: it may only be in the page cache."""
+        """Have the next `write_back` make the header durable before any entry is overwritten.
+
+        After a kill, the header may be only in the page cache.
+        """
         if self._repair is None:
             self._repair = self._header(), {}
 
@@ -302,6 +321,7 @@ class IndexFile:
             del self._pending[(count - self._written) * ENTRY_SIZE :]
             self._slots.mark(changed, DIRTY)
             return
+        # New entries will overwrite dropped ones in the file. `write_repair` must first save a header and slots that do not lead to those.
         self._pending.clear()
         self._written = count
         self._slots.mark(loaded := self._slots.loaded(), CLEAN)
@@ -322,13 +342,17 @@ class IndexFile:
             if not head:
                 self.slots_used -= 1
         del self._pending[max(0, count - self._written) * ENTRY_SIZE :]
+        # Some dropped entries are in the file. As in `truncate`, header and slots must be durable before these are overwritten.
         if count < self._written:
             self._written = count
             self._slots.mark(dirty := self._slots.dirty(), CLEAN)
             self._repair = self._header(), (self._repair[1] if self._repair else {}) | self._slots.for_disk(dirty)
 
     def _heads_without_tail(self, phy: int) -> tuple[int, dict[int, int]]:
-        """The next index and the changed slots after one `shrink`. An entry's `prev` is what its slot held before."""
+        """Compute one `shrink` without applying it. Returns the new `count`, and the new value of each changed slot.
+
+        The entries are undone from the newest on. An entry's `prev` is what its slot held before.
+        """
         count = self.count
         heads: dict[int, int] = {}
         while count > max(2, self.count - WALK_MAX) and (entry := self.entry(count - 1)).phy >= phy:
@@ -343,11 +367,14 @@ class IndexFile:
         return count, heads
 
     def _settle(self, limit: int, *, verify: bool = False) -> tuple[set[int], int]:
-        """Resolve in memory every slot that points to `count` or higher. Returns the changed pages and the number of used slots. `limit`
-        bounds the indexes that a walk may visit.
+        """Reset, in memory, each slot that points to index `count` or higher to the newest entry of its chain below `count`.
 
-        `verify` also checks that a slot's entry belongs to it. A torn slot would hold leading bytes of the new index and trailing bytes of
-        the old one. So it is at least the new index with its two (above 2^24: three) low bytes cleared."""
+        Returns the changed pages and the number of used slots. A walk along a chain visits only indexes below `limit`.
+
+        `verify` also checks slots with somewhat lower values, because they may be torn: their entry must belong to them. A torn slot would
+        hold leading bytes of the new index and trailing bytes of the old one. So it is at least the new index with its two (above 2^24:
+        three) low bytes cleared.
+        """
         floor = self.count if not verify else self.count & ~0xFFFF if self.count < 1 << 24 else 1 << 24
         used = 0
         changed = set()
@@ -372,7 +399,10 @@ class IndexFile:
         return changed, used
 
     def _resolve(self, slot: int, index: int, limit: int) -> int:
-        """The newest entry below `count` of the chain that the slot led to when it held `index`."""
+        """Follow the chain of `slot` from entry `index`, and return its first entry below `count`, or 0 if there is none.
+
+        If the chain is damaged, all entries are searched instead.
+        """
         while True:
             if not 0 <= index < limit:
                 return self._newest_of(slot)
@@ -394,8 +424,11 @@ class IndexFile:
     # --- write back
 
     def write_back(self) -> Iterator[File | None]:
-        """Write everything put before the call, in steps; each yields the file to be synced before the next step, or None for a pause.
-        Entries may be put meanwhile: they count from the next round. Raises `DiskFull`, `DiskFailed`; nothing is forgotten then."""
+        """Write everything that was put before the call, in steps.
+
+        Each step yields the file, which the caller must sync before the next step, or None for a pause. Entries may be put meanwhile. They
+        count as durable only after the next write-back. Raises `DiskFull`, `DiskFailed`; nothing is forgotten then.
+        """
         generation = self._generation
         with closing(self._write_back(generation)) as steps:
             for step in steps:
@@ -414,6 +447,10 @@ class IndexFile:
             self._repair = None
 
     def _write_back(self, generation: int) -> Generator[File | None, None, None]:
+        """The steps of `write_back`: a pending repair, then entries, slots and header, with a sync after each.
+
+        The header is taken before the entries and slots, so it covers nothing that is put during their pauses.
+        """
         yield from self.write_repair()
         count = self.count
         header = self._header()
@@ -436,7 +473,8 @@ class IndexFile:
                 self._slots = Slots(self.slots)  # this frees their memory
         finally:
             if generation == self._generation:
-                self._slots.mark(pages, DIRTY)  # the write-back did not finish
+                # If the write-back did not finish, the next one must write these pages. After a finished one, `pages` is empty.
+                self._slots.mark(pages, DIRTY)
 
     def _write_entries(self) -> Iterator[File | None]:
         """Write the pending entries, with pauses, then yield the file."""
@@ -465,12 +503,13 @@ class IndexFile:
     # --- pages
 
     def _file(self) -> File:
-        """Creates a missing file, so the caller must be able to handle a full disk."""
+        """Return the open file. A missing file is created, so the caller must be able to handle a full disk."""
         file = self._files.get(self.path, self.size)
         self.made = True
         return file
 
     def _page_bytes(self, number: int) -> bytes:
+        """Read page `number` of the slots from the file. It is all zeros while the file does not exist."""
         slots = min(PAGE_SLOTS, self.slots - number * PAGE_SLOTS)
         if not self.made:
             return bytes(slots * 4)
@@ -480,7 +519,7 @@ class IndexFile:
         return slots_from_disk(self._page_bytes(number))
 
     def _load_page(self, number: int) -> None:
-        """Does nothing if it is loaded."""
+        """Load page `number` of the slots into memory, unless it is there. The first load empties the slots that point to no entry."""
         if self._slots.states[number] != ABSENT:
             return
         raw = self._page_bytes(number)
