@@ -1,4 +1,4 @@
-"""`Raft`: a replicated log of entries, on top of `Election`.
+"""`Raft`: a replicated log of entries, on top of `Election`. It does no I/O. Its shell is `Node`, which a controller runs.
 
 The shell calls `step`, `tick` and `propose` at any time. One task repeats these steps, in this order:
 
@@ -24,7 +24,7 @@ from .followers import NEVER
 from .messages import HeartbeatAnswer, Message, Position, Vote
 
 ENTRIES_MAX = 256
-"""Entries in one message."""
+"""The most entries in one `Append` message."""
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -37,16 +37,19 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class Ready(NamedTuple):
+    """The work that the shell must do before it calls `advance`. The module's docstring gives the order."""
+
     change: Change | None
     messages: list[Message]
     restore: Snapshot | None
+    """A snapshot that replaces the content of the state machine, before the `committed` entries are applied."""
     committed: tuple[Entry, ...]
     applied: int
     """The index of the last of the `committed` entries."""
 
 
 def merged(changes: Iterable[Change]) -> Change | None:
-    """The whole state after these changes."""
+    """Combine the changes, oldest first, into one that has the whole durable state. None if there are no changes."""
     log = Entries()
     vote = None
     for change in changes:
@@ -57,6 +60,7 @@ def merged(changes: Iterable[Change]) -> Change | None:
 
 
 def ids_of(members: Iterable[str]) -> tuple[str, ...]:
+    """Return the ids of members that are written as `id` or as `id-address`."""
     return tuple(member.partition("-")[0] for member in members)
 
 
@@ -64,17 +68,25 @@ def ids_of(members: Iterable[str]) -> tuple[str, ...]:
 class _Progress:
     """What the leader knows about one follower's log."""
 
-    after: int  # the next message continues from this index
+    after: int
+    """The next message has the entries behind this index."""
     match: int = 0
-    commit: int = 0  # the last one that it was told
-    waiting: bool = False  # for an answer
-    again: float = NEVER  # the time to send again, even if nothing is new
+    """The follower has confirmed that it has the leader's log up to this index."""
+    commit: int = 0
+    """The leader's commit index when it last sent to the follower."""
+    waiting: bool = False
+    """A message is unanswered. New entries wait for that answer."""
+    again: float = NEVER
+    """From this time on, the follower's next answer to a heartbeat makes the leader send again, even if nothing is new."""
 
 
 class Raft:
-    """One member. `saved` is the `merged` durable state. `members` count until an entry changes them.
+    """One member's copy of the log, with the rules by which entries are replicated and committed.
 
-    Role, leader, deadline, transfer and resignation are those of `election`.
+    `saved` is the `merged` durable state. `members` count until an entry changes them. Role, leader, deadline, transfer and resignation are
+    those of `election`.
+
+    Invariant: `applied <= commit <= log.last`.
     """
 
     def __init__(
@@ -85,10 +97,14 @@ class Raft:
         self._vote = saved.vote if saved else None
         self.election = Election(me, self._members(), self._vote, self.log.position, dice, now, timeouts)
         self.commit = self.log.snapshot.index
+        """The index of the last entry that is known to be committed."""
         self.applied = 0
+        """The index of the last entry that the state machine has got."""
         self._now = now
-        self._durable = self._taken = self.log.last  # `_taken`: entries up to here are in an earlier `Ready`
+        # Two indexes: the entries up to `_taken` are in an earlier `Ready`, and those up to `_durable` are on the disk.
+        self._durable = self._taken = self.log.last
         self._new_snapshot = False
+        """The log has a snapshot that no `Ready` has had in its `change` yet."""
         self._led = 0  # the last term in which this member was leader
         self._progress: dict[str, _Progress] = {}
         self._outbox: list[Message] = []
@@ -104,9 +120,12 @@ class Raft:
 
     @property
     def changed_members(self) -> tuple[str, ...] | None:
-        """The list of the last change, if any. A change counts as soon as it is in the log, and no longer when it is truncated.
+        """The members according to the last change in the log. None if the members of the start count.
 
-        A member below its floor is copying old entries. Their lists are older than the one that it was started with, and may lack it.
+        A change counts as soon as it is in the log, and no longer when it is truncated.
+
+        The result is also None while the log is below this member's floor (see `election`). The member is then copying old entries. Their
+        lists are older than the one that it was started with, and may lack it.
         """
         if self._vote is not None and self._vote.floor is not None and self.log.position() < self._vote.floor:
             return None
@@ -123,6 +142,7 @@ class Raft:
         self._begin_term()
 
     def step(self, message: RaftMessage, now: float) -> None:
+        """Handle one message from another member. The answer goes into the next `Ready`."""
         self._now = now
         if isinstance(message, Append | Install):
             if self.election.from_leader(message, now):
@@ -135,7 +155,8 @@ class Raft:
             self.election.step(message, now)
             self._begin_term()
             progress = self._progress.get(message.sender) if isinstance(message, HeartbeatAnswer) and self.leading else None
-            if progress is not None and now >= progress.again:  # a message was lost, or the follower has restarted
+            # The follower runs, but it may have restarted, or a message or its answer may be lost. So the leader sends again.
+            if progress is not None and now >= progress.again:
                 self._send(message.sender, progress)
 
     def propose(self, data: bytes) -> int | None:
@@ -145,10 +166,13 @@ class Raft:
         return self._append(Entry(self.election.term, data))
 
     def change_members(self, members: Iterable[str]) -> int | None:
-        """Add or remove one follower, like `propose`. None also while an earlier change, or this leader's first entry, is not committed.
+        """Append an entry that adds or removes one follower, and return its index.
 
-        A member is its id, or `id-address`. Start a new member with the list of the old members, or with the list of this change. To
-        remove the leader, transfer the leadership first.
+        Returns None in the same cases as `propose`, and if the list is not such a change. Also returns None while an earlier change, or
+        this leader's first entry, is not committed.
+
+        A member is its id, or `id-address`. Start a new member with the list of the old members, or with the list of this change. To remove
+        the leader, transfer the leadership first.
         """
         listed = tuple(sorted(set(members)))
         election = self.election
@@ -168,6 +192,7 @@ class Raft:
             self._new_snapshot = True
 
     def ready(self) -> Ready:
+        """Take the work that the calls so far have caused. A leader first writes the messages that its followers need next."""
         if self.leading:
             for member, progress in self._progress.items():
                 if not progress.waiting and (progress.after < self.log.last or progress.commit < self.commit):
@@ -176,6 +201,7 @@ class Raft:
         if vote is not None:
             before = self._vote
             self._vote = vote
+            # `changed_members` depends on the floor. So another list of members may count when the floor is set or reached.
             if before is None or before.floor != vote.floor:
                 self.election.set_members(self._members(), self._now)
         log = self.log
@@ -192,13 +218,14 @@ class Raft:
         return Ready(change, messages, restore, log.between(max(self.applied, log.snapshot.index), self.commit), self.commit)
 
     def advance(self, ready: Ready) -> None:
-        """The work of `ready` is done. There may be new work now, if the leader's own disk has completed a majority."""
+        """Record that the work of `ready` is done. There may be new work now, if the leader's own disk has completed a majority."""
         self.applied = ready.applied
         self._durable = self._taken
         if self.leading:
             self._raise_commit()
 
     def _to(self, member: str) -> tuple[str, str, int]:
+        """The first three fields of a message to `member`: sender, receiver and term."""
         return self.election.me, member, self.election.term
 
     def _members(self) -> tuple[str, ...]:
@@ -207,20 +234,27 @@ class Raft:
     # --- following
 
     def _on_append(self, message: Append) -> tuple[bool, int]:
+        """Add the leader's entries to the log, if they continue it. Returns `accepted` and `index` for the `AppendAnswer`."""
         after = message.after.end
         entries = message.entries
+        # The message begins among committed entries, which a snapshot may have replaced. They equal the leader's, so the answer asks for
+        # the entries behind them.
         if after < self.commit:
             return True, self.commit
+        # This log is too short, or has diverged. The leader must go back to its end, or else to the commit index, where both logs agree.
         if self.log.term_at(after) != message.after.last_term:
             return False, self.log.last if after > self.log.last else self.commit
+        # The number of the message's first entries that the log has already. None if it has all of them.
         same = next((number for number, entry in enumerate(entries) if self.log.term_at(after + number + 1) != entry.term), None)
-        if same is not None:  # else the message is old, and must not truncate what came later
+        # A late or repeated message has nothing new. It must not truncate the entries that came after it.
+        if same is not None:
             self.log.replace(after + same, entries[same:])
             self._changed_after(after + same)
         self.commit = max(self.commit, min(message.commit, after + len(entries)))
         return True, after + len(entries)
 
     def _on_install(self, snapshot: Snapshot) -> tuple[bool, int]:
+        """Take the leader's snapshot, unless its entries are committed here already. Returns the same as `_on_append`."""
         if snapshot.index > self.commit:
             self.log.install(snapshot)
             self._changed_after(self.commit)
@@ -229,6 +263,7 @@ class Raft:
         return True, self.commit
 
     def _changed_after(self, index: int) -> None:
+        """Note that the log behind `index` was replaced. That part must be saved again, and may have other members."""
         self._taken = min(self._taken, index)
         self._durable = min(self._durable, index)
         self.election.set_members(self._members(), self._now)
@@ -236,13 +271,14 @@ class Raft:
     # --- leading
 
     def _begin_term(self) -> None:
-        """A new leader appends an empty entry, because only an entry of its own term can commit the earlier ones."""
+        """If this member has just been elected, append an empty entry. Only an entry of its own term can commit the earlier ones."""
         if self.leading and self._led != self.election.term:
             self._led = self.election.term
             self._progress = {}
             self._append(Entry(self._led))
 
     def _append(self, entry: Entry) -> int:
+        """Append an entry to the leader's log, and return its index. A change of the members counts at once."""
         after = self.log.last
         self.log.replace(after, [entry])
         if entry.members is not None:
@@ -252,6 +288,7 @@ class Raft:
         return after + 1
 
     def _send(self, member: str, progress: _Progress) -> None:
+        """Send a follower its next entries and the commit index, or the snapshot if that has replaced these entries."""
         term = self.log.term_at(progress.after)
         timeouts = self.election.timeouts
         progress.waiting = True
@@ -265,9 +302,11 @@ class Raft:
             self._outbox.append(Append(*self._to(member), Position(term, progress.after), entries, self.commit))
 
     def _on_answer(self, answer: AppendAnswer, progress: _Progress) -> None:
+        """Update a follower's `progress` from its answer to an `Append` or an `Install`. An outdated answer changes nothing."""
         if not answer.accepted:
-            if answer.index < progress.after:  # `match` falls if the follower has lost its disk
+            if answer.index < progress.after:
                 progress.after = answer.index
+                # A follower that has lost its disk lacks entries that it has confirmed. It must not count for their commit.
                 progress.match = min(progress.match, answer.index)
                 progress.waiting = False
         elif progress.after <= answer.index <= self.log.last:
@@ -277,7 +316,10 @@ class Raft:
             self._raise_commit()
 
     def _raise_commit(self) -> None:
-        """A majority does not commit an entry of an earlier term: a later leader could still replace it (ref:ha#H30)."""
+        """Commit up to the last entry that a majority has on disk, if that entry is of this leader's term.
+
+        A majority does not commit an entry of an earlier term: a later leader could still replace it (ref:ha#H30).
+        """
         index = sorted([self._durable, *(progress.match for progress in self._progress.values())], reverse=True)[self.election.majority - 1]
         if index > self.commit and self.log.term_at(index) == self.election.term:
             self.commit = index

@@ -55,24 +55,27 @@ from .messages import (
 )
 
 HEARTBEATS_PER_TIMEOUT = 10
-"""So a few lost or late heartbeats cause no election."""
+"""Heartbeats in one election timeout. With so many, a few lost or late ones cause no election."""
 SILENCE_MAX = 1.5
-"""A follower campaigns after a random silence of one election timeout up to this many. The rest of a send's timeout is for the election."""
+"""A follower campaigns after a random silence of 1 to this many election timeouts. The rest of a send's timeout is for the election."""
 TRANSFER_BEATS = 10
 """Heartbeats are this many times more frequent during a transfer, because their answers show when the follower has caught up."""
 PREFERRED_PAUSE = 5
 """After a failed transfer, the leader waits this many election timeouts before it begins another one by itself. A member that steps
 back for others, or objects to a candidate, does so for the same time: it is enough for several campaigns."""
 
-# The wait for the result of a real vote, in election timeouts.
 VOTE_WAIT_MIN = 0.25
+"""The first wait for the result of a real vote, in election timeouts. It doubles with each vote that brings no leader."""
 VOTE_WAIT_MAX = 16
+"""The limit of that doubling, in election timeouts."""
 
 COMPARE_S = 30.0
 """An election that depends on a rebooted member waits this long for all members. Then it goes on, because the missing one may be gone."""
 
 
 class Dice(Protocol):
+    """A source of random numbers, such as `random.Random`."""
+
     def uniform(self, a: float, b: float) -> float: ...
     def getrandbits(self, k: int, /) -> int: ...
 
@@ -86,7 +89,7 @@ class Role(Enum):
 
 @attrs.frozen
 class Timeouts:
-    """In seconds. Each wait for an election is random, between its value and at most twice that."""
+    """The times of an election, in seconds. Each wait for an election is random, between its value and at most twice that."""
 
     heartbeat: float = 0.1
     election: float = 1.0
@@ -96,6 +99,7 @@ class Timeouts:
 
     @classmethod
     def of_ms(cls, election_ms: int) -> Timeouts:
+        """The timeouts for this election timeout, with `HEARTBEATS_PER_TIMEOUT` heartbeats in it."""
         return cls(election_ms / 1000 / HEARTBEATS_PER_TIMEOUT, election_ms / 1000)
 
 
@@ -103,17 +107,18 @@ class Fitness(NamedTuple):
     """What the shell knows about this member's log, beyond its position. The defaults fit a log that is flushed before each ack."""
 
     unfit_to_lead: bool = False
-    """It would serve badly, as with a full disk. It can win an election. But it takes no transfer, and as the leader it hands over."""
+    """The member would serve badly, as with a full disk. It can win an election. But it takes no transfer, and as the leader it hands
+    over."""
     log_start: int = 0
     """The offset of the oldest record (`begins` in messages). Of two logs with the same end, the one that begins earlier is better."""
     intact: bool = True
     """False while the log may lack records that this member has acknowledged, as after any crash."""
     rebooted: bool = False
-    """True while it has not caught up after a power cut. Its vote may then go to a log that lacks what it has acknowledged."""
+    """True while the member has not caught up after a power cut. Its vote may then go to a log that lacks what it has acknowledged."""
 
 
 class Ready(NamedTuple):
-    """First make `vote` durable, unless it is None. Then send the messages."""
+    """The work for the shell: first make `vote` durable, unless it is None. Then send the messages."""
 
     vote: Vote | None
     messages: list[Message]
@@ -121,6 +126,8 @@ class Ready(NamedTuple):
 
 class Election:
     """One member's part in the elections of its group. `saved` is the last durable vote, None if there is none.
+
+    `position` returns the term of the log's last record, and the log's end. A member gives at most one real vote in a term.
 
     The roles share the term, the vote and one timer, and Raft's safety argument needs them in one place.
     """
@@ -144,27 +151,29 @@ class Election:
         self.leader: str | None = None
         self.term = saved.term if saved else 0
         self.blank = saved is None
-        """It has no saved state, and still waits for the answers of the members in `awaited`."""
+        """This member has no saved state, and still waits for the answers of the members in `awaited`."""
         self.transferring: str | None = None
         """The member that is taking over. Meanwhile the leader must append nothing."""
         self.fitness = Fitness()
-        """The shell keeps it up to date."""
+        """The state of this member's log. The shell keeps it up to date."""
         self.won_intact = True
-        """For a leader: only intact members have elected it, so it has all committed records. Otherwise it doubts consumers' offsets."""
+        """For a leader: only intact members have elected it, so it has all committed records. Otherwise consumers' offsets are in doubt."""
         self.asks_consent = False
-        """The shell sets it if an operator can make it call `begin_generation`."""
+        """A majority that returns empty must wait for consent. The shell sets this if an operator can make it call `begin_generation`."""
         self.witnesses: tuple[str, ...] = ()
-        """They copy the log without a vote. If all members are blank, only these can tell a new group from one that has lost its disks."""
+        """The standbys, which copy the log without a vote. If all members are blank, only the witnesses can tell a new group from one that
+        has lost its disks."""
         self.empty_majority: tuple[str, ...] = ()
         """The members that have returned empty, while the group waits for consent."""
         self.held_back = False
-        """The shell sets it while this member's list of members may have been replaced. It then does not campaign."""
+        """This member must not campaign. The shell sets this while the member's list of members may have been replaced."""
         self.deadline = now
         """The time for the next `tick`. Any call may change it."""
         self._voted_for = saved.voted_for if saved else None
         self._floor = saved.floor if saved else None
         """A position that covers all that this member may have acknowledged and lost. None once its log has reached it."""
         self._emptied = saved is not None and saved.emptied
+        """This member has returned without its log to a group that has had a campaign, and has not reached its floor since."""
         self._saved = saved
         self._read_position = position
         self._dice = dice
@@ -179,16 +188,19 @@ class Election:
         """A follower whose log begins before this offset should take over. 0 after a transfer."""
         self._survey_token = dice.getrandbits(62)
         self._survey: dict[str, SurveyAnswer] = {}
+        """The answers to the running survey, by sender. Only those that repeat `_survey_token` count."""
         self._followers = Followers(now)
         self._leader_heard_at = NEVER
         self._started_at = now
         self._election_wait = self.timeouts.hurry
         """The next campaign begins after a random time between this many seconds and twice that."""
         self._vote_wait = VOTE_WAIT_MIN
+        """The wait for the result of the next real vote, in election timeouts."""
         self._transfer_ends = NEVER
         self._next_transfer_at = NEVER
         """The leader begins no transfer by itself before this time."""
         self._declines_until = NEVER
+        """This member takes no transfer before this time."""
         self._resigned = False
         if not self.blank and self._others:
             self._schedule_campaign(now)
@@ -224,7 +236,7 @@ class Election:
         return [member for member, answer in self._followers.answers.items() if answer.sent > now - self.timeouts.election]
 
     def declines(self, member: str) -> bool:
-        """For a leader: the last answer of this follower says that it takes no transfer."""
+        """For a leader: whether the last answer of this follower says that it takes no transfer."""
         return member in self._followers.answers and not self._followers.answers[member].eligible
 
     def follower_with_older_records(self, now: float) -> str | None:
@@ -255,7 +267,7 @@ class Election:
     # --- what the shell calls
 
     def tick(self, now: float) -> None:
-        """Does nothing before `deadline`."""
+        """Do what is due at `deadline`: send heartbeats as the leader, repeat a survey, or begin a campaign. Does nothing earlier."""
         if now < self.deadline:
             return
         if self.role is Role.LEADER:
@@ -280,6 +292,7 @@ class Election:
                 self._send_survey(now)
 
     def step(self, message: ElectionMessage, now: float) -> None:
+        """Handle one message from another member. An answer goes into the next `Ready`."""
         if isinstance(message, Survey):
             self._on_survey(message)
         elif isinstance(message, SurveyAnswer):
@@ -299,12 +312,16 @@ class Election:
             # A late answer to an earlier campaign, or to the pre-vote, is no vote in this one.
             if message.granted and message.token == self._token:
                 self._count(message.sender, message.intact, message.rebooted, now)
+        # The remaining kind of message is `HeartbeatAnswer`.
         elif self.see_term(message.term, now) and self.role is Role.LEADER and message.sender in self.members:
             self._followers.answered(message)
             self._consider_transfer(message, now)
 
     def see_term(self, term: int, now: float) -> bool:
-        """Another member has this term: follow it if it is newer. Returns whether it is the current term now."""
+        """Take another member's term if it is newer, and become a follower. Returns whether `term` is the current term now.
+
+        A blank member takes no term, and returns False.
+        """
         if term > self.term and not self.blank:
             self.term = term
             self._voted_for = None
@@ -312,7 +329,10 @@ class Election:
         return term == self.term and not self.blank
 
     def from_leader(self, message: Message, now: float) -> bool:
-        """Note a message that only a leader sends. Returns whether its sender is the current leader."""
+        """Note a message that only a leader sends. Returns whether its sender is the current leader.
+
+        If it is, this member follows the sender, and puts off its own campaign.
+        """
         if not self.see_term(message.term, now) or self.role is Role.LEADER:
             return False
         self._follow(message.sender)
@@ -324,7 +344,10 @@ class Election:
         return True
 
     def peer_lost(self, member: str, now: float) -> None:
-        """A connection to `member` has closed. If the leader is in fact alive, the others refuse the pre-vote, and no term changes."""
+        """Handle a closed connection to `member`: end a transfer to it, or campaign soon if it was the leader.
+
+        If the leader is in fact alive, the others refuse the pre-vote, and no term changes.
+        """
         self._followers.answers.pop(member, None)
         if member == self.transferring:
             self._end_transfer(now)
@@ -362,23 +385,30 @@ class Election:
             self._step_down(now)
 
     def decline(self, until: float, *, delay_campaign: bool) -> None:
-        """For a member that could not win or serve: take no transfer before `until`. With `delay_campaign`, the others campaign first."""
+        """Take no transfer before `until`, because this member could not win or serve.
+
+        With `delay_campaign`, its next campaign is put off, so that the others campaign first.
+        """
         self._declines_until = until
         if delay_campaign:
             self.deadline += PREFERRED_PAUSE * self.timeouts.election
 
     def lost(self, floor: Position, now: float) -> None:
-        """The log has lost its end, which was at `floor`. That is the member's floor now, until all others have shown a lower one."""
+        """Note that the log has lost its end, which was at `floor`. A leader or a candidate steps down.
+
+        That position is the member's floor, until a survey of all others shows that the best log ends elsewhere.
+        """
         self._floor = max(floor, self._floor or floor)
         self._reset_survey()
         if self.role is not Role.FOLLOWER:
             self._step_down(now)
 
     def begin_generation(self, term: int, now: float) -> None:
-        """An operator has forced the present members on the group, from this term on.
+        """Prepare the first election after an operator has forced the present members on the group, from this term on.
 
         No majority of them is known to have the committed records. So this member takes a floor above all earlier logs, and its survey
-        lowers that to the best log among them."""
+        lowers that to the best log among them.
+        """
         self.see_term(term, now)
         self.lost(Position(term, 0), now)
         self._emptied = False
@@ -387,13 +417,14 @@ class Election:
         self.deadline = now
 
     def forget(self, now: float) -> None:
-        """The saved state has turned out to be old. Begin again like a member without one."""
+        """Become blank and begin a survey, because the saved state has turned out to be old."""
         self._follow(None)
         self.blank = True
         self.deadline = now
         self._reset_survey()
 
     def end_campaign(self) -> None:
+        """Give up the running campaign, if there is one. Votes that still arrive for it are ignored."""
         if self.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
             self._follow(None)
 
@@ -414,6 +445,7 @@ class Election:
         return [member for member in self.members if member != self.me]
 
     def _to(self, member: str) -> tuple[str, str, int]:
+        """The first three fields of a message to `member`: sender, receiver and term."""
         return self.me, member, self.term
 
     def _best_position(self) -> Position:
@@ -424,6 +456,7 @@ class Election:
         self.deadline = now + self._dice.uniform(self._election_wait, 2 * self._election_wait)
 
     def _follow(self, leader: str | None) -> None:
+        """Become a follower of `leader`, or of nobody. That ends a campaign or a transfer, and leaves `deadline` as it is."""
         self.role = Role.FOLLOWER
         self.leader = leader
         self.transferring = None
@@ -431,6 +464,7 @@ class Election:
         self._followers.answers.clear()
 
     def _step_down(self, now: float) -> None:
+        """Become a follower without a leader. A former leader waits at least an election timeout before it campaigns."""
         if self.role is Role.LEADER:
             self._election_wait = self.timeouts.election
             self._schedule_campaign(now)
@@ -454,13 +488,16 @@ class Election:
         self._survey_token = self._dice.getrandbits(62)
 
     def _send_survey(self, now: float) -> None:
+        """Ask the other members whose answers are still needed for their terms and positions. A blank member asks the witnesses too."""
         asked = [*self._others, *self.witnesses] if self.blank else self._others
-        # A witness may die after it has answered the others. They then found the group, and their next answers end the wait for it.
+        # A witness may die after it has answered the others, but before it has answered this member. The others then start the group, and
+        # are no longer blank. So blank members are asked again: their next answers end the wait for that witness.
         settled = [member for member, answer in self._survey.items() if not (answer.blank and self.witnesses)]
         self._outbox += [Survey(*self._to(member), self._survey_token) for member in asked if member not in settled]
         self._finish_survey(now)
 
     def _unanswered(self) -> list[str]:
+        """Whose answers the survey still needs: first those of the other members, and then, if all are blank, those of the witnesses."""
         if members := [member for member in self._others if member not in self._survey]:
             return members
         all_are_blank = self.blank and all(self._survey[member].blank for member in self._others)
@@ -481,6 +518,10 @@ class Election:
             self._finish_survey(now)
 
     def _finish_survey(self, now: float) -> None:
+        """If all have answered, take the best position of the other members as the floor. A blank member then takes the highest term.
+
+        If the group needs an operator's consent, only `empty_majority` is set, and the survey begins again.
+        """
         # A majority of answers is too few. The one member that is missing may be the only other one with a record that this member
         # acknowledged, or the candidate that got its forgotten vote.
         if self._unanswered():
@@ -508,6 +549,7 @@ class Election:
     # --- voting
 
     def _on_vote_request(self, request: VoteRequest, now: float) -> None:
+        """Grant or refuse a vote or a pre-vote, and answer the candidate."""
         hears_leader = self.leader is not None and now < self._leader_heard_at + self.timeouts.election
         has_leader = self.role is Role.LEADER or hears_leader
         granted = False
@@ -527,22 +569,34 @@ class Election:
         self._outbox.append(VoteAnswer(*self._to(request.sender), request.token, granted, self.fitness.intact, self.fitness.rebooted))
 
     def _is_better_candidate(self, request: VoteRequest, now: float) -> bool:
-        """Whether to refuse a pre-vote because this member has the sender's log and older records too, which its readers would skip."""
+        """Whether to refuse a pre-vote because this member would be the better leader.
+
+        That is so if both logs end at the same position, and this one has older records. Under the sender, consumers would skip those.
+        """
         has_older_records = request.begins > self.fitness.log_start and request.position == self.position
         # This member may be unable to win, because it reaches no majority. If it refused for ever, the group might get no leader.
         objects_until = max(self._leader_heard_at, self._started_at) + PREFERRED_PAUSE * self.timeouts.election
         return request.pre and has_older_records and self._accepts_transfer(now) and now < objects_until
 
     def _may_vote(self, request: VoteRequest) -> bool:
+        """Whether this member's vote in the requested term is still free, or has gone to the same candidate."""
         return request.for_term > self.term or (request.for_term == self.term and self._voted_for in (None, request.sender))
 
     def _wait_for_votes(self, now: float) -> None:
-        """A real vote needs two disks, so it gets more time than a pre-vote. The time doubles until a leader is known: all may be slow."""
+        """Put off the next campaign while a real vote is under way.
+
+        A real vote is written to two disks, the candidate's and the voter's, so it gets more time than a pre-vote. The time doubles until a
+        leader is known, because all disks may be slow.
+        """
         self._election_wait = max(self._election_wait, self._vote_wait * self.timeouts.election)
         self._vote_wait = min(2 * self._vote_wait, VOTE_WAIT_MAX)
         self._schedule_campaign(now)
 
     def _campaign(self, now: float, role: Role, *, transfer: bool = False) -> None:
+        """Ask the others for their pre-votes or their votes, according to `role`. Only a real vote raises the term.
+
+        With `transfer`, the leader has asked for this campaign. The others then vote although they still hear that leader.
+        """
         position = self.position
         fitness = self.fitness
         pre = role is Role.PRE_CANDIDATE
@@ -567,6 +621,7 @@ class Election:
         self._count(self.me, fitness.intact, fitness.rebooted, now)
 
     def _count(self, voter: str, intact: bool, rebooted: bool, now: float) -> None:
+        """Count a granted vote. With enough votes, a pre-candidate begins the real vote, and a candidate becomes the leader."""
         self._granted[voter] = rebooted
         self.won_intact &= intact
         if len(self._granted.keys() & self.members) < self.majority or self._needs_all_votes(now):
@@ -599,6 +654,7 @@ class Election:
     # --- leading
 
     def _lead(self, now: float) -> None:
+        """The leader's `tick`: end an overdue transfer, and then send heartbeats, or step down if no majority answers."""
         if self.transferring is not None and now >= self._transfer_ends:
             self._end_transfer(now)
         # This leader is cut off from the majority, which may have elected another. Its clients should learn that, and look for that one.
@@ -608,9 +664,11 @@ class Election:
             self._beat(now)
 
     def _has_quorum(self, now: float) -> bool:
+        """Whether a majority, this leader included, has answered a heartbeat that was sent within the last election timeout."""
         return self._followers.answered_since(now - self.timeouts.election, self._others, self.majority - 1)
 
     def _beat(self, now: float) -> None:
+        """Send a heartbeat to each follower, and set the time for the next `tick`."""
         if not self._has_quorum(now):
             # Each call of `confirm` comes here. If each moved the deadline, a busy leader that is cut off would never step down.
             self.deadline = now
@@ -637,7 +695,7 @@ class Election:
             self.transfer(answer.sender, now)
 
     def _end_transfer(self, now: float) -> None:
-        """The transfer has failed: its target is gone, or has not taken over in time."""
+        """Give up a failed transfer: its target is gone, or has not taken over in time."""
         self.transferring = None
         self._next_transfer_at = now + PREFERRED_PAUSE * self.timeouts.election
         # The leader is stopping, so it cannot wait for another attempt. The others elect as after a crash.

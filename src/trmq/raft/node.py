@@ -1,4 +1,7 @@
-"""`Node`: runs a `Raft` with its journal, its peers and a state machine."""
+"""`Node`: the shell that runs a `Raft` in Trio. A controller uses it to replicate its state.
+
+It saves the vote and the log in a `Journal`, exchanges messages through `Peers`, and applies the committed entries to a `StateMachine`.
+"""
 
 from __future__ import annotations
 
@@ -30,14 +33,16 @@ log = logging.getLogger("trmq.raft")
 COMPACT_AFTER = 1000
 """Applied entries that are kept before a snapshot replaces them."""
 JOIN_TIMEOUTS = 2
-"""A change of the members waits this many election timeouts until all can vote."""
+"""After a change of the members, the leader waits up to this many election timeouts until all can vote."""
 
-# The disk is *slow* if one of this many last writes, within this time, took longer than the time between two heartbeats.
+# The disk is *slow* if a recent write took longer than the time between two heartbeats.
 RECENT_WRITES = 8
+"""Only this many of the last writes count as recent."""
 RECENT_S = 120.0
+"""A write counts as recent for this long after its end."""
 
 SLOW_WRITE_TIMEOUTS_MAX = 5
-"""A longer write counts as this many election timeouts."""
+"""A slow write counts as at most this many election timeouts."""
 HANG_FACTOR = 3
 """A write hangs if it takes this many times as long as the slowest recent one."""
 
@@ -55,6 +60,8 @@ class CannotVoteYet(TrmqError):
 
 
 class StateMachine(Protocol):
+    """The replicated state. `apply` gets the data of each committed entry. `dump` makes a snapshot, and `restore` loads one."""
+
     def apply(self, data: bytes) -> None: ...
     def dump(self) -> bytes: ...
     def restore(self, data: bytes) -> None: ...
@@ -64,7 +71,10 @@ class StateMachine(Protocol):
 
 
 class Node:
-    """One member. `open` makes it. Its server gives Raft's requests and all closed connections to `peers`."""
+    """One running member of a Raft group. Make it with `open`, and keep `run` running.
+
+    The server that has the member's port must give Raft's requests and all closed connections to `peers`.
+    """
 
     def __init__(
         self,
@@ -78,7 +88,7 @@ class Node:
     ) -> None:
         self.raft = raft
         self.group = group
-        """As configured. `peers.group` has the present members."""
+        """The group as it is configured. `peers.group` has the present members."""
         election_s = raft.election.timeouts.election
         self.peers = Peers(host, nursery, group, self._on_message, self._on_lost, RaftMessage, credentials, election_s, self._check)
         self._nursery = nursery
@@ -86,12 +96,18 @@ class Node:
         self._writes: deque[tuple[float, float]] = deque(maxlen=RECENT_WRITES)  # when each began and ended
         self._machine = machine
         self._work = Signal()
+        """Wakes `run`."""
         self._changed = Broadcast()
+        """Wakes the tasks in `until`, after each pass of `run`."""
         self._said = ""
+        """The state that `_report` has logged last."""
         self._committed = group
+        """The group with the last list of members whose change is not open."""
         self._eligible_at: dict[str, float] = {}
+        """By follower: when it last answered a heartbeat and said that it could take over."""
         self._started = trio.current_time()
         self._members: tuple[str, ...] | None = None
+        """The list from the log that `peers` uses. None while it uses the configured one."""
         self._use_members()
 
     @classmethod
@@ -105,7 +121,7 @@ class Node:
         timeouts: Timeouts,
         credentials: Credentials | None = None,
     ) -> Node:
-        """Read the journal at `path`. Raises `StoreMismatch`."""
+        """Make a member from the journal at `path`. Raises `StoreMismatch`."""
         journal = Journal(host.disk, path, group)
         raft = Raft(
             group.me, members=group.addresses, saved=await journal.load(), dice=host.random, now=trio.current_time(), timeouts=timeouts
@@ -113,11 +129,15 @@ class Node:
         return cls(host, nursery, group, raft, journal, machine, credentials)
 
     async def run(self, on_change: Callable[[], None]) -> None:
-        """Work until cancelled. `on_change` is called after each round of work. Raises `DiskFull` or `DiskFailed`."""
+        """Save, send and apply the work of `raft`, until cancelled.
+
+        `on_change` is called after each pass of the loop. Raises `DiskFull` or `DiskFailed`.
+        """
         with closing(self._journal):
             while True:
                 self.raft.tick(trio.current_time())
                 if self._slow_write_s:
+                    # Heartbeats and their answers need no write. Behind a slow one, they might come too late to prevent an election.
                     self.peers.send(self.raft.election.take_heartbeats())
                 ready = self.raft.ready()
                 if ready.change is not None:
@@ -127,6 +147,7 @@ class Node:
                 self._report()
                 on_change()
                 self._changed.notify_all()
+                # After a write or an applied entry there may be more work at once, such as a new commit. So only an idle pass waits.
                 if ready.change is None and not ready.committed:
                     with trio.move_on_at(self.raft.election.deadline):
                         await self._work.wait()
@@ -144,7 +165,7 @@ class Node:
         await self._lead_until(lambda: self.raft.settled)
 
     async def applied(self, index: int) -> None:
-        """Wait for the entry that was just proposed. Raises `NotLeader`."""
+        """Wait until the state machine has the entry at `index`, which the caller has just proposed. Raises `NotLeader`."""
         await self._lead_until(lambda: self.raft.applied >= index)
 
     async def confirm(self) -> None:
@@ -163,7 +184,7 @@ class Node:
         wanted = await self._permitted(peers)
         for member in wanted.addresses.keys() - self.peers.group.addresses.keys():
             await self._wait_for_new_member(wanted, member)
-            await self._permitted(peers)  # the probe took time
+            await self._permitted(peers)  # the group may have changed during the probe
         before = self.peers.group.addresses
         if wanted.addresses == before:
             await self.confirm()
@@ -176,7 +197,10 @@ class Node:
             await self._all_can_vote()
 
     async def _permitted(self, peers: str) -> Group:
-        """The group with this list. It may be used until the caller's next checkpoint. Raises `ConfigError` or `NotLeader`."""
+        """Check that the group may change to the list `peers`, and return the group with that list.
+
+        The check holds until the caller's next checkpoint. Raises `ConfigError` or `NotLeader`.
+        """
         await self.settle()
         group = self.peers.group
         if len(peers) > LIST_MAX:
@@ -186,14 +210,17 @@ class Node:
             return wanted
         if group.me not in wanted.addresses:
             raise ConfigError(f"{group.me} is the leader, so it cannot be removed: restart it, and another member takes over")
-        # `_wait_for_new_member` finds out whether it runs.
+        # `objection` is told that a new member runs with this list. `_wait_for_new_member` finds out whether that is true.
         applicant = next(((member, wanted.peers) for member in wanted.addresses if member not in group.addresses), None)
         if problem := objection(group, wanted, self.raft.election.answering(trio.current_time()), applicant):
             raise ConfigError(problem)
         return wanted
 
     async def _wait_for_new_member(self, wanted: Group, member: str) -> None:
-        """Raises `ConfigError` unless it can vote. It may have just started, and no message reports the end of its survey."""
+        """Probe a member that is to be added, until it can vote. Raises `ConfigError` if it still cannot after an election timeout.
+
+        The member may have just started, and no message reports the end of its survey.
+        """
         timeouts = self.raft.election.timeouts
         deadline = trio.current_time() + timeouts.election
         while problem := await self.peers.probe(wanted, member):
@@ -202,7 +229,10 @@ class Node:
             await trio.sleep(timeouts.heartbeat)
 
     async def _all_can_vote(self) -> None:
-        """Until a new or wiped member has the log, it votes only for a log that has reached its floor."""
+        """Wait until each follower has reported that it could take over. Raises `CannotVoteYet` after `JOIN_TIMEOUTS`, or `NotLeader`.
+
+        Until a new or wiped member has the log, it votes only for a log that has reached its floor.
+        """
         election = self.raft.election
         since = trio.current_time()
 
@@ -226,11 +256,12 @@ class Node:
             await self.until(lambda: not self.raft.leading)
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait until `condition` holds. It is checked after each round of work."""
+        """Wait until `condition` holds. It is checked after each pass of `run`."""
         while not condition():
             await self._changed.wait()
 
     async def _lead_until(self, condition: Callable[[], bool]) -> None:
+        """Wait until `condition` holds. Raises `NotLeader` if this member does not lead, or leaves the present term meanwhile."""
         term = self.raft.election.term
 
         def deposed() -> bool:
@@ -249,8 +280,11 @@ class Node:
         return min(slowest, SLOW_WRITE_TIMEOUTS_MAX * timeouts.election) if slowest > timeouts.heartbeat else 0.0
 
     async def _save(self, change: Change) -> None:
-        """A member is silent while it writes, so a leader whose disk hangs or turns slow is replaced. But the successor's disk may be
-        slow too. So on a disk that is known to be slow, heartbeats go on until the write hangs."""
+        """Write a change to the journal, and note how long that takes.
+
+        A member is silent while it writes, so a leader whose disk hangs or turns slow is replaced. But the successor's disk may be slow
+        too. So on a disk that is known to be slow, heartbeats go on until the write hangs.
+        """
         began = trio.current_time()
         writing = trio.CancelScope(deadline=began + HANG_FACTOR * self._slow_write_s)
         if self._slow_write_s:
@@ -262,6 +296,7 @@ class Node:
         self._writes.append((began, trio.current_time()))
 
     async def _keep_beating(self, writing: trio.CancelScope) -> None:
+        """Send heartbeats and their answers while `run` waits for a write. `writing` ends this when the write ends or hangs."""
         election = self.raft.election
         with writing:
             while True:
@@ -271,12 +306,16 @@ class Node:
                 self.peers.send(election.take_heartbeats())
 
     def _extend_vote(self, ready: Ready) -> None:
-        """A vote takes two writes, the candidate's and then the voter's. A new campaign during that time would undo it."""
+        """On a slow disk, put off the next campaign if `ready` asks for a vote or answers such a request.
+
+        A vote takes two writes, the candidate's and then the voter's. A new campaign during that time would undo it.
+        """
         election = self.raft.election
         if election.leader is None and any(isinstance(message, VoteRequest | VoteAnswer) for message in ready.messages):
             election.deadline += 2 * self._slow_write_s
 
     def _finish(self, ready: Ready) -> None:
+        """Do the rest of `ready` when its change is durable: send its messages, update the state machine, and compact a long log."""
         self._use_members()
         self.peers.send(ready.messages)
         if ready.restore is not None:
@@ -289,7 +328,9 @@ class Node:
             self.raft.compact(self._machine.dump())
 
     def _use_members(self) -> None:
-        """A list in the log replaces the configured one. The operator hears of it only after its commit.
+        """Give `peers` the present list of members. A list in the log replaces the configured one.
+
+        A warning asks the operator to update the configuration, but only after the list's commit.
 
         The log gives the address only of a new member. The others keep theirs, because all may have moved since that entry.
         """
@@ -305,6 +346,7 @@ class Node:
             log.warning("the members of %s have changed: set %sPeers=%s in the configuration", group.name, group.keys, group.peers)
 
     def _report(self) -> None:
+        """Log which leader this member knows, or whose answers a blank member awaits, whenever that changes."""
         election = self.raft.election
         if election.blank:
             waited = trio.current_time() - self._started > election.timeouts.election
@@ -316,7 +358,10 @@ class Node:
             log.info("%s of %s %s", self.group.me, self.group.name, text)
 
     def _check(self, message: RaftMessage) -> None:
-        """Raises `ValueError` for an entry or a snapshot that cannot be read. In the journal, it would stop this member at each start."""
+        """Check the content of a message before `raft` gets it.
+
+        Raises `ValueError` for an entry or a snapshot that cannot be read. In the journal, it would stop this member at each start.
+        """
         if isinstance(message, Install):
             self._machine.check(message.snapshot.data, is_snapshot=True)
             self._check_members(message.snapshot.members)

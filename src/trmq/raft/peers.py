@@ -1,9 +1,10 @@
 """`Peers`: carries Raft messages between the members of a group, as one-way requests of the remoting protocol.
 
-Each member sends on its own connection to each other member. `send` never waits: Raft repeats what is lost. So a member's
-messages say nothing about the connection that leads to it. Only the answer to a *ping* on that connection does.
+Each member sends on its own connection to each other member. So the messages that arrive from a member say nothing about the
+connection that leads to it. Only the answer to a *ping* on that connection does. `send` never waits: Raft repeats what is lost.
 
-Members with different lists ignore each other, unless the log of one of them has changed the list. Then the other may just be behind.
+Each message names its sender's list of members. Members with different lists ignore each other, unless the log of one of them has changed
+the list. Then the other may just be behind. These are the rules of controllers. For voters, `VoterPeers` compares views instead.
 """
 
 from __future__ import annotations
@@ -32,15 +33,16 @@ from .messages import ElectionMessage, Message, Survey, SurveyAnswer
 log = logging.getLogger("trmq.raft")
 
 PING_SECONDS = 1.0
-"""The pause between two pings, and the least time for an answer. Without one, the connection is replaced. After a partition, TCP may take
-minutes to use the old one again, and as long to notice that a machine is gone."""
+"""The pause between two pings, and the least time for an answer. Without an answer, the connection is replaced. After a partition, TCP may
+take minutes to use the old one again, and as long to notice that a machine is gone."""
 BACKLOG_MAX = 8
-"""Messages that wait for a connection. Older ones are dropped."""
+"""The most messages to one member that wait for its connection. Older ones are dropped."""
 UNREAD_BYTES_MAX = 32 << 20
 """A connection with more unsent bytes is closed."""
 COMPLAINTS_MAX = 32
+"""The most different reasons for ignoring a peer that are logged."""
 LIST_MAX = 2048
-"""The characters of a changed list."""
+"""The most characters of a changed list of members."""
 
 
 class Peers(Service):
@@ -73,16 +75,19 @@ class Peers(Service):
         self._check = check
         self.use(group, changed=False)
         self.undecided = False
-        """The list's change may not be committed. A member that it removes can still be elected, and then undoes the change."""
+        """The last change of the list may not be committed. A member that it removes can still be elected, and then undoes the change."""
         self._other_addresses: dict[str, Address] = {}
-        """For members that `group` lacks. A controller keeps at most one, which its log does not have yet. A voter keeps its view's."""
+        """The addresses of peers that `group` lacks. A controller keeps at most one, which its log does not have yet. A voter keeps all
+        addresses of its view."""
         limits = Limits(outbox_bytes_max=UNREAD_BYTES_MAX)
         self._client = RemotingClient(
             host, nursery, on_closed=self._link_closed, connect_timeout=self._patience_s, limits=limits, credentials=credentials
         )
-        self._backlogs: dict[str, deque[bytes]] = {}  # of the members that are being dialled
+        self._backlogs: dict[str, deque[bytes]] = {}
+        """For each member that is being dialled: the encoded messages that wait for the connection."""
         self._pinged: set[Connection] = set()
-        self._incoming: dict[str, Connection] = {}  # the newest of each member
+        self._incoming: dict[str, Connection] = {}
+        """For each member: the connection on which its last message has arrived. Only the end of that one is reported to `on_lost`."""
         self._complaints: set[str] = set()
 
     def use(self, group: Group, *, changed: bool) -> None:
@@ -92,7 +97,10 @@ class Peers(Service):
         self._members = {address: member for member, address in group.addresses.items()}
 
     async def probe(self, wanted: Group, member: str) -> str | None:
-        """Why this new member must not be added yet. None if it answers at its address, has the list of `wanted`, and can vote."""
+        """Ask a new member whether it is ready to be added. Returns the reason for the operator if it is not.
+
+        Returns None if the member answers at its address, has the list of `wanted`, and can vote.
+        """
         address = wanted.addresses[member]
         try:
             answer = await self._client.request(address, RequestCode.CONTROLLER_GET_METADATA_INFO, timeout=self._patience_s)
@@ -129,7 +137,7 @@ class Peers(Service):
         for message in messages:
             member = message.to
             if (address := self.group.addresses.get(member) or self._other_addresses.get(member)) is None:
-                continue  # it has just been removed
+                continue  # the member has just been removed
             self._send(member, address, message)
 
     def _send(self, member: str, address: Address, message: Message) -> None:
@@ -143,6 +151,7 @@ class Peers(Service):
             self._nursery.start_soon(self._dial, member, address)
 
     def _post(self, address: Address, conn: Connection, body: bytes) -> None:
+        """Send an encoded message at once. The first message on a connection also starts its pings."""
         conn.oneway(RequestCode.TRMQ_RAFT_MESSAGE, self._header, body)
         conn.flush_now()
         if conn not in self._pinged:
@@ -150,9 +159,12 @@ class Peers(Service):
             self._nursery.start_soon(self._keep_pinging, address, conn)
 
     async def _keep_pinging(self, address: Address, conn: Connection) -> None:
-        """Also while the connection is idle, as between two followers: the next election needs it at once.
+        """Ping the peer on `conn`. Give the connection up when a ping fails, or when no peer has this address any more.
 
-        Any answer counts. Each release answers this request without a line in its log."""
+        An idle connection, as between two followers, is pinged too: the next election needs it at once.
+
+        Any answer counts. The ping is a `TRMQ_NONCE`, because each release answers that request without a line in its log.
+        """
         with suppress(TrmqError):
             await trio.sleep(PING_SECONDS)
             while address in self._members or address in self._other_addresses.values():
@@ -163,6 +175,7 @@ class Peers(Service):
             self._client.abandon(address)
 
     async def _dial(self, member: str, address: Address) -> None:
+        """Connect to a member, and send its backlog. If that fails, the backlog is dropped, and the next message dials again."""
         try:
             conn = await self._client.connection(address, timeout=self._patience_s)
             for body in self._backlogs[member]:
@@ -179,6 +192,7 @@ class Peers(Service):
     # --- receiving: a `Service`
 
     def handle(self, conn: Connection, command: Command) -> None:
+        """Decode and check a peer's message, and give it to `on_message`. A message that fails a check is dropped."""
         if command.code != RequestCode.TRMQ_RAFT_MESSAGE:
             remark = f"this port serves only the members in {self.group.keys}Peers: clients use listenPort"
             raise RemoteProtocolError(remark, ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
@@ -200,7 +214,10 @@ class Peers(Service):
         self._on_message(message)
 
     def _mismatch(self, header: RaftMessage, message: Message) -> str | None:
-        """Why the message is ignored, or None. An empty reason is not logged."""
+        """Compare the sender's group, list and id with this member's. Returns why the message is ignored, or None to accept it.
+
+        An empty reason is not logged.
+        """
         group = self.group
         keys = self.group.keys
         if header.group != group.name:
@@ -214,17 +231,21 @@ class Peers(Service):
         return None
 
     def _admit(self, header: RaftMessage, message: Message) -> bool:
-        """Whether to hear a peer with another list.
+        """Whether to accept a message from a peer with another list. If the peer is no member, this keeps its address for the answers.
 
-        A new node makes its survey before it is added. Otherwise it would raise the majority while it cannot vote.
+        A new node makes its survey (see `election`) before it is added. Otherwise it would raise the majority while it cannot vote.
         """
         group = self.group
         sender = header.sender
+        # This is the new node, and a member answers its survey. That member's list does not have this node yet.
         if isinstance(message, SurveyAnswer) and self._differs_only_in(header, group.me):
             return True
+        # One of the two logs may lack a change of the list. The sender must still have the same address in both lists.
         if sender in group.addresses:
             return bool(header.changed or self._header.changed) and group.entry(sender) in header.peers[:LIST_MAX].split(";")
         is_new_node = isinstance(message, Survey) and self._differs_only_in(header, sender)
+        # The sender is no member here. It may have been added by a change that this log lacks, or be a new node that makes its survey. Or
+        # it was removed by a change that may still be undone.
         if header.changed or is_new_node or (self.undecided and not isinstance(message, Survey)):
             with suppress(ConfigError, KeyError):
                 address = group.with_peers(header.peers[:LIST_MAX]).addresses[sender]
@@ -238,6 +259,7 @@ class Peers(Service):
         return self._header.view is None and [entry.partition("-")[0] for entry in entries] == [member]
 
     def _complain(self, conn: Connection, problem: str) -> None:
+        """Log why a peer is ignored, once for each reason."""
         if problem and problem not in self._complaints and len(self._complaints) < COMPLAINTS_MAX:
             self._complaints.add(problem)
             log.error("the peer at %s is ignored, because %s", conn.peer[0], problem)

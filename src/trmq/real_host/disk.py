@@ -1,4 +1,8 @@
-"""A folder of the real file system as a `host.Disk`."""
+"""A folder of the real file system as a `host.Disk`. That protocol has the contracts of the public methods.
+
+Opening, renaming and removing run on the event loop. Syncs and cold reads run in threads (`DiskThreads`). `WriteScheduler` decides where a
+write runs.
+"""
 
 from __future__ import annotations
 
@@ -30,11 +34,12 @@ from .threads import SYNCS_MAX, DiskThreads, unless_no_thread
 from .writes import WriteScheduler
 
 SYNC_ALL_MIN = 64
-"""With this many files and folders, or more, the whole file system is synced."""
+"""With this many files and folders, or more, `sync_all` syncs the whole file system."""
 LARGE_BYTES = 16 << 20
+"""A thread frees the space of a removed file that has at least this size."""
 
 NOT_THERE = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG, errno.EINVAL})
-"""After another error the file may exist, and must not be taken for a missing one."""
+"""The errors of `stat` that mean a missing file. After another error the file may exist, and must not be taken for a missing one."""
 
 
 class RealDisk:
@@ -50,6 +55,7 @@ class RealDisk:
         self._folders = Folders(self.root)
         self._locks = FileLocks(self.root)
         self._freeing: list[threading.Thread] = []
+        """The threads that close large removed files. `freed` waits for them."""
         self.write = self._writes.write  # bound directly, to save a call per message
 
     async def ready(self) -> None:
@@ -62,17 +68,21 @@ class RealDisk:
 
     @cached_property
     def _probing(self) -> trio.CapacityLimiter:
-        """A cancelled probe keeps its place until its thread ends."""
+        """Lets one probe run at a time. A cancelled probe still counts until its thread ends."""
         return trio.CapacityLimiter(1)
 
     async def probe(self, log_folder: str) -> bool:
-        """See `Host.probe_disk`."""
+        """Try each kind of disk work in a thread, as `Host.probe_disk` describes. Also returns False if no thread can be started."""
         work = partial(probe, self.meter, self.root, self._full(log_folder))
         with unless_no_thread():
             return await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._probing)
         return False
 
     def _changing_names(self) -> AbstractContextManager[None]:
+        """Time the opening, renaming or removal of a file for the meter.
+
+        Such a call blocks the event loop. It need not reach the device, so a quick one does not prove that the disk is well.
+        """
         return self.meter.timing(Work.SAVE, is_proof=False, blocks_loop=True)
 
     def _full(self, path: str) -> str:
@@ -183,7 +193,10 @@ class RealDisk:
     # --- durability of names
 
     async def sync_all(self, files: Sequence[File], folders: Sequence[str]) -> None:
-        """For many files, sync the whole file system once: each single sync costs a device flush."""
+        """Make the files and the names in the folders durable. Raises `DiskFailed`.
+
+        For many files, this syncs the whole file system once, because each single sync costs a device flush.
+        """
         self.meter.note_bulk(len(files))
         if len(files) + len(folders) < SYNC_ALL_MIN or not await self._sync_file_system(files, folders):
             await self.sync_files(files)
@@ -191,7 +204,10 @@ class RealDisk:
                 await self.sync_directory(folder)
 
     async def sync_files(self, files: Sequence[File]) -> None:
-        """A few threads sync a share of the files each. A thread switch per file would cost more than its sync."""
+        """Make the files durable. Raises `DiskFailed`.
+
+        A few threads sync a share of the files each. A thread switch per file would cost more than its sync.
+        """
         real = cast("Sequence[RealFile]", files)
         shares = [real[start::SYNCS_MAX] for start in range(min(SYNCS_MAX, len(real)))]
         failed: list[DiskFailed] = []
@@ -219,16 +235,24 @@ class RealDisk:
             self._folders.sync(self._full(folder))
 
     def _devices(self, files: Sequence[File], folders: Sequence[str]) -> set[int]:
+        """The ids of the file systems that hold these files and folders. A missing folder is left out."""
         real = cast("Sequence[RealFile]", files)
         there = (full for full in map(self._full, folders) if os.path.isdir(full))
         return {file.device() for file in real} | {os.stat(full).st_dev for full in there}
 
     async def _sync_file_system(self, files: Sequence[File], folders: Sequence[str]) -> bool:
-        """Sync the store's file system. False if that fails or a file is on another file system: the caller then syncs each file, which
-        reports the error. The folder was opened before the first write, so no error is missed."""
+        """Sync the store's whole file system with one `syncfs`. Returns whether that has made the files and folders durable.
+
+        Returns False if the call is not available or fails, if the store is not locked, or if a file is on another file system. The caller
+        then syncs each file, which reports the error.
+
+        `syncfs` reports the errors since its descriptor was opened. The root folder was opened with the lock, before the first write, so no
+        error is missed.
+        """
         syncfs = _syncfs()
         if syncfs is None or self._locks.root_fd < 0:
             return False
+        # A folder that is created during the sync may not be covered by it. So only the present ones count as synced afterwards.
         new = set(self._folders.unsynced)
         done = []
 
@@ -248,12 +272,14 @@ class RealDisk:
         with translated_errors(f"lock {full}", self.root):
             self._folders.make(os.path.dirname(full))
             self._locks.lock(path)
-        self._writes.start_thread()  # early: the limit of threads may be reached later
+        # The thread starts before the first write, because the limit of threads may be reached later.
+        self._writes.start_thread()
 
     def unlock(self, path: str) -> None:
         self._locks.unlock(path)
 
     def _nearest_existing(self, folder: str) -> str:
+        """The full path of `folder`, or of its nearest existing parent if it does not exist yet."""
         full = self._full(folder)
         while not os.path.exists(full):
             full = os.path.dirname(full)
@@ -264,7 +290,7 @@ class RealDisk:
         return total, free
 
     def usage(self, folder: str) -> float:
-        """As `df` shows it: blocks reserved for root count as neither used nor free.
+        """The used share of the file system, as `df` shows it: blocks reserved for root count as neither used nor free.
 
         Source: org.apache.rocketmq.common.UtilAll#getDiskPartitionSpaceUsedPercent.
         """

@@ -1,7 +1,7 @@
-"""An open file on the real disk.
+"""`RealFile`: an open file on the real disk, with reads that can refuse to wait for the disk.
 
 Files use `pread` and `pwrite`, never a memory mapping. So a bad sector or a full disk fails one call, and no SIGBUS ends the process.
-Each file needs only one descriptor. The copy adds 3 µs to a pull of 32 messages.
+Each file needs only one descriptor. Copying the bytes, which a mapping would avoid, adds 3 µs to a pull of 32 messages.
 """
 
 from __future__ import annotations
@@ -69,11 +69,11 @@ class RealFile:
         self._writable = writable
         self._size = os.fstat(fd).st_size
         self._in_memory = sys.platform != "linux"
-        """The file system has no disk, or cannot tell whether a read would wait."""
+        """Reads never raise `NotInMemory`: the file system has no disk, or cannot tell whether a read would wait."""
         self._pages: PageCache | None = None
-        """Takes the place of RWF_NOWAIT where that is missing."""
+        """Tells which pages are in memory, where the system or the file system lacks RWF_NOWAIT."""
         self._not_loaded: dict[tuple[int, int], OSError] = {}
-        """Errors of `load`, kept for the next read. The system itself would only repeat that these bytes are not in memory."""
+        """Errors of `load` by offset and size, kept for the next read. The system would only repeat that these bytes are not in memory."""
         self._lock = threading.Lock()  # guards the next two: a descriptor must not be closed and reused while a thread uses it
         self._users = 0
         self._closing = False
@@ -83,9 +83,14 @@ class RealFile:
         return self._size if self._writable else os.fstat(self._fd).st_size
 
     def device(self) -> int:
+        """The id of the file system that holds this file."""
         return os.fstat(self._fd).st_dev
 
     def read_at(self, offset: int, size: int) -> memoryview:
+        """Read `size` bytes at `offset`, or fewer at the end of the file.
+
+        Raises `Unreadable`. While the disk is `memory_only`, raises `NotInMemory` instead of waiting for the disk.
+        """
         began = perf_counter()
         try:
             if self._disk.memory_only and not self._in_memory:
@@ -98,9 +103,11 @@ class RealFile:
                 self._note_slow(Work.READ, began)
 
     def _note_slow(self, work: Work, began: float) -> None:
+        """Report a slow call, which has just ended, to the disk's meter."""
         self._threads.meter.note(TimedCall(work, began, perf_counter(), blocks_loop=trio.lowlevel.in_trio_run()))
 
     def _unreadable(self, offset: int, size: int, error: OSError) -> Unreadable:
+        """Make the error for a failed read, and report it to the disk's `on_unreadable`. The caller raises it."""
         sentence = f"the disk cannot read {size} bytes at {offset} of {self.path}: {error.strerror}"
         return reported(self._disk, self.path, Unreadable(sentence, span=(offset, size)))
 
@@ -112,6 +119,7 @@ class RealFile:
         try:
             return os.lseek(self._fd, offset, SEEK_DATA)
         except OSError as error:
+            # ENXIO means that only a hole follows.
             return size if error.errno == errno.ENXIO else offset
 
     def _read_cached(self, offset: int, size: int) -> memoryview:
@@ -124,14 +132,19 @@ class RealFile:
         except OSError as error:
             raise self._unreadable(offset, size, error) from error
         if found is None or len(found) < wanted:
+            # A thread has tried to load these bytes, and has failed. With `NotInMemory`, the caller would load them again and again.
             if (failed := self._not_loaded.pop((offset, size), None)) is not None:
                 raise self._unreadable(offset, size, failed) from failed
-            if found is None or offset + len(found) < os.fstat(self._fd).st_size:  # else the file was truncated, and has no more
+            # A short read is complete if it has reached the real end of the file: the file was truncated, and has no more to load.
+            if found is None or offset + len(found) < os.fstat(self._fd).st_size:
                 raise NotInMemory(self, offset, size)
         return found
 
     def _in_cache(self, offset: int, size: int) -> memoryview:
-        """The first of these bytes, as far as they are in memory. Raises `BlockingIOError` if that is nothing."""
+        """Read without waiting for the disk. Raises `BlockingIOError` if the bytes are not in memory.
+
+        With RWF_NOWAIT, the result may be only the first part of the bytes, as far as they are in memory.
+        """
         if self._pages is None:
             try:
                 if sys.platform == "linux" and RWF_NOWAIT:
@@ -161,11 +174,13 @@ class RealFile:
         except OSError as error:
             raise_translated(error, f"write to {self.path}", self._root)
         finally:
+            # A write that has failed halfway may have extended the file too.
             if offset + done > self._size and done:
                 self._size = offset + done
             if perf_counter() - began >= NOTED_S:
                 self._note_slow(_WRITE, began)
             else:
+                # A quick write ends the meter's count of consecutive slow ones.
                 self._threads.meter.in_a_row[_WRITE] = 0
 
     def truncate(self, size: int) -> None:
@@ -185,6 +200,7 @@ class RealFile:
             self._threads.meter.end(call)
 
     def sync_blocking(self) -> None:
+        """Make the file's data durable, and block the calling thread until then. Raises `DiskFailed`."""
         with self:
             try:
                 full_sync(self._fd)
@@ -192,18 +208,20 @@ class RealFile:
                 raise DiskFailed(f"cannot make {self.path} durable: {error.strerror}") from error
 
     def load(self, offset: int, size: int) -> None:
-        """Load a part of the file into the page cache. Runs in a thread. The next read reports an error."""
+        """Load a part of the file into the page cache. Runs in a thread. An error is not raised here, but by the next read."""
         with suppress(DiskFailed), self, self._threads.meter.timing(Work.READ):
             try:
                 loaded = len(calls.pread(self._fd, size, offset))
                 if self._pages is not None and loaded:
-                    with closing(type(self._pages)(self._fd)) as pages:  # tmpfs never caches a hole, so the next read would fail again
+                    # tmpfs never caches a hole, so the next read would raise `NotInMemory` again. If the bytes that were just read are not
+                    # in the page cache, later reads of this file skip the check.
+                    with closing(type(self._pages)(self._fd)) as pages:
                         self._in_memory = not pages.holds(offset, loaded)
             except OSError as error:
                 self._not_loaded[offset, size] = error.with_traceback(None)
 
     def __enter__(self) -> None:
-        """Keep the descriptor open while a thread uses it."""
+        """Keep the descriptor open while a thread uses it. Raises `DiskFailed` if the file is closed already."""
         with self._lock:
             if self._closing:
                 raise DiskFailed(f"{self.path} was closed before it was synced")
@@ -228,7 +246,10 @@ class RealFile:
 
 
 def full_sync(fd: int) -> None:
-    """On macOS, fsync does not flush the drive's cache. But network and shared folders have nothing better."""
+    """Make a file's data durable, with the strongest call that the file system has.
+
+    On macOS, fsync does not flush the drive's cache, so F_FULLFSYNC is used. Network and shared folders lack that, and get fsync.
+    """
     if sys.platform != "win32" and FULL_SYNC is not None:
         try:
             fcntl.fcntl(fd, FULL_SYNC)

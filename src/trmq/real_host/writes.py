@@ -26,25 +26,27 @@ from .file import OPEN_FLAGS, RealFile
 from .positional import calls
 from .threads import SYNCS_MAX, THREAD_WAIT_S, DiskThreads, unless_no_thread
 
-# A stream of writes: at least `STREAM_MIN` writes, each within `PAUSE_S` of the last one.
 PAUSE_S = 0.01
+"""A write continues a *stream* if it begins within this time after the end of the last one."""
 STREAM_MIN = 32
-
-
-# The time allowed to receive and prepare a large write. It does not count as a pause.
+"""The event loop writes by itself when a stream has this many writes."""
 GATHER_S_PER_BYTE = 2e-7
+"""The time allowed to receive and prepare each byte of a write. That time does not count as a pause of the stream."""
 GATHER_S_MAX = 0.04
+"""The limit of that time for one write."""
 
 LOOP_WAIT_S = 0.001
-"""How long the event loop waits for the write thread before it continues."""
+"""The length of one wait of the event loop for the write thread. After it, the loop checks whether the disk blocks that thread."""
 SLOW_S = 0.02
+"""A write on the event loop is slow if the disk takes longer than this. The loop also waits only about this long for the write thread."""
 SAMPLE_S = 0.05
+"""The time between two samples of `ProcessorWaits` during a stream."""
 AFTER_SLOW_S = 10.0
 """After a slow write, the thread does all writes for this long."""
 
 
 class WriteScheduler:
-    """Implements `Disk.write` and `Disk.ready` for one disk."""
+    """Does each write of one disk on the event loop or in the `WriteThread`. Implements `Disk.write` and `Disk.ready`."""
 
     def __init__(self, root: str, threads: DiskThreads) -> None:
         self._root = root
@@ -52,13 +54,21 @@ class WriteScheduler:
         self._writer: WriteThread | None = None
         self._processor: ProcessorWaits | None = None
         self._probe: int | None = None
-        self._quick_until = self._slow_until = 0.0  # until these times (`time.perf_counter`), expect a quick or a slow write
-        self._in_a_row = 0  # writes of a stream
+        """The descriptor of the unnamed file of `ready`. None before the first call, and -1 if there is no such file."""
+        # Times of `time.perf_counter`. A write before `_quick_until` continues the stream. Until `_slow_until`, the thread does all writes.
+        self._quick_until = self._slow_until = 0.0
+        self._in_a_row = 0
+        """The number of writes in the present stream. A pause lowers it."""
 
     def write(self, writes: Sequence[Write]) -> None:
+        """Do the writes in order: on the event loop during a stream of quick writes, and otherwise in the thread.
+
+        Raises the errors of `write_at`, or `WouldBlock` if the thread does not finish in time.
+        """
         now = time.perf_counter()
         if self._processor is None:
             self._processor = ProcessorWaits()
+        # The seconds by which this write is too late to continue the stream. Negative if it is in time.
         late = now - self._quick_until
         if late >= 0:
             late -= min(GATHER_S_MAX, sum([len(data) for _, _, data in writes]) * GATHER_S_PER_BYTE)
@@ -72,6 +82,7 @@ class WriteScheduler:
             for file, offset, data in writes:
                 file.write_at(offset, data)
             after = time.perf_counter()
+            # On a busy machine, a write also takes long because this thread waits for a processor. Only the rest counts as a slow disk.
             if after - now > SLOW_S and after - now - self._processor.since_last() > SLOW_S:
                 self._slow_until = after + AFTER_SLOW_S
         else:
@@ -79,7 +90,7 @@ class WriteScheduler:
         self._quick_until = after + PAUSE_S if after >= self._slow_until else 0.0
 
     def _write_in_thread(self, writes: Sequence[Write], now: float) -> float:
-        """Returns the time at which the write ended."""
+        """Let the thread do the writes, and return the time at which they ended. `WouldBlock` ends the stream."""
         writer = self._writer or self.start_thread()
         try:
             writer.write(writes)
@@ -91,6 +102,7 @@ class WriteScheduler:
         return time.perf_counter()
 
     def start_thread(self) -> WriteThread:
+        """Return the write thread, and start it if it does not run yet."""
         if self._writer is None:
             self._writer = WriteThread(f"writes to {self._root}", self._threads.meter)
         return self._writer
@@ -120,14 +132,20 @@ class WriteThread:
     def __init__(self, name: str, meter: DiskMeter) -> None:
         self._meter = meter
         self._asked: SimpleQueue[tuple[Sequence[Write], WouldBlock, threading.Lock] | None] = SimpleQueue()
+        """The thread's work: the writes, the `WouldBlock` that gets their result, and a lock to release afterwards. None ends the
+        thread."""
         self.delayed_by_disk = False
-        """The disk delayed the last write, and not a busy machine."""
+        """After `WouldBlock`: the disk has delayed that write, and not a busy machine."""
         self._watchers = trio.CapacityLimiter(SYNCS_MAX)  # name lookups may use up Trio's default limiter
         self._thread = threading.Thread(target=self._loop, name=name, daemon=True)
         self._thread.start()
 
     def write(self, writes: Sequence[Write]) -> None:
-        """Return when everything is written. Raises `WouldBlock` if that takes too long."""
+        """Give the writes to the thread, and block the event loop for a short time until they are done. Raises their error.
+
+        Raises `WouldBlock` if the disk blocks the thread, or after `SLOW_S`. The thread then goes on, and puts the result into that
+        exception.
+        """
         running = threading.Lock()  # ten times cheaper than an event
         running.acquire()
         held = WouldBlock(partial(_released, running, self._watchers))
@@ -135,7 +153,7 @@ class WriteThread:
         try:
             deadline = time.perf_counter() + SLOW_S
             while not _wait_for(running, LOOP_WAIT_S):
-                # wait once more: the write thread may have needed the interpreter lock
+                # A thread that is not ready to run waits for the disk, or only for the interpreter lock. A second wait tells which.
                 self.delayed_by_disk = not waits_for_a_processor(self._thread) and not _wait_for(running, LOOP_WAIT_S)
                 if self.delayed_by_disk or time.perf_counter() > deadline:
                     raise held
@@ -159,6 +177,7 @@ class WriteThread:
             running.release()
 
     def end(self) -> None:
+        """Let the thread end after the writes that it has been given."""
         self._asked.put(None)
 
 
@@ -170,6 +189,7 @@ def _wait_for(lock: threading.Lock, seconds: float = -1) -> bool:
 
 
 async def _released(lock: threading.Lock, threads: trio.CapacityLimiter) -> None:
+    """Wait until the lock is released, without blocking the event loop. Polls if no thread can be started for the wait."""
     while lock.locked():
         with unless_no_thread():
             await trio.to_thread.run_sync(_wait_for, lock, abandon_on_cancel=True, limiter=threads)
@@ -196,11 +216,14 @@ class ProcessorWaits:
             self._fd = os.open("/proc/thread-self/schedstat", os.O_RDONLY | OPEN_FLAGS)
         self._seen = self._so_far()
         self.sample_at = 0.0
+        """When the next `sample` is due, as a time of `time.perf_counter`."""
 
     def _so_far(self) -> float:
+        """The seconds that the thread has waited for a processor since its start. Linux gives them in nanoseconds."""
         return int(calls.pread(self._fd, 64, 0).split()[1]) / 1e9 if self._fd >= 0 else 0.0
 
     def since_last(self) -> float:
+        """The seconds of waiting since the last call of this method or of `sample`."""
         before = self._seen
         self._seen = self._so_far()
         return self._seen - before
@@ -211,7 +234,7 @@ class ProcessorWaits:
             self._fd = -1
 
     def sample(self, now: float) -> None:
-        """Call this at `sample_at`, so that the next `since_last` covers a short time."""
+        """Begin a new measurement. Call this at `sample_at`, so that the next `since_last` covers a short time."""
         self.sample_at = now + SAMPLE_S
         self._seen = self._so_far()
 

@@ -1,4 +1,7 @@
-"""`Links`: takes the clients' connections at the brokers' ports. Each becomes a `KeptLink`, unless it has TLS that passes through.
+"""`Links`: serves the clients' connections at the ports that the proxy has for brokers.
+
+Each connection becomes a `KeptLink`, which outlives a change of the broker. The exception is TLS that *passes through*: it ends at the
+broker, so the proxy cannot read the frames. The proxy only copies those bytes, and the link ends with its broker.
 
 A link ends with a reset. After an orderly close, Java would let its open requests run into their timeout.
 """
@@ -32,6 +35,7 @@ from .stand_ins import StandIns
 
 FIRST_READ_BYTES = 4096
 LOOK_S = 5.0
+"""The pause between two calls of `KeptLink.look` for each link."""
 
 
 @attrs.define(eq=False)
@@ -48,7 +52,11 @@ class Link:
 
 
 def check_tls(config: BrokerConfig) -> None:
-    """Raises `ConfigError`."""
+    """Check the settings for TLS that ends at the proxy.
+
+    Raises `ConfigError` if the proxy has no certificate, or would lend its own to unchecked clients without the operator's choice. Warns if
+    the requests go on in plain text.
+    """
     if not config.remoting_tls_ends_at_proxy:
         return
     if not config.accepts_tls:
@@ -61,10 +69,12 @@ def check_tls(config: BrokerConfig) -> None:
 
 
 class Links:
-    """`host` has the server's layers, but the streams of `serve` have none. `run` must be running.
+    """All links of one proxy, with their limits of connections and memory. `run` must be running.
 
-    `refused(group, address)` is told of a broker that says that it is not the master. `is_off_route(dialled, destination)` says
-    whether the routes now lead there through another proxy."""
+    * `host` has the server's layers, such as TLS, but the streams of `serve` have none.
+    * `refused(group, address)` is told of a broker that says that it is not the master.
+    * `is_off_route(dialled, destination)` says whether the routes now lead there through another proxy.
+    """
 
     def __init__(
         self,
@@ -85,12 +95,14 @@ class Links:
         self._budget = budget
         self._dialler = dialler
         self._tls = host if config.remoting_tls_ends_at_proxy and isinstance(host, TlsHost) else None
-        # Elsewhere, a client without TLS gets none to the broker either. Else it would pass a broker that enforces TLS.
+        """The host with TLS, if the clients' TLS ends at this proxy. Otherwise None."""
+        # Only a proxy beside its application dials with TLS for a client that has none. At any other proxy, that would let all clients
+        # without TLS into a broker that enforces TLS.
         self._lent_tls = host if config.proxy_beside_application and isinstance(host, TlsHost) else None
         self.dialled_ips = Counter[str]()
-        """The open links, by the proxy's address that their clients have dialled."""
+        """The number of open links, by the proxy's address that their clients have dialled."""
         self._host = host = without_tls(host)
-        # each logs a full budget once
+        # Both count in the same budget. Each logs once that it is full.
         self._clients = Admission(host, budget, port)
         self._to_brokers = Admission(host, budget, port)
         self._has_space = Signal()
@@ -99,20 +111,26 @@ class Links:
         self._is_draining = False
 
     async def run(self) -> None:
+        """Run the background tasks of all links, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._wake_readers)
             nursery.start_soon(self._visit, LOOK_S, KeptLink.look)
             nursery.start_soon(self._visit, NUDGE_S, KeptLink.nudge)
 
     async def _visit(self, every_s: float, visit: Callable[[KeptLink, float], None]) -> None:
+        """Call `visit` for each kept link, again and again, with a pause of `every_s`."""
         while True:
             await trio.sleep(every_s)
             async for link in paced(list(self._kept)):
+                # `paced` lets other tasks run, so the link may have ended meanwhile.
                 if link in self._kept:
                     visit(link, trio.current_time())
 
     async def _wake_readers(self) -> None:
-        """One in each round of the event loop, because it may take all the space."""
+        """Resume the links that have stopped reading for lack of memory, when some is free.
+
+        Each pass of the event loop resumes only one reader of requests and one of answers, because a reader may take all the space.
+        """
         while True:
             await self._has_space.wait()
             for room in self.rooms.answers, self.rooms.requests:
@@ -121,12 +139,16 @@ class Links:
                     self._has_space.set()
 
     def drain(self) -> None:
+        """Make each kept link end when its open requests are answered, also one that begins later."""
         self._is_draining = True
         for link in self._kept:
             link.drain()
 
     async def serve(self, destination: Destination, below: int, stream: trio.abc.Stream) -> None:
-        """Serve one connection to its end. It leads to the port that is `below` under the broker's main port."""
+        """Serve one client's connection to its end, and then reset it.
+
+        `below` is subtracted from the broker's main port: it is 0 for that port, and 2 for the VIP port.
+        """
         try:
             with self._counted(self._clients, stream) as link, suppress(trio.BrokenResourceError, trio.ClosedResourceError, OSError):
                 if link is not None:
@@ -139,7 +161,7 @@ class Links:
 
     @contextmanager
     def _counted(self, admission: Admission, stream: trio.abc.Stream) -> Iterator[Link | None]:
-        """None at the limit of connections."""
+        """Count a connection in the budget during the block. Yields None at the limit of connections."""
         link = admission.admit(stream, Link)
         try:
             yield link
@@ -148,6 +170,7 @@ class Links:
                 self._budget.leave(link)
 
     async def _serve(self, destination: Destination, below: int, link: Link) -> None:
+        """Wait for the client's first bytes. Then count a second connection, for the broker, and relay until the link ends."""
         first = b""
         with trio.move_on_after(self._config.server_channel_max_idle_time_seconds):
             try:
@@ -167,10 +190,12 @@ class Links:
                     self.dialled_ips -= Counter([ip])
 
     async def _join(self, destination: Destination, below: int, link: Link, first: bytes) -> None:
+        """Join the client to its broker: copy the bytes if its TLS passes through, and otherwise run a `KeptLink`."""
         secured = None
         if self._tls is not None and self._tls.acceptor is not None:
             secured = await self._tls.acceptor.open(link.stream, first, ())
         passes_through = secured is None and first[0] == HANDSHAKE_RECORD
+        # The TLS with which the proxy itself dials the broker, or None.
         onwards = None if passes_through else self._lent_tls if secured is None else self._tls
         reach = partial(self._dialler.reach, destination, partial(self._connect, link, below, onwards))
         if passes_through:
@@ -184,16 +209,19 @@ class Links:
         if self._is_draining:
             kept.drain()
         try:
+            # If TLS ends here, its handshake has consumed `first`.
             if problem := await kept.run(b"" if secured else first):
                 destination.warn("frame", f"{problem} (the client is at {link.peer[0]})")
         finally:
             del self._kept[kept]
 
     async def _pass_through(self, destination: Destination, link: Link, broker: trio.abc.Stream, first: bytes) -> None:
+        """Copy the bytes between the client and one broker, until a side closes or the destination moves."""
         try:
             self._host.ends(link.stream)  # fails if the client has reset the connection during the wait
             address = destination.address
             with destination.while_copying():
+                # The master's port leads to a slave. Apache's slave must get no pops, and the proxy cannot see them inside TLS.
                 if destination.is_stand_in and not await self._stand_ins.takes_pops(address):
                     destination.warn("pops", f"its TLS could hide pops, which the slave {address} may skip: set remotingTlsEndsAtProxy")
                     return
@@ -204,19 +232,24 @@ class Links:
             self._host.reset(broker)
 
     async def _connect(self, link: Link, below: int, tls: TlsHost | None, address: Address) -> trio.abc.Stream:
+        """Connect to the broker whose main port is at `address`. Send the PROXY protocol header if configured, and then begin `tls`."""
         stream = await self._host.connect((address[0], address[1] - below))
         try:
             if self._config.send_proxy_protocol:
                 await stream.send_all(encode_header(link.peer, link.local))
         except BaseException as error:
             self._host.reset(stream)
+            # `Dialler` takes an `OSError` for a failed dial.
             if isinstance(error, trio.BrokenResourceError):
                 raise OSError(str(error)) from None
             raise
         return stream if tls is None else await tls.secure(stream, address)
 
     async def _first_bytes(self, link: Link) -> bytes:
-        """Take a balancer's header, and refuse any other: the brokers may trust this proxy, so a client could claim any address."""
+        """Read the client's first bytes. A trusted balancer's PROXY protocol header before them sets the addresses of `link`.
+
+        Raises `BadHeader` for any other such header. The brokers may trust this proxy, so a client could claim any address with it.
+        """
         link.peer, link.local, first = await read_proxy_header(self._host, link.stream, self._config.proxy_protocol_trusted)
         first = first or bytes(await link.stream.receive_some(FIRST_READ_BYTES))
         if first and parse_header(first) != Header(0):

@@ -1,4 +1,7 @@
-"""`NamePort`: the port that clients take for their name server. It asks the real ones, and puts the proxy's addresses into the answers."""
+"""`NamePort`: the proxy's port that clients use as their name server.
+
+It passes each request on to the real name servers, and replaces the brokers' addresses in the answers by the proxy's.
+"""
 
 from __future__ import annotations
 
@@ -60,6 +63,7 @@ CHANGES = (
 )
 """A tool sends these to each name server that it knows. It knows only the proxy, so the proxy sends them to all."""
 OF_BROKERS = frozenset({RequestCode.REGISTER_BROKER, RequestCode.QUERY_DATA_VERSION, RequestCode.BROKER_HEARTBEAT})
+"""Only brokers send these. The proxy refuses them."""
 NOT_FOR_BROKERS = "this is the port of `trmq proxy`, which serves only clients: give the broker the addresses of the name servers"
 OWN_ADDRESS = "this proxy has its own address among its name servers: give only the name servers to --namesrv"
 SILENT_S = client_times.TIMEOUT_S - client_times.WORK_MARGIN_S
@@ -67,11 +71,15 @@ SILENT_S = client_times.TIMEOUT_S - client_times.WORK_MARGIN_S
 
 Handler = Callable[[Connection, Command], Awaitable[bytes]]
 ServedGroups = Callable[[Address, Collection[str]], Awaitable[Mapping[str, Served]]]
-"""Takes the address that a client has dialled, and names of groups."""
+"""Takes the address that a client has dialled, and names of broker groups. Returns those that have ports at the proxy, by name."""
 
 
 class NamePort(Service):
-    """`is_spread(dialled)` says whether the routes for that address name several proxies. Only these change with a master."""
+    """Answers the requests for a name server. `remoting` has the connections for the clients' lookups, which the proxy never signs.
+
+    `is_spread(dialled)` says whether the routes for that address name several proxies. Only such routes change with a master, so only their
+    clients get notices of new masters.
+    """
 
     def __init__(
         self,
@@ -103,10 +111,13 @@ class NamePort(Service):
         }
 
     def handle(self, conn: Connection, command: Command) -> Answer:
-        if conn.local in self._names.addresses:  # else each request would go round
+        """Check a request, and return the job that asks the name servers. Raises `RemoteProtocolError` to refuse it."""
+        # The proxy is configured as its own name server. It would pass each request on to itself, without end.
+        if conn.local in self._names.addresses:
             raise RemoteProtocolError(OWN_ADDRESS, ResponseCode.NO_PERMISSION)
         if command.code in OF_BROKERS:
             raise RemoteProtocolError(NOT_FOR_BROKERS, ResponseCode.NO_PERMISSION)
+        # trmq's client signs with a nonce of its connection. The proxy checks such signatures itself (see `SignedRequests`).
         if command.code == RequestCode.TRMQ_NONCE and self._signed.knows_users:
             return self._signed.users.tell_nonce(conn, command)
         if command.code not in self._handlers and command.code not in CHANGES:
@@ -114,7 +125,8 @@ class NamePort(Service):
         if len(command.body) > self._body_bytes_max:
             remark = f"the body has {len(command.body)} bytes, and may have {self._body_bytes_max} (requestBodyBytesMax)"
             raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
-        if len(conn.jobs) >= self._jobs_max:  # an application that starts may ask for hundreds of routes, and a name server refuses none
+        # An application that starts may ask for hundreds of routes. A name server refuses none of them, so here they wait.
+        if len(conn.jobs) >= self._jobs_max:
             raise WouldBlock(partial(conn.jobs.fewer_than, self._jobs_max))
         if command.code in CHANGES:
             return self._signed.job(conn, command, self._ask_all)
@@ -123,6 +135,7 @@ class NamePort(Service):
         return Job(partial(self._handlers[command.code], conn, command))
 
     async def _route(self, conn: Connection, command: Command) -> bytes:
+        """Answer with a topic's route, in which the proxy's addresses replace the brokers'. Groups without a port are left out."""
         header = command.header(GetRouteInfo)
         if TELL_NEW_MASTERS in command.ext and self._is_spread(conn.local) and not conn.closed:
             self.notices.clients[conn] = None
@@ -132,13 +145,17 @@ class NamePort(Service):
         served = await self._served(conn.local, [group.broker_name for group in route.broker_datas if group.broker_addrs])
         if not served:
             raise RemoteProtocolError(f"the proxy has no port for a broker of the topic {header.topic}; its log says why")
+        # This client uses TLS, which will pass through to the brokers and hide its pops. So its route may name a slave as the master only
+        # if that slave is trmq's (see `StandIns`).
         if self._passes_tls and isinstance(conn.stream, Accepted) and conn.stream.tls is not None:
             served = await self._stand_ins.checked(served)
         standard = bool(header.accept_standard_json_only) or _reads_standard_json(command)
         return _ok(command, encode_route(route_for_client(route, served), quoted_keys=standard))
 
     async def _cluster(self, conn: Connection, command: Command) -> bytes:
-        fields = {name: value for name, value in command.ext.items() if name != WITH_PROXIES}  # that is the poll of a proxy
+        """Answer with the cluster's broker groups, at the proxy's addresses. trmq's tools can also ask for the `ProxyFacts`."""
+        # With WITH_PROXIES, the request would be the poll by which a proxy enters itself at a name server.
+        fields = {name: value for name, value in command.ext.items() if name != WITH_PROXIES}
         answer = await self._names.ask(command.code, fields)
         cluster = decode_body(answer.body, ClusterInfo)
         served = await self._served(conn.local, [name for name, group in cluster.broker_addr_table.items() if group.broker_addrs])
@@ -151,6 +168,8 @@ class NamePort(Service):
         return encode_response(command, ResponseCode.SUCCESS, told, body=encode_body(shown, quoted_keys=_reads_standard_json(command)))
 
     async def _silent_name_servers(self) -> dict[str, str]:
+        """Ask each name server, and return the errors of those that fail to answer, by address."""
+
         async def ask(server: Address) -> Command:
             return await call(
                 self._remoting, address=server, code=RequestCode.GET_BROKER_CLUSTER_INFO, fields=None, body=b"", timeout=SILENT_S
@@ -160,6 +179,7 @@ class NamePort(Service):
         return {address_text(*server): str(error) for server, error in failures.items()}
 
     async def _members(self, conn: Connection, command: Command) -> bytes:
+        """Answer with the brokers of one group, at the proxy's addresses."""
         found = decode_body((await self._names.ask(command.code, command.ext)).body, BrokerMemberGroup)
         if (group := found.broker_member_group) is not None and group.broker_addrs:
             served = await self._served(conn.local, [group.broker_name])
@@ -167,7 +187,10 @@ class NamePort(Service):
         return _ok(command, encode_body(found, quoted_keys=_reads_standard_json(command)))
 
     async def _system_topics(self, conn: Connection, command: Command) -> bytes:
-        """The answer names a broker that knows further system topics. Its list has the names of the groups."""
+        """Answer with the system topics, and with the proxy's address of any master.
+
+        The client asks the broker at that address for further system topics. The name server's list has the names of the groups.
+        """
         topics = decode_body((await self._names.ask(command.code, command.ext)).body, TopicList)
         cluster = decode_body((await self._names.ask(RequestCode.GET_BROKER_CLUSTER_INFO)).body, ClusterInfo)
         topics.broker_addr = any_master(await self._served(conn.local, cluster.broker_addr_table))
@@ -177,6 +200,8 @@ class NamePort(Service):
         return _passed_on(command, await self._names.ask(command.code, command.ext, command.body))
 
     async def _ask_for_configuration(self, pool: RemotingClient, command: Command) -> bytes:
+        """Pass on a read that may need a user, over the connections of `pool`. The first name server's answer that arrives counts."""
+
         async def ask(server: Address) -> Command:
             return await call(remoting=pool, address=server, code=command.code, fields=command.ext, body=command.body, timeout=API_TIMEOUT)
 
@@ -184,6 +209,11 @@ class NamePort(Service):
         return _passed_on(command, answer)
 
     async def _ask_all(self, pool: RemotingClient, command: Command) -> bytes:
+        """Pass a change on to all name servers, over the connections of `pool`.
+
+        If one fails, its error is raised, although the others may have made the change.
+        """
+
         async def ask(server: Address) -> Command:
             return await call(
                 remoting=pool,
@@ -200,7 +230,7 @@ class NamePort(Service):
         return _passed_on(command, next(iter(answers.values())))
 
     def disconnect_all(self) -> None:
-        """A client with a list then asks the next of it. Any other comes back."""
+        """Close the clients' connections. A client with a list of addresses then asks the next one. Any other connects here again."""
         for conn in list(self._connections):
             conn.close_soon("the proxy is stopping")
 
@@ -213,6 +243,7 @@ class NamePort(Service):
 
 
 def _own_addresses(shown: ClusterInfo, cluster: ClusterInfo) -> dict[str, str]:
+    """Map each of the proxy's addresses in `shown` to the address that the same broker has in `cluster`."""
     return {
         address: cluster.broker_addr_table[name].broker_addrs[broker_id]
         for name, group in shown.broker_addr_table.items()
@@ -221,6 +252,7 @@ def _own_addresses(shown: ClusterInfo, cluster: ClusterInfo) -> dict[str, str]:
 
 
 def _reads_standard_json(command: Command) -> bool:
+    """Whether the client's version reads JSON in which numbers as keys are quoted."""
     return command.version >= VERSION_STANDARD_JSON
 
 
@@ -229,4 +261,5 @@ def _ok(command: Command, body: bytes) -> bytes:
 
 
 def _passed_on(command: Command, answer: Command) -> bytes:
+    """Encode a name server's `answer` as the answer to the client's `command`."""
     return encode_response(command, answer.code, answer.ext, remark=answer.remark, body=answer.body)

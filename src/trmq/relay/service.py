@@ -1,4 +1,8 @@
-"""`Relay`: the server of the proxy for remoting clients."""
+"""`Relay`: the server of the proxy for remoting clients. It builds the parts of this package, connects them, and stops them in order.
+
+`Watch` polls the name servers, and `Directory` keeps what they report. After each poll, `BrokerPorts` opens, redirects and closes the ports
+for the brokers. `Links` serves the connections at these ports, and `NamePort` gives clients the routes that name them.
+"""
 
 from __future__ import annotations
 
@@ -39,15 +43,19 @@ from .watch import Watch
 log = logging.getLogger("trmq.relay")
 
 UNUSED_S = 2.0
-"""A client that has just got a route connects within this time: its heartbeat follows its poll by a second."""
+"""A stopping proxy counts as unused after this long without a link at its own address. A client that has just got a route connects within
+this time: its heartbeat follows its poll by a second."""
 DRAIN_S = client_times.TIMEOUT_S + 0.5
-"""For the open requests, and the clients' last reads. A longer send timeout does not hold up a stop."""
+"""How long a stop waits for the open requests, and for the clients' last reads. A longer send timeout does not hold up a stop."""
 NEW_PORTS_S = client_times.TIMEOUT_S - client_times.RETRY_MARGIN_S
 """How long the request for a route waits for the ports of a new group."""
 
 
 class Relay:
-    """`host` is the machine without TLS. Other servers of the process may share the `budget`. Raises `ConfigError`."""
+    """One proxy for remoting clients. To stop it in order, call `drain` and then cancel `run`.
+
+    `host` is the machine without TLS. Other servers of the process may share the `budget`. Raises `ConfigError`.
+    """
 
     def __init__(self, host: Host, config: BrokerConfig, budget: Budget[Any] | None = None) -> None:
         if not config.namesrv_addr:
@@ -60,10 +68,13 @@ class Relay:
         self._own = OwnHost(host, config)
         self._peers = Peers()
         self._told_masters: dict[str, str] = {}
+        """With `proxyOnEachMachine`, by broker group: the address of the proxy that the routes name for its master."""
         self._advertised = Advertised.parse(config.remoting_access_addr)
         self._directory = Directory(client_times.master_wait_s(config.client_send_timeout_s))
         self._applied = Broadcast()
+        """Wakes its waiters after each `_apply`."""
         self._address: Address = ("", 0)
+        """The address of the name server port. Its port number is 0 until it is open."""
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. Raises `ConfigError` for a busy port."""
@@ -95,7 +106,10 @@ class Relay:
             task_status.started(self._address)
 
     def _pools(self, nursery: trio.Nursery) -> tuple[RemotingClient, RemotingClient]:
-        """The connections to the name servers: for the proxy's own requests, and for its clients' lookups, which it must never sign."""
+        """Make two pools of connections to the name servers: for the proxy's own requests, and for its clients' lookups.
+
+        The proxy must never sign a client's lookup. If it has no credentials, both are the same pool.
+        """
         user = self._config.inner_credentials
         own = RemotingClient(self.host, nursery, on_request=self._notified, on_closed=self._name_server_closed, credentials=user)
         if user is None:
@@ -111,19 +125,25 @@ class Relay:
         """Why a proxy that has started is not ready, or ""."""
         if self._peers.is_leaving:
             return "the proxy is stopping"
-        if self._ports.are_useless:  # one busy port is not enough: all proxies may share it, and would leave the balancer together
+        # One busy port does not count. All proxies may have the same problem, and would leave the balancer together.
+        if self._ports.are_useless:
             return "the ports for the masters cannot be opened; the log says why"
         return self._watch.problem()
 
     async def send_clients_away(self, is_urgent: Callable[[], bool] = lambda: False) -> None:
-        """The first step of a stop: serve on until the clients have routes that name other proxies. No answer makes them poll sooner."""
+        """The first step of a stop: leave the list of proxies, and serve on until the clients have routes that name other proxies.
+
+        No answer makes a client poll sooner. The wait ends after `handOverDrainMs`, after `UNUSED_S` without a link at this proxy's own
+        address, when no other proxy is listed, or when `is_urgent` says so.
+        """
         if self._peers.is_leaving or self._peers.own is None:
             return
         self._peers.is_leaving = True
         self._watch.poll_now()
         if not self._peers.others() or is_urgent():
             return
-        if not self._config.proxy_on_each_machine:  # only a client knows which other proxies it can reach
+        # Only a client knows which other proxies it can reach. A closed connection makes it ask the next one of its list.
+        if not self._config.proxy_on_each_machine:
             self._name_port.disconnect_all()
         limit_s = self._config.hand_over_drain_ms / 1000
         used_at = trio.current_time()
@@ -135,7 +155,11 @@ class Relay:
                     used_at = trio.current_time()
 
     async def drain(self, is_urgent: Callable[[], bool] = lambda: False) -> None:
-        """Call this before `run` is cancelled, so that the open requests get their answers."""
+        """Close the ports for the brokers, and wait up to `DRAIN_S` for the links to end.
+
+        Call this before `run` is cancelled, so that the open requests get their answers. With `proxyOnEachMachine`, `send_clients_away`
+        comes first.
+        """
         if self._config.proxy_on_each_machine:
             await self.send_clients_away(is_urgent)
         self._peers.is_leaving = True
@@ -145,15 +169,19 @@ class Relay:
             await self._ports.drain(self.links.drain)
 
     def _notified(self, conn: Connection, command: Command) -> None:
-        """A name server's only request is the notice of a new master."""
+        """Poll at once when a name server sends a request. Its only request is the notice of a new master."""
         self._watch.poll_now()
 
     def _switched(self, group: str) -> None:
+        """Forget the reported brokers of a group, which a forced switch has replaced, and poll for the new ones."""
         self._directory.begin_generation(group, trio.current_time())
         self._watch.poll_now()
 
     def _name_server_closed(self, address: Address) -> None:
-        """It may restart with an empty table, and without its records, before the next poll."""
+        """Tell the other parts that the connection to a name server has closed.
+
+        That server may restart before the next poll, with an empty table, and without its records of the groups' numbers.
+        """
         self._watch.server_lost(address)
         self._names.disconnected(address)
         self._numbering.notice_changes()
@@ -163,10 +191,12 @@ class Relay:
         self._watch.poll_now()
 
     def _refused(self, group: str, address: str) -> None:
+        """Note that a broker has said that it is not the master. Poll at once if a name server lists another one."""
         if self._directory.refused(group, address):
             self._watch.poll_now()
 
     async def _apply(self) -> None:
+        """Bring the ports and this proxy's entry in line with the directory. Runs after each poll, and when the groups' numbers change."""
         await self._ports.follow(self._directory, self._numbering.numbers)
         self._numbering.notice_changes()
         for conn in filter(None, map(self._remoting.connected, self._names.addresses)):
@@ -177,25 +207,32 @@ class Relay:
         self._applied.notify_all()
 
     def _entry(self) -> ProxyEntry | None:
+        """What this proxy tells the name servers about itself, for the other proxies. None if it stays out of their list."""
         config = self._config
         if config.remoting_access_addr or config.proxy_beside_application or not self._own.is_unique:
             return None
         if config.proxy_on_each_machine:
             steps = {name: list(self._ports.steps(name).values()) for name in self._directory.groups}
             return ProxyEntry(self._own.name, self._address[1], steps, self._budget.is_crowded)
-        # A container listens everywhere, and is killed if its stop takes long. At a shared port, routes and sends have one connection.
+        # Here the entry serves only `send_clients_away`. A proxy that listens on all addresses may be in a container, which is killed if
+        # its stop takes long. At a shared port, closing the connection for routes would also close that for sends.
         may_wait_at_stop = config.bind_address not in EVERYWHERE and not config.shares_remoting_port
         return ProxyEntry(self._own.name, self._address[1]) if may_wait_at_stop else None
 
     def _is_spread(self, dialled: Address) -> bool:
+        """Whether a client that has dialled this address gets routes that name the proxy on each broker's machine."""
         return self._config.proxy_on_each_machine and dialled[0] in self._own.ips
 
     def _is_off_route(self, dialled: Address, destination: Destination) -> bool:
+        """Whether a link leads to a master for which its client's routes now name the proxy of another machine."""
         named = self._told_masters.get(destination.group) if destination.broker_id == MASTER_ID and self._is_spread(dialled) else None
         return named is not None and parse_address(named)[0] != self._own.name
 
     def _tell_moved_masters(self) -> None:
-        """trmq's client would get this notice from a name server. Without it, it would wait at a silent machine."""
+        """Send trmq's clients a notice for each group whose master has another address in the routes than before.
+
+        Without a proxy, a client would get this notice from a name server. Without the notice, it would wait at a silent machine.
+        """
         served = self._served_at((self._own.name, self._address[1]), self._directory.groups, self._peers.candidates())
         before = self._told_masters
         self._told_masters = {name: group.addresses[MASTER_ID] for name, group in served.items()}
@@ -204,7 +241,10 @@ class Relay:
                 self._name_port.notices.tell(name, address)
 
     async def _served(self, dialled: Address, names: Collection[str]) -> dict[str, Served]:
-        """Those of these groups that have ports. A name server has just named them, so a new one gets its ports in a moment."""
+        """Describe these groups for a client that has dialled this address. Groups without ports are left out.
+
+        A name server has just named the groups, so a new one gets its ports in a moment. This waits up to `NEW_PORTS_S` for that.
+        """
         with trio.move_on_after(NEW_PORTS_S):
             while not all(self._ports.knows(name) for name in names):
                 self._watch.poll_now()
@@ -214,6 +254,11 @@ class Relay:
         return self._served_at((self._own.name, dialled[1]), names, self._peers.candidates(), asked=self._own.name)
 
     def _served_at(self, own: Address, names: Collection[str], proxies: list[ProxyEntry], asked: str = "") -> dict[str, Served]:
+        """Describe those of these groups whose master has a port, with the address that routes give for each broker.
+
+        That is the address of the one of `proxies` that `route_addresses` chooses. If it chooses none, it is this proxy's, derived from
+        `own`. `asked` is the host that the client has asked.
+        """
         now = trio.current_time()
         groups = self._directory.groups
         served = {}
