@@ -51,7 +51,7 @@ logger = logging.getLogger("trmq.broker")
 
 
 class Role(Protocol):
-    """A role lives for one round. The methods are called in this order."""
+    """What a broker does as a master or as a slave. An object lives for one round, and its methods are called in this order."""
 
     def handlers(self) -> RoleHandlers:
         """The handler of each request. A role whose handlers change during its round passes the new ones to `use_handlers`."""
@@ -63,20 +63,23 @@ class Role(Protocol):
         """Start the tasks that must run before clients connect."""
 
     async def run(self) -> None:
-        """Runs while the broker listens."""
+        """Do the role's own work, such as following the master. It runs while the broker listens."""
 
     async def hand_over(self) -> None:
-        """The round is about to end; its connections are still open."""
+        """Pass on what other brokers need. The round is about to end, but its connections are still open."""
 
     async def release(self) -> None:
-        """The round has ended: give the store back for the next role."""
+        """Give the store back for the next role. The round has ended."""
 
     async def finish(self) -> None:
-        """Instead of `release`: the store is about to be closed."""
+        """Do the last writes before the store is closed. It is called instead of `release`."""
 
 
 class Roles(Protocol):
-    """Who chooses the master: an operator, a vote or a controller. It lives as long as the store is open."""
+    """The steps that depend on how the master is chosen: by an operator, by a vote or by a controller.
+
+    An object lives as long as the store is open.
+    """
 
     async def take_role(self) -> None:
         """Between two rounds: make the broker's configuration say whether it is the master of the next one."""
@@ -87,14 +90,18 @@ class Roles(Protocol):
     def role(self) -> Role: ...
 
     async def listening(self) -> None:
-        """The ports are open, so the broker's address is known."""
+        """Called in each round when the ports are open, so that the broker's address is known."""
 
     async def save(self) -> None:
-        """The store is about to be closed."""
+        """Save the state that the next start needs. The store is about to be closed."""
 
 
 class Rounds:
-    """The rounds on one open store. `started` is called in each round as soon as clients can connect."""
+    """Runs one round after the other on one open store.
+
+    `broker.rounds` is another object: it has the requests to end a round (`Transitions`), which this class carries out. `started` is called
+    in each round as soon as clients can connect.
+    """
 
     _ports: Ports
     _roles: Roles
@@ -103,9 +110,10 @@ class Rounds:
         self._broker = broker
         self._started = started
         self._role: Role | None = None
+        """The role that has not been released yet. If the store closes, it gets `finish`."""
 
     async def run(self) -> None:
-        """Returns when the store is to be closed. The tables must be loaded."""
+        """Serve in rounds until the store is to be closed, and then do the last writes. The tables must be loaded."""
         broker = self._broker
         try:
             with broker.rounds.grace as grace:
@@ -113,18 +121,21 @@ class Rounds:
                     await nursery.start(broker.store_service.run)
                     await self._serve_all()
                     await broker.metadata.write_last()
+                    # Apache's broker may open this store next. Without its timer log, it would deliver timers again.
                     if broker.rounds.stopping.is_set():
                         await hand_back(broker.store_service, broker.config)
             if grace.cancelled_caught:
                 text = "the last writes did not end within %g s, so consumers may repeat messages as after a crash: check the disk's speed"
                 logger.warning(text, STOP_GRACE_S)
         finally:
+            # The last writes must be able to open files, even if clients have used up the descriptors.
             broker.host.descriptors.lend_reserve()
             if self._role is not None:
                 with trio.move_on_after(STOP_GRACE_S / 2, shield=True):
                     await self._role.finish()
 
     async def _serve_all(self) -> None:
+        """Run rounds until the store is to be closed. Raises `DiskFailed` if that is the reason."""
         broker = self._broker
         names = self._broker.registration
         first = True
@@ -145,10 +156,15 @@ class Rounds:
                 first = False
             if broker.rounds.failure is None:
                 await self._roles.save()
-        if broker.rounds.failure is not None:  # it came while the round was ending
+        # The disk has failed while the round was ending, so `_leave` has not raised the error.
+        if broker.rounds.failure is not None:
             raise broker.rounds.failure
 
     async def _carry_out_requests(self, *, first: bool) -> RoleChange | None:
+        """Prepare the next round: take the new role, truncate the log if that was requested, and fit the tables to the log.
+
+        `first`: no round has run on this open store. Returns the requested change of the role, which `_serve` reports as done.
+        """
         broker = self._broker
         requests = self._broker.rounds
         change = requests.change
@@ -160,9 +176,12 @@ class Rounds:
         if change is not None:
             await apply_change(broker, change)
         await self._roles.take_role()
-        if truncation is not None and broker.is_slave:  # a new master keeps a tail that only it has
+        # Only a slave truncates. A broker that has become the master meanwhile keeps the tail that only it has.
+        if truncation is not None and broker.is_slave:
             await truncate_log(broker, truncation)
-        if truncation is not None and broker.store.follows and not broker.is_slave:  # records without indexes are left
+        # The skipped truncation would have removed records that could not be dispatched. A master needs their indexes, so recovery must
+        # repair the store.
+        if truncation is not None and broker.store.follows and not broker.is_slave:
             requests.repair()
         if not requests.closes_store:
             await broker.reserve.with_descriptors(self._roles.fit_tables)
@@ -171,6 +190,7 @@ class Rounds:
         return change
 
     async def _round(self, change: RoleChange | None) -> None:
+        """Run one round: prepare the role, serve in it, and release it unless the store is to be closed."""
         broker = self._broker
         broker.begin_round()
         role = self._role = self._roles.role()
@@ -181,6 +201,7 @@ class Rounds:
         async with _running(*(service.run for service in services), broker.housekeeping.watch, *window) as broker.nursery:
             with Leftovers(broker, partial(usages, broker), partial(may_sweep, broker), partial(Sweep, broker)).watching():
                 await self._serve(role, change)
+            # The next role must find no record that is appended but not written.
             while len(broker.batcher) and not broker.rounds.closes_store:
                 with suppress(DiskFull):
                     await broker.commit()
@@ -190,7 +211,9 @@ class Rounds:
             broker.last_stop = "clean"
 
     async def _serve(self, role: Role, change: RoleChange | None) -> None:
+        """Start the role, open the ports and register. Serve until the end of the round is requested, and then leave the role."""
         broker = self._broker
+        # The blocks end from right to left: the ports, the role's tasks, and last the registration and `role.run`.
         async with _running() as outward, _running() as tasks, self._closing_ports(tasks):
             await role.start(tasks)
             broker.rounds.serves_since = trio.current_time()
@@ -214,12 +237,16 @@ class Rounds:
 
     @asynccontextmanager
     async def _closing_ports(self, tasks: trio.Nursery) -> AsyncIterator[None]:
-        """The ports end in the same step as the role's `tasks`, unless the broker forwards sends and has answered all that it stored."""
+        """Close the ports at the end of the block, and cancel the role's `tasks` in the same step.
+
+        The exception is a broker that forwards sends and has answered all that it stored. It keeps its listeners and its producers.
+        """
         broker = self._broker
         kept = False
         rule = None if broker.failover is None else broker.failover.serving.rule
         try:
             yield
+            # This elected master has lost its role after it began a transfer. The time for which it forwards sends counts from now.
             if rule is not None and rule.over and rule.began_transfer:
                 rule.set_draining(True)
                 broker.rounds.handed_over_at = trio.current_time()
@@ -233,7 +260,10 @@ class Rounds:
                     await self._ports.close()
 
     async def _register(self, nursery: trio.Nursery) -> None:
+        """Register at the name servers for the rest of the round, and run the tasks that go with the registration."""
         broker = self._broker
+        # A master that has just handed over waits until the name servers show its successor. Registering as a slave before that would leave
+        # the routes without a master.
         if broker.is_slave:
             await successor_registered(broker.config, broker.remoting, broker.rounds, broker.public_address)
         beside = partial(beside_registration, broker, partial(find_unfinished, broker), partial(follow_names, broker))
@@ -242,7 +272,11 @@ class Rounds:
         await broker.registration.run(broker.remoting, broker.public_address, beside)
 
     async def _leave(self, role: Role) -> None:
-        """A role change does not unregister: the next registration replaces this one, and a silent name server delays nothing."""
+        """Take the last steps of a round, while its connections are still open. Raises `DiskFailed` if the disk has failed.
+
+        The broker unregisters only if it closes the store. After a role change, the next registration replaces this one. So a silent name
+        server does not delay the change.
+        """
         broker = self._broker
         if broker.rounds.failure is not None:
             raise broker.rounds.failure
@@ -254,6 +288,7 @@ class Rounds:
 
 
 def _new_roles(broker: BrokerState, nursery: trio.Nursery) -> Roles:
+    """Create the `Roles` of the broker's mode, and start the reader that applies the changes of tables from the log."""
     reader = ChangeReader(
         log_topic(broker.config),
         broker.store,
@@ -269,7 +304,7 @@ def _new_roles(broker: BrokerState, nursery: trio.Nursery) -> Roles:
 
 @asynccontextmanager
 async def _running(*tasks: Callable[[], Awaitable[object]]) -> AsyncIterator[trio.Nursery]:
-    """A nursery whose tasks are cancelled at the end of the block."""
+    """Start `tasks` in a new nursery. All its tasks are cancelled at the end of the block."""
     async with trio.open_nursery() as nursery:
         for task in tasks:
             nursery.start_soon(task)

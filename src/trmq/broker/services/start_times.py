@@ -1,8 +1,9 @@
-"""Since when a consumer group reads a topic, according to the cluster's other broker groups.
+"""Asks the cluster's other broker groups since when a consumer group reads a topic, so that the group skips no backlog here.
 
-A group that was stopped while its topic came to this broker group looks new here, and would start at the end of each queue. So before a
-start skips messages, the broker asks the others. If one is silent, the start is provisional (`tables.offsets`): the master asks again at
-the group's heartbeats, and moves it back if it is older. trmq's `Consumer` asks the brokers itself.
+A consumer group's *start* is its first offset in a queue. A group that was stopped while its topic came to this broker group looks new
+here, and would start at the end of each queue. So before a start skips messages, the broker asks the other broker groups. If one is silent,
+the start is *provisional* (`tables.offsets`). The master then asks again at the group's heartbeats, and moves the start back if the group
+turns out to be older. trmq's `Consumer` asks the brokers itself.
 
 Apache's broker asks nobody (ref:client#5). Upholds P-MOV-5.
 """
@@ -38,20 +39,25 @@ from .cluster.cluster_lookup import cluster_info
 
 logger = logging.getLogger("trmq.broker")
 
-# The consumer waits meanwhile, and some clients take a timeout for "no offset".
+# The time limits for an inquiry, and for saving a provisional start. Together they stay below the consumer's timeout: it waits meanwhile,
+# and some clients take a timeout for "no offset".
 ASK_S = client_times.TIMEOUT_S / 2
 SAVE_S = client_times.TIMEOUT_S / 3
 
 GOOD_FOR_S = 10.0
-"""One inquiry serves all queues that a group starts together."""
+"""How long the result of an inquiry is kept. So one inquiry serves all queues that a group starts together."""
 ASKING_MAX = 32
+"""The most inquiries that send requests at the same time."""
 RECENT_MAX = 10_000
+"""The most inquiries that are running or kept."""
 CLOCKS_APART_MS = 2_000
 """A new group reaches all brokers at once. A time that is earlier by less than this is no evidence of an older group."""
 ANSWERS = ResponseCode.SUCCESS, ResponseCode.QUERY_NOT_FOUND
 
 
 class Asking(Protocol):
+    """What `StartTimes` uses of the broker."""
+
     changes: Changes
     config: BrokerConfig
     holds: HoldDriver[Connection]
@@ -67,29 +73,39 @@ class Asking(Protocol):
 
 
 class StartUnknown(WouldBlock):
-    """The other broker groups are being asked. Wait in a job, so that the connection's other requests go on."""
+    """The start of a consumer group is not decided yet, because an inquiry or a save is under way.
+
+    Wait in a job, so that the connection's other requests go on.
+    """
 
 
 @attrs.define
 class Inquiry:
-    """One question to all brokers of the other broker groups. The sets have the names of these groups."""
+    """Asks all brokers of the other broker groups since when `group` reads `topic`. The sets have the names of these broker groups."""
 
     group: str
     topic: str
     ended: trio.Event = attrs.Factory(trio.Event)
     listed: set[str] | None = None
-    """None until each name server has answered or failed, and if none has answered. One that has just started may lack a group."""
+    """The broker groups that any name server lists. None until each name server has answered or failed, and if none has answered.
+
+    One answer is not enough, because a name server that has just started may lack a group.
+    """
     heard: set[str] = attrs.Factory(set)
+    """The broker groups of which any broker has answered."""
     certain: set[str] = attrs.Factory(set)
-    """Their master has answered, or a slave knows a time. A slave that knows none may be new."""
+    """The broker groups whose master has answered, or of which a slave knows a time. A slave that knows none may be new."""
     earliest_ms: float = math.inf
+    """The earliest time that a broker has reported. Infinity if none knows the group."""
     is_saved: dict[int, bool] = attrs.Factory(dict)
     """By queue id: whether the next master would know that the start is provisional."""
 
     def is_covered_by(self, names: set[str]) -> bool:
+        """Whether the other broker groups are known, and all of them are among `names`."""
         return self.listed is not None and self.listed <= names
 
     async def run(self, client: RemotingClient, config: BrokerConfig) -> None:
+        """Get the brokers from the name servers, and ask each one. Returns when all groups are certain, or all requests have ended."""
         fields = {"consumerGroup": self.group, "topic": self.topic, "queueId": "0", BEGAN_MS: ""}
         asked = set[str]()
         lists: list[set[str]] = []
@@ -109,7 +125,8 @@ class Inquiry:
         async def ask_broker(name: str, broker_id: int, address: str) -> None:
             with suppress(TrmqError, OSError):
                 answer = await client.request(address, RequestCode.QUERY_CONSUMER_OFFSET, fields, timeout=ASK_S)
-                if answer.code == ResponseCode.NO_PERMISSION:  # it would refuse each repeat too
+                # A refusal counts as an answer without a time, because that broker would refuse each further request too.
+                if answer.code == ResponseCode.NO_PERMISSION:
                     text = "broker group %s refuses to say since when group %s reads %s, which may skip a backlog here: %s"
                     logger.warning(text, name, self.group, self.topic, "give all brokers one innerClientAuthenticationCredentials")
                 elif answer.code not in ANSWERS:
@@ -134,7 +151,10 @@ class Inquiry:
 
 
 class StartTimes:
-    """Lives for one round. What it learns goes into the table of offsets, so it outlasts restarts and failovers."""
+    """Runs the inquiries of one round, and corrects provisional starts.
+
+    What it learns goes into the table of offsets, so it outlasts restarts and failovers.
+    """
 
     def __init__(self, broker: Asking, offset_by_time: Callable[[str, int, int], int]) -> None:
         self._broker = broker
@@ -143,18 +163,22 @@ class StartTimes:
         self._asking = trio.CapacityLimiter(ASKING_MAX)
 
     def before_skip(self, group: str, topic: str, queue_id: int) -> None:
-        """Call this before a group without an offset starts behind a queue's first message. After `StartUnknown`, find its start again.
+        """Check that a group without an offset may start behind a queue's first message. It may if this returns.
 
-        Raises `RemoteProtocolError` if a broker group is silent, and the start could not be corrected later, as at a slave."""
+        Raises `StartUnknown` if the caller must wait, and then find the group's start again. Raises `RemoteProtocolError` if a broker group
+        is silent, and the start could not be corrected later, as at a slave.
+        """
         broker = self._broker
         if not broker.config.namesrv_addresses:
             return
         inquiry = self._inquiry(group, topic)
-        # A slave loses the time with each snapshot of its master's offsets.
+        # A slave loses the time with each snapshot of its master's offsets. If it has to enter the time again, the caller's start is stale.
         if not inquiry.ended.is_set() or (broker.is_slave and self._take_time(inquiry)):
             raise StartUnknown(inquiry.ended.wait)
         if inquiry.is_covered_by(inquiry.heard if broker.is_slave else inquiry.certain):
             return
+        # A broker group has given no certain answer. A master lets the group start all the same, after it has saved the start as
+        # provisional.
         if not broker.is_slave and queue_id not in inquiry.is_saved:
             raise StartUnknown(partial(self._save_provisional, inquiry, queue_id))
         if not inquiry.is_saved.get(queue_id):
@@ -162,7 +186,10 @@ class StartTimes:
             raise RemoteProtocolError(remark, ResponseCode.SYSTEM_BUSY)
 
     async def _save_provisional(self, inquiry: Inquiry, queue_id: int) -> None:
-        """The consumer outlives a crash of this master, and commits its start to the next one."""
+        """Mark the start in this queue as provisional, and wait until that is confirmed. The outcome goes into `inquiry.is_saved`.
+
+        The next master must know the mark: the consumer outlives a crash of this master, and commits its start to the next one.
+        """
         broker = self._broker
         table = self._broker.offsets
         group = inquiry.group
@@ -175,12 +202,13 @@ class StartTimes:
         inquiry.is_saved.setdefault(queue_id, False)
 
     def ask_again(self, group: str, topics: Iterable[str]) -> None:
-        """A member has sent its heartbeat to this master."""
+        """Begin an inquiry for each of these topics in which the group's start is provisional. A master calls this at a heartbeat."""
         for topic in topics if self._broker.offsets.provisional else ():
             if f"{topic}@{group}" in self._broker.offsets.provisional and len(self._recent) < RECENT_MAX:
                 self._inquiry(group, topic)
 
     def _inquiry(self, group: str, topic: str) -> Inquiry:
+        """The running or recent inquiry for this group and topic, or a new one. Raises `RemoteProtocolError` at `RECENT_MAX`."""
         if (inquiry := self._recent.get((group, topic))) is None:
             if len(self._recent) >= RECENT_MAX:
                 raise RemoteProtocolError("too many new consumer groups start at once: try again later", ResponseCode.SYSTEM_BUSY)
@@ -189,6 +217,10 @@ class StartTimes:
         return inquiry
 
     async def _inquire(self, inquiry: Inquiry) -> None:
+        """The task of one inquiry: ask, enter the time into the table, and keep the result for `GOOD_FOR_S`.
+
+        A master also corrects the provisional starts. It makes them final if all broker groups are certain.
+        """
         broker = self._broker
         table = self._broker.offsets
         group = inquiry.group
@@ -210,7 +242,10 @@ class StartTimes:
         del self._recent[group, topic]
 
     def _take_time(self, inquiry: Inquiry) -> bool:
-        """Returns whether the table has changed."""
+        """Enter the inquiry's time into the table of offsets, if it is clearly earlier than the known one.
+
+        True if the table has changed.
+        """
         table = self._broker.offsets
         group = inquiry.group
         topic = inquiry.topic
@@ -220,7 +255,10 @@ class StartTimes:
         return table.since_ms(group, topic) != known_ms
 
     async def go_back(self, group: str, topic: str, earlier_ms: int, margin_ms: int) -> None:
-        """Reset each queue whose provisional start has skipped messages since `earlier_ms`. That makes the start final."""
+        """Reset each queue whose provisional start has skipped messages since `earlier_ms`. That makes the start final.
+
+        A queue stays as it is unless its start is more than `margin_ms` later than `earlier_ms`.
+        """
         broker = self._broker
         table = self._broker.offsets
         key = f"{topic}@{group}"
@@ -232,6 +270,7 @@ class StartTimes:
                 first = await loaded(broker.store.disk, partial(self._skipped, topic, queue_id, earlier_ms, since_ms))
                 if first is not None:
                     skipped[queue_id] = first
+        # Other requests were served meanwhile. They may have made a start final, or moved its offset further back.
         still = table.provisional.get(key, {})
         at = table.queues_of(group, topic)
         if moved := {queue_id: first for queue_id, first in skipped.items() if queue_id in still and first < at.get(queue_id, math.inf)}:
@@ -241,6 +280,6 @@ class StartTimes:
                 broker.holds.arrived(topic, queue_id, first)
 
     def _skipped(self, topic: str, queue_id: int, earlier_ms: int, since_ms: int) -> int | None:
-        """The first message since `earlier_ms`, if it is older than `since_ms`."""
+        """The offset of the first message since `earlier_ms`, if that message is older than `since_ms`. Otherwise None."""
         first, start = (self._offset_by_time(topic, queue_id, ms) for ms in (earlier_ms, since_ms))
         return first if first < start else None

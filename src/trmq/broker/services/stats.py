@@ -41,7 +41,7 @@ FINE_STEPS_MS = tuple(sorted({*LATENCY_STEPS_MS, *(round(0.05 * 1.25**n, 3) for 
 SERIES_MAX = 30_000
 """The most series that are kept. Further items are not counted."""
 SERIES_SPARE = SERIES_MAX // 5
-"""The series of groups without a consumer give way, to keep room for so many new ones."""
+"""If there is room for fewer new series than this, those of groups without a consumer are dropped."""
 
 TOPIC_PUT_NUMS = "TOPIC_PUT_NUMS"
 TOPIC_PUT_SIZE = "TOPIC_PUT_SIZE"
@@ -68,7 +68,9 @@ class Event(IntEnum):
 
 
 EVENT_BOUNDS_S = {Event.COMMITTED: (5, 60, 600, 3600, 43_200, 86_400), Event.TIMER_SET: (60, 600, 3600, 43_200, 86_400, 259_200)}
+"""The upper ends of the classes for a transaction's duration and for a timer's delay. Other events are only counted."""
 SIZE_BOUNDS = (1 << 10, 4 << 10, 512 << 10, 1 << 20, 2 << 20, 4 << 20)
+"""The upper ends of the classes of message sizes, in bytes."""
 
 
 class Window(NamedTuple):
@@ -80,7 +82,7 @@ class Window(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """Totals at one moment (seconds of Trio's clock)."""
+    """The broker's totals at the time `at`, in seconds of Trio's clock. `BrokerStats` explains them under the same names."""
 
     at: float
     puts: int
@@ -92,7 +94,10 @@ class Sample(NamedTuple):
 
 
 class Series:
-    """The history of one count: values at steps of 10 s, 10 min and 1 h."""
+    """The history of one count. `value` is its total. `times` counts the events behind it, such as answers, for the average.
+
+    It has three tiers of samples (time, value, times): every 10 s for a minute, every 10 min for an hour, and every hour for a day.
+    """
 
     __slots__ = ("_tiers", "changed_at", "times", "value")
 
@@ -112,7 +117,7 @@ class Series:
                 tier.append((now, value, times))
 
     def window(self, which: int, now: float) -> Window:
-        """Minute (0), hour (1) or day (2) up to now."""
+        """The growth of the count in the last minute (`which` is 0), hour (1) or day (2)."""
         at, value, times = self._tiers[which][0]
         for step in reversed(self._tiers[which]):
             if now - step[0] >= (60, 3600, 86_400)[which] - 0.5:
@@ -133,7 +138,10 @@ class Latencies:
 
 
 class BrokerStats:
-    """All counts of one broker. `run` takes the samples."""
+    """All counts of one broker. `run` takes the samples.
+
+    An *item* is a count with a `Series`. It has a name, such as `TOPIC_PUT_NUMS`, and a key: a topic, `topic@group` or the cluster.
+    """
 
     def __init__(self, wall_ms: Callable[[], int], cluster: str = "", online: Container[str] = ()) -> None:
         """`online` has the groups with a consumer."""
@@ -145,8 +153,9 @@ class BrokerStats:
         self.topic_bytes: defaultdict[str, int] = defaultdict(int)
         """The sizes of their records."""
         self.requests: RequestMeter | None = None
-        """None without metrics. The next two then stay empty."""
+        """The latencies of requests. None without metrics; `topic_sizes` and `events` then stay empty."""
         self.topic_sizes: defaultdict[str, list[int]] = defaultdict(lambda: Histogram(SIZE_BOUNDS).counts)
+        """For each topic, the number of messages in each class of `SIZE_BOUNDS`."""
         self.events: dict[tuple[Event, str], Histogram] = {}
         self.totals: dict[tuple[str, str], Callable[[], int]] = {
             (BROKER_PUT_NUMS, cluster): lambda: self.puts,
@@ -156,19 +165,23 @@ class BrokerStats:
         }
         """Items that are read at each sample: (name, key) -> the total so far. They exist from the start."""
         self.kernel_puts = 0
-        """Those of them that the kernel has encoded."""
+        """How many of the stored messages the kernel has encoded."""
         self._of_deleted = 0
         """The number of stored messages whose topics were deleted since."""
         self._system_topics: set[str] = set()
         self._classified = 0
         """`_system_topics` has those among the first `_classified` keys of `topic_puts`."""
         self._system_gets = 0
+        """The part of `transferred` that is from system topics."""
         self.put_failed = self.dead_letters = 0
         self.found = 0
+        """The answers to pulls that had messages."""
         self.missed = 0
+        """The answers to pulls that had none."""
         self.offset_corrections = 0
         """The pulls and commits whose offset may have been of a lost log or a deleted topic, and was not accepted."""
         self.transferred = 0
+        """The messages that consumers were given."""
         self.catch_up: Callable[[], None] | None = None
         """Set while the kernel has answered pulls that `found`, `transferred` and the series lack. It adds them."""
         self.is_idle = False
@@ -177,27 +190,33 @@ class BrokerStats:
         """The longest time that the store took to read a pull."""
         self._samples: deque[Sample] = deque(maxlen=WINDOWS_S[-1] // int(SAMPLE_S) + 2)
         self._series: dict[tuple[str, str], Series] = {}
-        self._by_owner: dict[str, set[tuple[str, str]]] = {}  # the keys of `_series`, by each of their `_owners`
-        self._of_pulls: dict[str, tuple[Series, Series]] = {}  # the two that each pull changes, for one lookup
+        self._by_owner: dict[str, set[tuple[str, str]]] = {}
+        """The keys of `_series`, by each of their `_owners`."""
+        self._of_pulls: dict[str, tuple[Series, Series]] = {}
+        """By `topic@group`, the two series that each pull changes. So a pull needs only one lookup."""
         self._fine = [0] * (len(FINE_STEPS_MS) + 1)
+        """The number of requests that stored records, in each latency class of `FINE_STEPS_MS`, since the start."""
         self._put_max_ms = 0.0
         self._seen: dict[tuple[str, str], int] = {}
+        """For items that are read from a total: the total at the last `_count`."""
         self._fine_before: deque[list[int]] = deque(maxlen=int(60 / SAMPLE_S) + 1)
+        """Copies of `_fine` at the samples of the last minute."""
         self._active: trio.Event | None = None
+        """Exists while the sampling pauses. Setting it ends the pause."""
         self._day = self._today()
         self._morning = {"put": (0, 0), "get": (0, 0)}  # (yesterday's, today's) totals at midnight
 
     # --- counting
 
     def put(self, topic: str, count: int, size: int) -> None:
-        """`count` messages were appended, in `size` bytes."""
+        """Count `count` messages that were appended, in `size` bytes together."""
         self.topic_puts[topic] += count
         self.topic_bytes[topic] += size
         if self.requests is not None and count:
             self.topic_sizes[topic][bisect_left(SIZE_BOUNDS, size // count)] += count
 
     def note(self, event: Event, topic: str, at_ms: int = 0, count: int = 1) -> None:
-        """Its histogram gets the time between now and `at_ms`."""
+        """Count an event for the metrics. Its histogram gets the seconds between now and the wall time `at_ms`, or 0 without `at_ms`."""
         if self.requests is not None:
             if (seconds := self.events.get((event, topic))) is None:
                 seconds = self.events[event, topic] = Histogram(EVENT_BOUNDS_S.get(event, ()))
@@ -208,9 +227,13 @@ class BrokerStats:
         self._add(DLQ_PUT_NUMS, f"{topic}@{group}", 1)
 
     def stored(self, answers: list[Stored], ms: float, frames: list[bytes] | None) -> None:
-        """These requests stored records, and were answered `ms` after their batch was read. It is a `pending_acks.Count`."""
+        """Count requests that stored records, and were answered `ms` after their batch was read. It is a `pending_acks.Count`.
+
+        `frames` are the answers that they got. None stands for their answers of success.
+        """
         meter = self.requests
         total = 0
+        # Some requests did not get their answer of success. So each is counted under the response code of its own frame.
         if meter is not None and frames is not None and frames != [one.answer for one in answers]:
             _count_each(meter, answers, ms, frames)
             meter = None
@@ -218,6 +241,7 @@ class BrokerStats:
             total += (count := one.requests)
             if meter is None:
                 continue
+            # A short cut for the usual case: a success in the fastest class.
             if ms <= QUICK_MS and one.answer is not None and (times := meter.successes.get(one.request.code)) is not None:
                 times.counts[0] += count
                 times.sum += ms * count
@@ -230,14 +254,14 @@ class BrokerStats:
             self._active.set()
 
     def refused(self, answers: list[Stored], ms: float, code: int) -> None:
-        """The disk did not take the records of these requests."""
+        """Count requests whose records the disk did not take. They were answered with `code` after `ms`."""
         for one in answers:
             self.put_failed += one.requests
             if self.requests is not None:
                 self.requests[one.request.code, code if one.answer else NO_CODE].add(ms, one.requests)
 
     def pulled(self, key: str, count: int, size: int, answers: int = 1) -> None:
-        """So many `answers` to pulls had `count` messages of `size` bytes together. `key` is `topic@group`."""
+        """Count `answers` answers to pulls, which had `count` messages and `size` bytes together. `key` is `topic@group`."""
         self.found += answers
         self.transferred += count
         if (both := self._of_pulls.get(key)) is not None:
@@ -249,7 +273,8 @@ class BrokerStats:
         else:
             self._add(GROUP_GET_NUMS, key, count, answers)
             self._add(GROUP_GET_SIZE, key, size, answers)
-            if is_system_topic(key.rpartition("@")[0]):  # such a pull always comes this way
+            # A system topic never enters `_of_pulls`, so each of its pulls is counted here.
+            if is_system_topic(key.rpartition("@")[0]):
                 self._system_gets += count
             elif (GROUP_GET_NUMS, key) in self._series and (GROUP_GET_SIZE, key) in self._series:
                 self._of_pulls[key] = self._series[GROUP_GET_NUMS, key], self._series[GROUP_GET_SIZE, key]
@@ -265,7 +290,10 @@ class BrokerStats:
         self._add(SNDBCK_PUT_NUMS, f"{topic}@{group}", 1)
 
     def _add(self, name: str, key: str, count: int, times: int = 1) -> None:
-        """A new series begins at the last sample. Its first count may hold all that came since, and would else give too high a rate."""
+        """Add to an item, and create its series if it has none. At `SERIES_MAX`, a new item is not counted unless it is in `totals`.
+
+        A new series begins at the last sample. Its first count may hold all that came since, and would otherwise give too high a rate.
+        """
         series = self._series.get((name, key))
         if series is None:
             if len(self._series) >= SERIES_MAX and (name, key) not in self.totals:
@@ -277,7 +305,7 @@ class BrokerStats:
         series.times += times
 
     def _catch_up(self) -> None:
-        """Call this before the counts of pulls are read or dropped."""
+        """Add the pulls that the kernel has answered to the counts. Call this before the counts of pulls are read or dropped."""
         if self.catch_up is not None:
             self.catch_up()
 
@@ -285,6 +313,7 @@ class BrokerStats:
 
     @property
     def puts(self) -> int:
+        """The messages stored since the start, also those of deleted topics."""
         return self._of_deleted + sum(self.topic_puts.values())
 
     @property
@@ -295,16 +324,20 @@ class BrokerStats:
 
     @property
     def user_gets(self) -> int:
+        """`transferred` without the messages of system topics."""
         self._catch_up()
         return self.transferred - self._system_gets
 
     def _classify_topics(self) -> None:
-        """Look only at the topics that are new since the last call. They are the last keys."""
+        """Bring `_system_topics` up to date.
+
+        It looks only at the topics that are new since the last call: the last keys of `topic_puts`.
+        """
         self._system_topics.update(filter(is_system_topic, islice(reversed(self.topic_puts), len(self.topic_puts) - self._classified)))
         self._classified = len(self.topic_puts)
 
     def items(self) -> Iterator[tuple[str, str, int]]:
-        """Name, key and total of each item, first those of groups with a consumer. The caller may give way between them."""
+        """Name, key and total of each item. Those of groups without a consumer come last. The caller may `await` between two items."""
         self._catch_up()
         later = []
         for (name, key), series in self._series.copy().items():
@@ -315,11 +348,12 @@ class BrokerStats:
         yield from later
 
     def _is_offline(self, key: str) -> bool:
+        """Whether this key names a group that has no consumer."""
         _, at, group = key.rpartition("@")
         return bool(at) and group not in self._online
 
     def rate(self, what: str, window_s: int, now: Sample | None = None) -> float:
-        """Per second over the last `window_s` (or since the start): `what` is a counted member of `Sample`."""
+        """The growth per second of the field `what` of `Sample`, over the last `window_s` or since the start."""
         now = now or self._sample()
         base = now
         for sample in reversed(self._samples):
@@ -352,7 +386,7 @@ class BrokerStats:
         return 0.0 if found is None else found[0].tps
 
     def latencies(self) -> Latencies:
-        """Of the last minute, as Apache's, except for the maximum."""
+        """The latencies of the requests that stored records in the last minute, as Apache's. Only the maximum is since the start."""
         fine = [now - before for now, before in zip(self._fine, self._fine_before[0], strict=True)] if self._fine_before else self._fine
         counts = [0] * (len(LATENCY_STEPS_MS) + 1)
         for step, count in zip((*FINE_STEPS_MS, math.inf), fine, strict=True):
@@ -366,6 +400,7 @@ class BrokerStats:
         return {"put": (*self._morning["put"], self.user_puts), "get": (*self._morning["get"], self.user_gets)}
 
     def counted_of(self, topics: Iterable[str]) -> list[str]:
+        """Those of `topics` for which there are counts."""
         self._catch_up()
         return [topic for topic in topics if topic in self.topic_puts or topic in self._by_owner]
 
@@ -386,6 +421,7 @@ class BrokerStats:
         self._drop_all(f"@{group}")
 
     def _drop_all(self, owner: str) -> None:
+        """Drop the series of a topic, or of a group if `owner` is `@group`. The items of `totals` stay."""
         self._catch_up()
         for item in self._by_owner.get(owner, set()).difference(self.totals):
             self._drop(*item)
@@ -449,16 +485,21 @@ class BrokerStats:
         return Sample(trio.current_time(), self.puts, self.found, self.missed, self.transferred, self.user_puts, self.user_gets)
 
     def _count_topic(self, topic: str) -> None:
+        """Bring the topic's two series of stored messages up to date. `put` only adds to the plain totals."""
         if new := self.topic_puts.get(topic, 0) - self._seen.get((TOPIC_PUT_NUMS, topic), 0):
             self._count(TOPIC_PUT_NUMS, topic, self.topic_puts[topic], new)
             self._count(TOPIC_PUT_SIZE, topic, self.topic_bytes[topic], new)
 
     def _count(self, name: str, key: str, total: int, times: int = 1) -> None:
-        """Add what is new in `total`. One that begins again, with a reopened store, adds nothing."""
+        """Add to an item what `total` has grown by since the last call.
+
+        A total that has fallen adds nothing. That happens when it begins again, with a reopened store.
+        """
         self._add(name, key, max(0, total - self._seen.get((name, key), 0)), times)
         self._seen[name, key] = total
 
     def _percentile(self, fine: list[int], share: float) -> float:
+        """The latency in ms that `share` of the requests in `fine` did not exceed: the upper end of its class, or the maximum if lower."""
         rest = (1 - share) * sum(fine)
         for at in range(len(fine) - 1, -1, -1):
             rest -= fine[at]
@@ -480,12 +521,15 @@ class BrokerStats:
 
 
 def _owners(key: str) -> set[str]:
-    """The topic of an item, and its group behind an `@`."""
+    """The names under which `_by_owner` lists an item: its topic, and `@group` if its key has a group."""
     topic, at, group = key.rpartition("@")
     return {topic, at + group} if at else {key}
 
 
 def _count_each(meter: RequestMeter, answers: list[Stored], ms: float, frames: list[bytes]) -> None:
-    """Unless all are plain successes, each request has a frame of its own."""
+    """Count each request under the response code of its frame.
+
+    Call it only if not all are plain successes. Only then does each request have a frame of its own.
+    """
     for request, frame in zip((one.request for one in answers for _ in range(one.requests)), frames, strict=False):
         meter[request.code, code_of(frame) if frame else NO_CODE].add(ms)

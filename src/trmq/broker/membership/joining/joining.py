@@ -41,10 +41,11 @@ from trmq.wire.headers.replica import Join, JoinResponse
 from .apache_master import ApacheMaster
 
 FIRST_ANSWER_S = 1.0
+"""How long a slave waits for a name server's first answer, which has the master's address."""
 
 
 class Joiner(Protocol):
-    """What a slave knows of its log and its past, and of where its master is."""
+    """What `Joining` uses of the broker: its log, its saved roles, and what the name servers have said of the master."""
 
     config: BrokerConfig
     divergences: Divergences
@@ -63,7 +64,10 @@ class Joiner(Protocol):
 
 
 class Joining:
-    """Finds and joins the master. Set `client` before the first request."""
+    """Finds a slave's master, and checks that the slave's log is a copy of the master's. One per round.
+
+    Set `client` before the first request. `failover.slave.ElectedJoining` is the subclass for groups that elect their master.
+    """
 
     def __init__(self, broker: Joiner, follower: Follower) -> None:
         self._broker = broker
@@ -73,20 +77,26 @@ class Joining:
         self.master = ""
         """The master's client address, or "" if only its HA port is known."""
         self.apache = False
+        """The master does not know JOIN, so it is taken for Apache's broker."""
         self.log_id = broker.identity.log_id
+        """Names the store in which the group's log began, or is "". The master tells it, and the role saves it."""
         self.told: JoinResponse | None = None
         """The answer with which the master has admitted this slave. None for a master that does not know JOIN."""
+        # A truncation ends the round. So `_may_lack_records` is False only in a former master's first round as a slave.
         has_lost_its_end = any(loss.end == broker.store.max_phy for loss in broker.divergences.losses)
         self._may_lack_records = has_lost_its_end or broker.identity.may_lack_records(broker.host, broker.last_stop)
-        """A truncation ends the round. So this is False only in a former master's first round as a slave."""
+        """Whether consumers may have read records that this log does not have."""
         self.master_end = EVERYTHING
-        """The end of the master's log when it was found, if that is known."""
+        """The end of the master's log when it was found. `EVERYTHING` if that is not known."""
         self._compared: Connection | None = None
         """The connection on which the master last showed that its log continues this one."""
 
     async def connection(self) -> Connection:
-        """A connection to the master. Raises `TrmqError`. Each new connection compares the logs: another broker or another log may be at
-        that address by now, and its tables would remove data that only this slave has."""
+        """A connection to the master's client port. Raises `TrmqError`.
+
+        The logs are compared on each new connection. Another broker or another log may be at that address by now, and a copy of its tables
+        would remove data that only this slave has.
+        """
         conn = await self.client.connection(self.master, timeout=ASK_S)
         if conn is not self._compared:
             if not await self._is_copy():
@@ -95,20 +105,28 @@ class Joining:
         return conn
 
     def leads_to_master(self, conn: Connection) -> bool:
+        """Whether the broker behind this connection has shown that its log continues this one."""
         return conn is self._compared
 
     def shared_end(self) -> int:
-        """Retention must keep the log from here on, because it may have committed messages that the master never had."""
+        """The log offset from which this log may have committed messages that the master never had. Retention must keep that part.
+
+        In a manual group there is no such part.
+        """
         return EVERYTHING
 
     async def _is_copy(self) -> bool:
+        """Ask the broker at `master` whether this slave's log is a copy of its own."""
         if self.apache:
             return await ApacheMaster(self.client, self.master).continues(self.rules.records)
         answer = await self._ask_to_join()
         return answer.code == ResponseCode.SUCCESS and answer.header(JoinResponse).verdict == "follow"
 
     async def find(self) -> MasterAddress:
-        """Raises `CannotFollow`, `TruncationNeeded`."""
+        """Locate the master and ask to join it. Returns where the slave connects to copy the log.
+
+        Raises `CannotFollow` if the slave cannot follow now, and `TruncationNeeded` if it must first give up a part of its log.
+        """
         broker = self._broker
         ha, registered = await self._locate()
         self.told = None
@@ -120,6 +138,8 @@ class Joining:
             answer = await self._ask_to_join()
         except (ConnectionLost, RequestTimeout) as error:
             broker.registration.refresh()
+            # No name server knows the master, so its client address was only a guess from haMasterAddress. The HA port may still answer.
+            # With TLS, only a trusted address is followed without a check.
             if not registered and (not broker.config.dials_tls or parse_address(ha)[0] in broker.config.ha_trusted_ips):
                 return self._unchecked_master(ha)
             raise CannotFollow(f"the master at {self.master} does not answer: {error}") from None
@@ -129,7 +149,10 @@ class Joining:
         return master
 
     async def _locate(self) -> tuple[str, bool]:
-        """Set `master`. Returns its HA address, and whether a name server knows it."""
+        """Set `master` to the master's client address. Returns its HA address, and whether a name server knows the master.
+
+        Raises `CannotFollow` if there is no valid address.
+        """
         broker = self._broker
         config = self._broker.config
         with trio.move_on_after(FIRST_ANSWER_S if config.namesrv_addresses else 0):
@@ -151,12 +174,17 @@ class Joining:
         return ha, known is not None
 
     async def _joined_master(self, ha: str, answer: Command) -> MasterAddress:
+        """Act on a trmq master's answer to JOIN. Raises `CannotFollow` or `TruncationNeeded` unless the slave is admitted."""
+        # This log ends before the master's begins, and may have another origin. It may hold the only copy of its messages.
         if answer.code == EXPIRED:
             await self._outlived(answer.remark or "")
         if answer.code != ResponseCode.SUCCESS:
-            self._broker.registration.refresh()  # it may have become a slave
+            # The broker at that address may have become a slave, so ask the name servers again.
+            self._broker.registration.refresh()
             raise CannotFollow(f"the master at {self.master} refuses this slave: {answer.remark}")
         told = answer.header(JoinResponse)
+        # This log also ends before the master's begins, but both began in the same store. So the master has deleted these records for the
+        # whole group, and the slave may drop its log at once.
         if told.verdict == "outlived":
             end = self._broker.store.max_phy
             self._truncate(NewCopyNeeded(end, expired(end, told.min_offset)))
@@ -165,24 +193,35 @@ class Joining:
         self.told = told
         self.master_end = told.max_offset
         await self._compare_start(told.min_offset, told.lacks_from)
-        config = self._broker.config  # epochs say more; and a log that began with the last file lacks records that nobody has deleted
+        config = self._broker.config
+        # Two kinds of slave keep no log id. Under elections, the epochs tell more than an id. And a log that began with the master's last
+        # file lacks records that nobody has deleted.
         self.log_id = "" if config.elects or config.sync_from_last_file else told.log_id
         return MasterAddress(parse_address(ha), self.master, token=told.token, end=told.max_offset)
 
     async def _compare_start(self, low: int, lacks_from: int | None = None) -> None:
-        """Note whether this log lacks the group's older records. The master's log begins at `low`, and may lack some too."""
+        """Save in the group file whether this log lacks the group's older records.
+
+        The master's log begins at `low`. If the master lacks older records itself, `lacks_from` is the start of the group's log.
+        """
         file = self._broker.group_file
         log = self._broker.store.log
         start = low if lacks_from is None else lacks_from
         is_late = not file.known.compared and start < log.min_phy < log.max_phy
-        if is_late and self._has_expired(await self.rules.records.store_ms(log.min_phy)):  # an earlier master may have deleted them
+        # This log begins later than the master's, but its first record has expired. An earlier master may have deleted the older records,
+        # so they do not count as lacking.
+        if is_late and self._has_expired(await self.rules.records.store_ms(log.min_phy)):
             start = log.min_phy
         file.note_slaves(1)
         file.compare(start, will_skip=lacks_from is not None or self._broker.config.sync_from_last_file)
         await file.save()
 
     async def _ask_to_join(self) -> Command:
-        """Send JOIN and return the master's answer. If its log begins later, ask again with a digest of no byte before that."""
+        """Send JOIN, and return the master's answer.
+
+        The request has a digest of this log's last bytes. If the master's log begins inside these bytes, it answers "shorter tail". The
+        slave then asks again, with a digest of only the bytes that the master has.
+        """
         since = 0
         while True:
             join = await loaded(self._broker.host.disk, partial(self._request, since))
@@ -193,7 +232,10 @@ class Joining:
             since = told.min_offset
 
     def _unchecked_master(self, ha: str) -> MasterAddress:
-        """Follow a master of which only the HA port is known. The slave can neither compare logs nor copy tables."""
+        """Follow a master of which only the HA port is known. The slave can neither compare logs nor copy tables.
+
+        Raises `CannotFollow` unless this slave's log is empty.
+        """
         if self._broker.store.log.max_phy:
             raise CannotFollow(
                 f"the master with the HA address {ha} cannot be asked whether this slave's log is a copy of its own: nothing answers at "
@@ -210,6 +252,7 @@ class Joining:
         return await is_master(self.client, config, client_address(config.ha_master_address) if known is None else known[0])
 
     def _request(self, since: int) -> Join:
+        """Build the JOIN request. Its digest covers no byte before the log offset `since`."""
         broker = self._broker
         address = broker.registration.broker_addr or broker.public_address
         join = join_request(broker.config, broker.store.log, address, broker.identity.store_id, since)
@@ -218,9 +261,12 @@ class Joining:
         if self.rules.was_master and had_one_successor and not self._may_lack_records and not broker.config.elects:
             join = replace(join, is_whole=True)
         may_have_a_tail = self.rules.was_master or broker.config.elects
+        # With the log id, the master may answer "outlived", and the slave drops its log. So a log that may have records of its own sends
+        # none.
         return join if may_have_a_tail else replace(join, log_id=self.log_id or None)
 
     async def _why_no_master(self) -> str:
+        """Tell the operator why no master is known, and what to do. It asks the name servers, to detect a wrong brokerClusterName."""
         config = self._broker.config
         if not config.namesrv_addresses:
             return "this slave has neither namesrvAddr nor haMasterAddress: set one of them"
@@ -240,12 +286,16 @@ class Joining:
     # --- comparing the logs
 
     async def _apache_master(self, ha: str) -> MasterAddress:
-        """Check the configuration and the log of a master that does not know JOIN."""
+        """Check a master that does not know JOIN: its configuration, and that its log continues this one.
+
+        Raises `CannotFollow` or `TruncationNeeded` if the slave cannot follow it with this log.
+        """
         apache = ApacheMaster(self.client, self.master)
         log = self._broker.store.log
         await apache.check(self._broker.config, log.segment_size)
         low, high = await apache.ends()
         self.master_end = high
+        # This log is empty. There is nothing to compare, but the slave must choose where its copy begins.
         if self.follower.end is None:
             await self._compare_start(low)
             start = None
@@ -260,7 +310,10 @@ class Joining:
         return MasterAddress(parse_address(ha), self.master, end=high)
 
     async def _differs(self, high: int, low: int) -> None:
-        """This log is longer than the master's, or has diverged. Raises `TruncationNeeded` or `CannotFollow`."""
+        """Handle a log that is longer than the master's, or has diverged from it. The master's log reaches from `low` to `high`.
+
+        It always raises: `TruncationNeeded` if the slave may give up its tail, and otherwise `CannotFollow`.
+        """
         master = ApacheMaster(self.client, self.master)  # every broker answers these requests
         is_younger = self.rules.was_master and await master.begins_before(self.rules.records, low)
         self._truncate(
@@ -268,14 +321,19 @@ class Joining:
         )
 
     async def _outlived(self, reason: str) -> None:
-        """This log ends before the master's begins. Raises `TruncationNeeded` or `CannotFollow`."""
+        """Handle a log that ends before the master's begins, so that the two cannot be compared.
+
+        It always raises: `CannotFollow` until this log's last record has expired, and then `TruncationNeeded` for a new copy.
+        """
         self._truncate(await self.rules.new_copy(reason, self._has_expired))
 
     def _has_expired(self, stored_ms: int) -> bool:
+        """Whether a record with this store time is older than fileReservedTime."""
         kept_s = self._broker.config.file_reserved_time * 3600
         return self._broker.store.now_ms() >= stored_ms + kept_s * 1000
 
     def _truncate(self, truncation: TruncationNeeded) -> NoReturn:
+        """Raise `truncation`, which ends the round. Raises `CannotFollow` instead during the pause after a failed truncation."""
         until, why = self._broker.rounds.truncation_failure
         if trio.current_time() < until:
             raise CannotFollow(f"{truncation}, and the diverged tail cannot be saved: {why}")

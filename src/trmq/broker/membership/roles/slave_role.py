@@ -1,5 +1,7 @@
 """The slave's role: join the master (`joining`), copy its log, and follow its tables (`copies`).
 
+`SlaveRole` connects these parts for one round. Its subclasses are `ManualSlave` and `failover.slave.ElectedSlave`.
+
 Source: ref:ha#3; `SlaveSynchronize`, `DefaultHAClient`. Upholds P-META-1, P-META-2, P-HA-1.
 """
 
@@ -39,7 +41,7 @@ from trmq.wire.headers.replica import MetadataChanged
 logger = logging.getLogger("trmq.replica")
 
 TABLE_BYTES_MAX = 1 << 30
-"""A master sends each table in one frame, also one of 100,000 topics."""
+"""The largest frame that a slave accepts from its master. A master sends each table in one frame, also one of 100,000 topics."""
 
 
 class SlaveRole:
@@ -80,9 +82,11 @@ class SlaveRole:
         )
         deletions.on_deleted = self.tables.deleted
         self._hung_up = Signal()
+        """The connection to the master's client port has closed."""
         self._noting = trio.Lock()
+        """Lets only one task at a time run `_note_role`."""
         self._advanced = Signal()
-        """A link has begun, or the log has grown while it lacks a lost tail."""
+        """Wakes `_regain_tail`: a link has begun, or the log has grown."""
         self._install(broker)
 
     def _new_joining(self) -> Joining:
@@ -102,12 +106,14 @@ class SlaveRole:
         )
 
     def _has_readers(self) -> bool:
+        """Whether a held request waits for messages. The slave then defers no dispatch."""
         return len(self._broker.holds.holds) > 0
 
     async def _master_is_full(self) -> bool:
         return await self._source.master_is_full()
 
     def _install(self, broker: BrokerState) -> None:
+        """Point the broker's callbacks to this round's objects."""
         broker.registration.on_master = self.slave.try_sooner
         broker.metadata.register(offsets.PATH, self._progress.encode_offsets)
         broker.offsets.supplement.log_end = self._progress.log_end
@@ -123,6 +129,7 @@ class SlaveRole:
         return RoleHandlers(by_code, accepts_sends=False)
 
     def _after_dispatch(self, handler: Handler, broker: BrokerState, conn: Connection, command: Command) -> Answer:
+        """Dispatch the records that a busy slave has deferred, and then call the handler. So the request sees all copied messages."""
         self.slave.dispatch_deferred()
         return handler(broker, conn, command)
 
@@ -136,17 +143,23 @@ class SlaveRole:
         """No other broker depends on a slave."""
 
     async def release(self) -> None:
-        """Index all copied records. If that fails, the store is repaired before the next round, unless the rest is truncated."""
+        """Dispatch all copied records, so that the next role can use the store.
+
+        If that fails, it requests a repair or a truncation before the next round. It requests none if a pending truncation removes the
+        records that are left.
+        """
         broker = self._broker
         self.follower.release()
         usable = await broker.store_service.drain()
         with suppress(DiskFull):
-            await self.slave.prove()  # the end of the round may have cancelled this, and the next role does not know of it
+            # The end of the round may have cancelled a checkpoint that recovery needs. The next role does not know that it is due.
+            await self.slave.prove()
         broker.offsets.log_end = self._progress.log_end()
         truncation = broker.rounds.truncation
         damage = self.follower.damage
         if usable or (truncation and truncation.removes_undispatched(broker.store.confirm)):
             return
+        # Recovery repairs the store. Only a damaged record needs a truncation, after which the slave copies it again.
         if damage is None or isinstance(damage, Unreadable):
             broker.rounds.repair()
         else:
@@ -158,7 +171,7 @@ class SlaveRole:
                 await self.slave.finish()
 
     async def run(self) -> None:
-        """A log that has to be truncated ends the round."""
+        """Follow the master. If the log has to be truncated, request that and return. The request ends the round."""
         try:
             async with trio.open_nursery() as nursery:
                 await self._follow(nursery)
@@ -167,12 +180,14 @@ class SlaveRole:
             if not isinstance(error, TruncationNeeded):
                 raise error from None
             retry_at, why = self._broker.rounds.truncation_failure
+            # The last truncation has failed. Each attempt ends the round and closes the consumers' connections, so wait before the next.
             if trio.current_time() < retry_at:
                 self.slave.problem = f"{error}, but the last attempt failed: {why}"
                 await trio.sleep_until(retry_at)
             self._broker.rounds.truncate(error)
 
     def _connect_client(self, nursery: trio.Nursery) -> None:
+        """Create the client for the master's client port. It carries JOIN, the copies of tables and the master's notices."""
         limits = Limits(frame_bytes_max=TABLE_BYTES_MAX, header_bytes_max=ANSWER_HEADER_BYTES_MAX)
         host = self._broker.host
         credentials = self._broker.config.inner_credentials
@@ -181,29 +196,36 @@ class SlaveRole:
         )
 
     async def _follow(self, nursery: trio.Nursery) -> None:
-        """Follow and copy until cancelled. Raises `TruncationNeeded`."""
+        """Copy the master's log and tables until cancelled. Raises `TruncationNeeded`."""
         self._connect_client(nursery)
         await self._progress.save_offsets()
         async with trio.open_nursery() as own:
             own.start_soon(self.tables.run)
             own.start_soon(self._await_client_port)
             own.start_soon(self._reconnect)
+            # This log has lost its tail through damage. The broker must not become the master until it has copied that tail again.
             if (former := self._broker.lost_tail.former) is not None:
                 own.start_soon(self._regain_tail, former.end)
             with self._broker.log_start.following(self._source.log_start, self._joining.shared_end):
                 await self.slave.run()
 
     async def _find(self) -> MasterAddress:
+        """Join the master, and save all that must be durable before the first record is copied. `Slave` calls this for each link.
+
+        Raises `CannotFollow` and `TruncationNeeded`.
+        """
         master = await self._joining.find()
         self._source.master_found()
         self.tables.master_found()
         self._progress.check_saved()
-        async with self.topics.applying:  # the deletions may have come from another master
+        # The table of deletions may have come from another master, and may have offsets beyond the end of this log.
+        async with self.topics.applying:
             await end_with_log(self._broker.store, self._broker.deleted, self._broker.metadata, self._broker.retention)
         # The master may die before the consumers of a lost log have returned. This slave then succeeds it, and must still check them.
         if self._joining.told is not None:
             follow_divergences(self._broker, self._joining.told)
-        if self._joining.rules.was_master:  # before the first ack: after a crash, copied records must not count as its own tail
+        # A former master saves its new role before its first report. Otherwise it would take copied records for its own tail after a crash.
+        if self._joining.rules.was_master:
             self._joining.rules.connected()
             await self._note_role()
         elif self._broker.divergences.may_reuse_offsets:
@@ -211,7 +233,10 @@ class SlaveRole:
         return master
 
     async def _regain_tail(self, end: int) -> None:
-        """Wait until the log has its lost tail again. If a master's log ends earlier, the rest of that tail was never committed."""
+        """Wait until the log has its lost tail again, up to `end`. Then remove the note that keeps this broker from becoming the master.
+
+        If a master's log ends earlier, the rest of that tail was never committed, and the slave does not wait for it.
+        """
         service = self._broker.store_service
         store = self._broker.store
         lost = self._broker.lost_tail
@@ -228,6 +253,7 @@ class SlaveRole:
     # --- tables
 
     def _applicable_end(self) -> int:
+        """The log offset up to which the slave may apply the changes of tables that are in its log."""
         return self._broker.store.confirm
 
     def _entry_count(self) -> int:
@@ -235,9 +261,10 @@ class SlaveRole:
         return len(broker.topics.table) + len(broker.groups.table) + len(broker.offsets.table)
 
     async def _table_copied(self, path: str) -> None:
-        """A snapshot of this table is in use now."""
+        """A hook for subclasses. It is called when a snapshot of the table at `path` is in use."""
 
     def _link_changed(self) -> None:
+        """`Slave` calls this when the link to the master has begun or ended."""
         if self.slave.master is None:
             self.tables.link_ended()
             return
@@ -248,6 +275,7 @@ class SlaveRole:
         self._broker.nursery.start_soon(self._note_role)
 
     async def _note_role(self) -> None:
+        """Save the role, with the master's log id and any unsaved divergences. It writes nothing if the store has all that already."""
         async with self._noting:
             news = not self._broker.metadata.is_saved(divergences.PATH)
             if self._broker.identity.log_id != self._joining.log_id:
@@ -256,6 +284,7 @@ class SlaveRole:
             await self._broker.note_role(demoted=self._joining.rules.was_master, changed=news)
 
     def _on_request(self, conn: Connection, command: Command) -> Answer:
+        """Handle the master's notice that a table has changed. Other requests are ignored."""
         if command.code != RequestCode.TRMQ_METADATA_CHANGED:
             return None
         notice = command.header(MetadataChanged)
@@ -265,10 +294,14 @@ class SlaveRole:
         return self.tables.notified(command, notice, is_from_master)
 
     def _master_end_heard(self, end: int, *, is_leaving: bool) -> None:
+        """A notice says that the master's log has reached `end`. `is_leaving`: the master is giving up its role."""
         self._source.known_end = max(self._source.known_end, end)
 
     async def _reconnect(self) -> None:
-        """Reopen the connection for notices, which may close while the HA link stays up. The copies make up for the missed ones."""
+        """Reopen the connection for the master's notices, which may close while the HA link stays up.
+
+        Copying all tables opens the connection again, and makes up for the notices that were missed.
+        """
         while True:
             await self._hung_up.wait()
             await trio.sleep(RETRY_S)
@@ -277,7 +310,10 @@ class SlaveRole:
                 self.tables.copy_all()
 
     async def _await_client_port(self) -> None:
-        """Join a master anew that this slave follows without a JOIN, because only its HA port answered. No event says when that ends."""
+        """If the slave follows without a JOIN, because only the master's HA port answered, join again as soon as the client port answers.
+
+        It polls, because no event reports that.
+        """
         while True:
             await trio.sleep(APACHE_PERIOD_S)
             if self.slave.master is not None and not self._joining.master and await self._joining.can_be_asked():

@@ -1,4 +1,6 @@
-"""The rule under elections: a change is confirmed when its record is committed, so that every later master has it.
+"""How an elected master (Raft or controller mode) confirms changes of its tables and locks. `base.Changes` describes the methods.
+
+A change is confirmed when its record is committed, so that every later master has it.
 
     a request that changes a table, or a lock    its answer waits until the record is committed
     a deletion, a purge or an expiry             written first, and carried out when its record is committed
@@ -35,16 +37,20 @@ from .master import WRITE_S, MasterChanges, MasterParts
 NEW_SLAVE_S = 1.0
 """How long an empty slave waits for the commit of all entries, if enough replicas are connected without it."""
 ROLL_CALL_S = 0.2
-"""How long the renewal of a lock waits for the slaves' word, before it gets a record. A slave of an earlier release gives none."""
+"""How long the renewal of a lock waits for the slaves to say that they still follow. After that, the renewal gets a record.
+
+A slave of an earlier release does not answer that question.
+"""
 UNCONFIRMED = "the replicas did not confirm within slaveTimeout"
 
 
 def _undecided(topic: str) -> RemoteProtocolError:
+    """The error for a deletion whose outcome only the next master's log decides."""
     return RemoteProtocolError(f"{topic} may still exist, because {DEPOSED}; repeat the request", ResponseCode.SYSTEM_ERROR)
 
 
 class ElectedChanges(MasterChanges):
-    """`resign` gives the role up."""
+    """The changes of one round of an elected master. `rule` decides what is committed, and `resign` gives up the master's role."""
 
     commits_first = True
 
@@ -57,35 +63,46 @@ class ElectedChanges(MasterChanges):
         self._unapplied_from: int | None = None
         """The log offset of a deletion that this master has written, but not carried out."""
         self._restating = trio.Lock()
+        """Lets only one task at a time write all entries again."""
         self._restated = -1, -1
-        """The part of the log in which all entries were written again."""
+        """The log offsets between which all entries were last written again for an empty slave. -1 until that has happened."""
 
     async def confirmed(self, path: str, slaves_s: float = SLAVES_S) -> Copies:
-        """The committed record is enough. Only rights also need the file, because a broker serves from it before it has a master."""
+        """Wait until all changes so far are committed. Raises `RemoteProtocolError` if they are not.
+
+        For most tables the committed record is enough, and the wait for the file may give up. A table of rights must be in its file too,
+        because a broker serves from that file before it has a master.
+        """
         await self.answer(None)
         table = self._tables.by_path.get(path)
         wait = super().confirmed if table is not None and table.decides_access else self.shared
         return await wait(path, slaves_s)
 
     async def at_slaves(self, path: str, within_s: float) -> Copies:
-        """They serve reads, so they should show the change too."""
+        """Wait a short time until the connected slaves have the change. They serve reads, so they should show it too."""
         await self.notices.confirmations(path, min(within_s, SLAVES_S))
         return Copies()
 
     async def commit(self, *, probe: bool = False) -> str | None:
-        """With `probe` it commits an empty record if no change is due."""
+        """Write all changes so far, and wait at most slaveTimeout for their commit. Returns why they are not committed, or None.
+
+        With `probe` it commits an empty record if no change is due.
+        """
         if (problem := self._rule.refusal() or await self.writer.write(probe=probe)) is not None:
             return problem
         return None if await self._is_committed(self._timeout_s) else UNCONFIRMED
 
     async def _is_committed(self, within_s: float) -> bool:
-        """Wait for the commit of the records that are written."""
+        """Wait for the commit of the records that are written. False if that takes longer than `within_s`."""
         with trio.move_on_after(within_s) as waiting:
             await self.writer.dispatched()
         return not waiting.cancelled_caught
 
     async def _publish(self) -> str | None:
-        """A slave applies only what is committed. In an idle group it would hear of that only with the next heartbeat."""
+        """Write the changes so far, and tell the slaves as soon as they are committed. Returns why the write failed, or None.
+
+        A slave applies only what is committed. In an idle group it would otherwise hear of the commit only with the next heartbeat.
+        """
         problem = await self.write()
         if problem is None and await self._is_committed(WRITE_S / 2) and self._replication.master is not None:
             self._replication.master.send_heartbeats()
@@ -99,21 +116,29 @@ class ElectedChanges(MasterChanges):
         return answer
 
     def answer_commit(self, command: Command, answer: bytes, key: str, queue_id: int) -> Answer:
-        """Answer it like a send. An unchanged offset is written too: no record may have its value yet."""
+        """Answer a consumer's commit of an offset like a send: when its record is committed.
+
+        An unchanged offset is written too, because its value may be in no record yet.
+        """
         if self._rule.refusal() is None and (put := self.writer.append_offset((OffsetEntry, key), queue_id)) is not None:
             return Stored(command, answer, put.phy_offset + put.size, waits=True)
+        # The record cannot be appended or committed now. The writer keeps it due, and a job waits for it or reports the problem.
         self.writer.note((OffsetEntry, key), (queue_id,))
         return Job(partial(self.answer, answer))
 
     # --- changes that cannot be undone
 
     async def check(self) -> None:
+        """Commit a record, to prove that this master can still commit. Raises `RemoteProtocolError` if it cannot."""
         if (problem := await self.commit(probe=True)) is not None:
             raise RemoteProtocolError(f"nothing was changed, because {problem}; repeat the request", ResponseCode.SYSTEM_ERROR)
 
     def hide(self, name: str, end: int) -> None:
-        """An entry without a committed record would outlast the truncation of this log, and hide messages when this broker is elected
-        again. So it takes effect with its commit."""
+        """Write a purge or an expiry, and enter it into the table of deletions only when its record is committed.
+
+        An entry without a committed record would outlast a truncation of this log. It would then hide messages when this broker is elected
+        again.
+        """
         self.writer.note_when_committed(name, end)
 
     def applied_below(self, end: int) -> int:
@@ -123,7 +148,11 @@ class ElectedChanges(MasterChanges):
     async def deleting(self, topic: str, end: int | None = None) -> AsyncIterator[None]:
         """Commit the deletion, and then run the block. The log pauses meanwhile, so that all brokers delete the same messages.
 
-        The caller holds `DeletedTopics.turn`. With `end`, the deletion is written in the caller's step, or not at all."""
+        The caller holds `DeletedTopics.turn`. With `end`, the deletion is written in the caller's step, or not at all.
+
+        Raises `RemoteProtocolError` if the record is not written, or not committed in time. If the record is written but the deletion is
+        not carried out, this master resigns.
+        """
         store = self._store
         resumed = trio.Event()
         try:
@@ -141,7 +170,8 @@ class ElectedChanges(MasterChanges):
             self._unapplied_from = None
         except (TrmqError, OSError):
             if self._unapplied_from is not None:
-                self._resign()  # the next master's log decides whether the topic exists
+                # The log has a deletion that this master has not carried out. The next master's log decides whether the topic exists.
+                self._resign()
             raise
         finally:
             if store.paused == resumed.wait:
@@ -149,6 +179,7 @@ class ElectedChanges(MasterChanges):
             resumed.set()
 
     async def _append_deletion(self, topic: str) -> int:
+        """Append the deletion of all records of the topic so far, after any blocked write. Returns the log's end before the record."""
         while True:
             try:
                 return self._append_deletion_now(topic, self._store.log.next_phy)
@@ -156,7 +187,7 @@ class ElectedChanges(MasterChanges):
                 await blocked.over()
 
     def _append_deletion_now(self, topic: str, end: int) -> int:
-        """Returns the log's end before the record."""
+        """Append the deletion of the topic's records below the log offset `end`. Returns the log's end before the record."""
         if self._rule.over:
             raise _undecided(topic)
         start = self._store.log.next_phy
@@ -166,7 +197,11 @@ class ElectedChanges(MasterChanges):
     # --- locks
 
     async def locks_granted(self, group: str, client: str, queues: list[MessageQueue]) -> None:
-        """A master that was replaced must not extend a lease. So a renewal needs a committed record too, or the word of as many slaves."""
+        """Return when the client may hear that it has these locks. Raises `RemoteProtocolError` after slaveTimeout.
+
+        A deposed master must not extend a lock. So a renewal needs a committed record too. If the locks have recent records, it is enough
+        that as many slaves as for a commit say that they still follow.
+        """
         with trio.move_on_after(self._timeout_s):
             if not (self.journal.renew_silently(group, client, queues) and await self._is_still_followed()):
                 await self.journal.granted(group, client, queues)
@@ -200,16 +235,22 @@ class ElectedChanges(MasterChanges):
             raise WouldBlock(partial(self._restate, from_last_file))
 
     def _has_all(self, from_last_file: bool) -> bool:
-        """Whether the part of the log that an empty slave will copy has all entries."""
+        """Whether the part of the log that an empty slave will copy has all entries of the tables.
+
+        With `from_last_file`, the slave copies only the last segment.
+        """
         start, end = self._restated
         log = self._store.log
         return end >= log.max_phy - log.max_phy % log.segment_size if from_last_file else start >= log.min_phy
 
     async def _restate(self, from_last_file: bool) -> None:
+        """Write all entries of the tables into the log again, for an empty slave."""
         async with self._restating:
-            if self._has_all(from_last_file):  # for another slave
+            # Another task has just written them, for another slave.
+            if self._has_all(from_last_file):
                 return
             start = self._store.max_phy
+            # With too few replicas connected, the commit may need this very slave. Then do not wait for it.
             if await self.writer.note_all() and await self.write() is None and self._rule.refusal() is None:
                 await self._is_committed(NEW_SLAVE_S)
             self._restated = start, self._store.max_phy

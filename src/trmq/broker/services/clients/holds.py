@@ -3,13 +3,14 @@
 Nothing polls. An arrival marks its queue, and the driver checks only marked queues. So idle held pulls cost nothing. One heap has all
 deadlines. Entries of removed holds are skipped, and swept out when they are the majority.
 
-A hold is due after an arrival or its deadline. Connections with due holds take turns, a step each. So a client with thousands of costly
-filters delays its own pulls, and those of others only by its steps.
+A hold is *due* after an arrival or its deadline. Connections with due holds take turns, a step each. So a client with thousands of costly
+filters delays mainly its own pulls. Another client waits for only one of its steps in each turn.
 
 The kernel holds most pulls of consumers that keep up (`server.pull_runs`). It only answers them with messages. For anything else, such as
 a deadline or the end of a connection, it gives them back, and they become ordinary holds.
 
-A hold that waits for its group's turn is parked (`throttles`). Only its deadline, or an alarm that releases it, makes the driver look.
+A hold of a throttled consumer group is *parked* while it waits for its turn (`throttles`). Arrivals do not wake it. The driver serves it
+only at its deadline, or when an alarm releases it.
 
 `SuspendedPulls` is pure (deadlines are plain numbers, seconds of Trio's clock); `HoldDriver` is its one task.
 Source: ref:client#4; `PullRequestHoldService`, `NotifyMessageArrivingListener`.
@@ -39,16 +40,16 @@ QueueKey = tuple[str, int]
 ANY_QUEUE = -1
 """The queue id of a held pop that takes messages from all queues of its topic."""
 PARKED: QueueKey = ("", -2)
-"""No message arrives there."""
+"""The key under which parked holds are kept. It names no queue, so no arrival marks them."""
 GIVEN_BACK_MAX = 200
-"""The expired holds that the kernel gives back in one step. Each takes some microseconds."""
+"""The most expired holds that the kernel gives back in one step. Each takes some microseconds."""
 
 
 class HeldRequest(Protocol[C]):
     """A request that waits for messages. Both methods post their answer; the driver writes it to the connection."""
 
     def look(self, hold: Hold[C]) -> bool:
-        """Messages have arrived. True if the request is answered, False if it keeps waiting."""
+        """Try the request again, because messages have arrived. True if it is answered, False if it keeps waiting."""
         ...
 
     def end(self, hold: Hold[C]) -> None:
@@ -57,8 +58,10 @@ class HeldRequest(Protocol[C]):
 
 
 class Hold(Struct, Generic[C], eq=False):
-    """One held pull. `offset` moves past the messages that its filter rejected, so each is checked once. `weight` is its share of
-    `holds_max`."""
+    """One held pull or pop.
+
+    `offset` moves past the messages that its filter rejected, so each is checked once. `weight` is its share of `holds_max`.
+    """
 
     conn: C
     key: QueueKey
@@ -67,13 +70,18 @@ class Hold(Struct, Generic[C], eq=False):
     request: HeldRequest[C]
     weight: int = 1
     alive: bool = True
+    """False after its removal. Its entry may still be in the heap of deadlines."""
     parked: bool = False
     place: int = 0
-    """In the line of its group, once it has had to wait for a turn."""
+    """Its position in the line of its throttled group. 0 until it has had to wait for a turn."""
 
 
 class SuspendedPulls(Generic[C]):
-    """Every held pull of a broker, by queue, by connection and by deadline."""
+    """Every held pull of a broker, by queue, by connection and by deadline.
+
+    An *ordinary* hold is one that Python keeps, not the kernel. Each is once in `_by_queue` and once in `_by_conn`, and `_size` and
+    `_weight` count exactly these holds. The two tables and `due` have no empty values. A dict of None serves as an ordered set.
+    """
 
     def __init__(self, holds_max: int) -> None:
         self.holds_max = holds_max
@@ -88,9 +96,11 @@ class SuspendedPulls(Generic[C]):
         self.marked_holds = 0
         """About as many holds as `take_arrived` would return. A queue counts each time that it is marked."""
         self.marks = 0
+        """Grows whenever a held request may find new messages. While it stays the same, held pops do not repeat an empty search."""
         self.due: OrderedDict[C, OrderedDict[Hold[C], None]] = OrderedDict()
         """The holds that wait for the driver, by connection. They count against `holds_max` until they are answered."""
         self.in_kernel: HeldPulls[Any, C, Hold[C]] | None = None
+        """The holds that the kernel keeps, if it serves pulls. Each counts 1 against `holds_max`."""
 
     def __len__(self) -> int:
         return self._size + len(self.in_kernel or ())
@@ -102,6 +112,7 @@ class SuspendedPulls(Generic[C]):
 
     @property
     def kernel_holds_max(self) -> int:
+        """How many holds the kernel may keep beside the ordinary ones."""
         return max(0, self.holds_max - self._weight)
 
     def add(self, hold: Hold[C]) -> bool:
@@ -112,7 +123,7 @@ class SuspendedPulls(Generic[C]):
         return True
 
     def take_back(self, given_back: Iterable[Hold[C]]) -> None:
-        """These holds of the kernel have passed the limit before."""
+        """Make ordinary holds of those that the kernel gives back. The limit is not checked, because they count against it already."""
         for hold in given_back:
             self._add(hold)
 
@@ -121,11 +132,13 @@ class SuspendedPulls(Generic[C]):
         heapq.heappush(self._heap, (hold.deadline, next(self._order), hold))
         self._size += 1
         self._weight += hold.weight
+        # Most entries are of removed holds. Without a sweep, each would stay until its deadline.
         if len(self._heap) > 64 and len(self._heap) > 2 * self._size:
             self._heap = [entry for entry in self._heap if entry[2].alive]
             heapq.heapify(self._heap)
 
     def remove(self, hold: Hold[C]) -> None:
+        """Take a hold out of all tables but the heap. A second call does nothing."""
         if not hold.alive:
             return
         hold.alive = False
@@ -148,6 +161,7 @@ class SuspendedPulls(Generic[C]):
         del hold.request
 
     def park(self, hold: Hold[C]) -> None:
+        """Keep arrivals from waking this hold, until `unpark`. Its deadline still applies."""
         self._move(hold, hold.key, PARKED)
         hold.parked = True
 
@@ -173,7 +187,7 @@ class SuspendedPulls(Generic[C]):
         return True
 
     def mark_all(self, topic: str, queue_id: int) -> bool:
-        """`mark`, also for the kernel's holds and for the pops of any queue."""
+        """Like `mark`, but also for the kernel's holds, and for the pops that wait for any queue of the topic."""
         is_awaited = self.in_kernel is not None and self.in_kernel.mark(topic, queue_id)
         if (topic, queue_id) in self._by_queue:
             is_awaited |= self.mark(topic, queue_id)
@@ -185,7 +199,7 @@ class SuspendedPulls(Generic[C]):
         return self._by_queue.get(key, ())
 
     def queues_of(self, topics: Container[str]) -> list[QueueKey]:
-        """The queues of these topics that have ordinary holds. A slave has no others."""
+        """The queues of these topics that have ordinary holds. At a slave, all holds are ordinary."""
         return [key for key in self._by_queue if key[0] in topics]
 
     def take_arrived(self) -> list[Hold[C]]:
@@ -208,7 +222,7 @@ class SuspendedPulls(Generic[C]):
         return late
 
     def make_due(self, holds: Iterable[Hold[C]]) -> None:
-        """A hold or a connection that is due already keeps its place."""
+        """Put these holds in line for the driver. A hold or a connection that is due already keeps its position."""
         for hold in holds:
             if hold.alive:
                 if (line := self.due.get(hold.conn)) is None:
@@ -216,7 +230,7 @@ class SuspendedPulls(Generic[C]):
                 line[hold] = None
 
     def take_due(self) -> Hold[C]:
-        """The first due hold of the first connection. It stays held."""
+        """Take the first due hold of the first connection out of the line. It stays held."""
         hold = next(iter(self.due[next(iter(self.due))]))
         self._not_due(hold)
         return hold
@@ -228,6 +242,7 @@ class SuspendedPulls(Generic[C]):
             del self.due[hold.conn]
 
     def of_connection(self, conn: C, count_max: int) -> list[Hold[C]]:
+        """Up to `count_max` holds of a connection. The kernel gives back its own as far as they are needed to reach that number."""
         if self.in_kernel:
             self.take_back(self.in_kernel.give_back_of(conn, max(0, count_max - len(self._by_conn.get(conn, ())))))
         return list(islice(self._by_conn.get(conn, ()), count_max))
@@ -246,18 +261,21 @@ class SuspendedPulls(Generic[C]):
         return min(ordinary, self.in_kernel.next_deadline) if self.in_kernel is not None else ordinary
 
 
-# The most held pulls that a commit serves itself, on how many connections, and for how long. The driver serves others, so the producer's
-# answer is hardly delayed.
+# The limits of `serve_at_once`, by which a commit serves held pulls itself. The task serves the rest, so the producer's answer is hardly
+# delayed.
 AT_ONCE_MAX = 16
+"""If more holds are marked, the task serves all of them."""
 AT_ONCE_WRITES = 16
+"""The most connections that get answers."""
 AT_ONCE_S = 0.001
+"""No further hold is retried after this time."""
 
 HOLDS_A_STEP = 50
 """The number of held pulls that the driver checks in one step. A queue may have 100,000."""
 STEP_S = 0.005
 """A step also ends after this time. A message may have megabytes, and a filter thousands of tags."""
 DUE_A_STEP = 2_000
-"""The number of arrivals, and of deadlines, that one step sorts by connection."""
+"""The most holds that one step makes due because of arrivals. As many more may become due because of their deadlines."""
 
 
 class HoldDriver(Generic[C]):
@@ -271,6 +289,7 @@ class HoldDriver(Generic[C]):
         self._write = write
         self._work = Signal()
         self._armed = math.inf
+        """When the task wakes by itself: at the next deadline or alarm."""
         self._now: Callable[[], float] = trio.current_time
         self.serve_in_kernel: Callable[[], object] = lambda: None
         """Answers some of the kernel's marked holds, and writes to their connections. Set it together with `holds.in_kernel`."""
@@ -287,11 +306,12 @@ class HoldDriver(Generic[C]):
         return True
 
     def wake_by(self, deadline: float) -> None:
+        """Make sure that the task runs no later than `deadline`. That time must be a hold's deadline or an alarm."""
         if deadline < self._armed:
             self._work.set()
 
     def set_alarm(self, at: float, ring: Callable[[float], None]) -> None:
-        """The task calls `ring(at)` once, from that time on. It may `release` one hold."""
+        """Have the task call `ring(at)` once, at that time or later. `ring` may `release` one hold."""
         heapq.heappush(self._alarms, (at, next(self._order), ring))
         self.wake_by(at)
 
@@ -303,6 +323,7 @@ class HoldDriver(Generic[C]):
             self._write(hold.conn)
 
     def _ring_alarms(self) -> None:
+        """Call the alarms whose time has come, as many as fit into one step."""
         began = self._now()
         for _ in range(HOLDS_A_STEP):
             if not self._alarms or not self._alarms[0][0] <= self._now() <= began + STEP_S:
@@ -311,12 +332,15 @@ class HoldDriver(Generic[C]):
             ring(at)
 
     def arrived(self, topic: str, queue_id: int, max_offset: int) -> None:
-        """For the store's `on_arrival`: cheap, and safe to call from the middle of a commit."""
+        """Note that a queue has new messages, and wake the task if a hold waits for them and `quiet` is not set.
+
+        It is the store's `on_arrival`: cheap, and safe to call from the middle of a commit.
+        """
         if self.holds.mark_all(topic, queue_id) and not self.quiet:
             self._work.set()
 
     def look_again(self, key: QueueKey) -> None:
-        """Let the task retry these holds in a later step."""
+        """Let the task retry the ordinary holds of this queue in a later step."""
         if self.holds.mark(*key):
             self._work.set()
 
@@ -332,6 +356,7 @@ class HoldDriver(Generic[C]):
             self._work.set()
         else:
             arrived = self.holds.take_arrived()
+            # `_serve` may stop at a limit. Mark the queues of the remaining holds again, so that the task serves them.
             for hold in arrived[self._serve(arrived) :]:
                 self.holds.mark(*hold.key)
                 self._work.set()
@@ -389,9 +414,11 @@ class HoldDriver(Generic[C]):
             await trio.lowlevel.checkpoint()
 
     async def run(self) -> None:
-        # faster than `trio.current_time`
+        """Serve holds and alarms in steps, until cancelled. It sleeps while there is no work."""
         holds = self.holds
+        # This is faster than `trio.current_time`.
         self._now = trio.lowlevel.current_clock().current_time
+        # The holds of marked queues that are not due yet. One queue may have too many for one step.
         arrived: deque[Hold[C]] = deque()
         while True:
             self._armed = min(holds.next_deadline, self._alarms[0][0]) if self._alarms else holds.next_deadline

@@ -5,7 +5,9 @@ heartbeat. The registry does no I/O: connections are opaque keys, times are seco
 
 Clients are not trusted, so the registry's size is limited. At a limit, new registrations are refused.
 
-The newest heartbeat wins: two members of one group with different subscriptions flap, as in Apache RocketMQ (`Conflicts`).
+A group has one set of subscriptions, and the newest heartbeat sets it. If two members subscribe differently, the set changes back and
+forth, as in Apache RocketMQ (`Conflicts`).
+
 Source: ref:client#2; `ConsumerManager`, `ConsumerGroupInfo`, `ProducerManager`.
 """
 
@@ -37,29 +39,31 @@ NAMED_MAX = 5
 """The most topics that one log line names."""
 NANOSECONDS = 10**15
 """A larger timestamp is in nanoseconds. In milliseconds it would be 30,000 years from now."""
-
-# The same for these units. A version below both is no time: in seconds it would be before 2001.
 MILLISECONDS = 10**11
+"""A larger timestamp, up to `NANOSECONDS`, is in milliseconds."""
 SECONDS = 10**9
+"""A larger timestamp, up to `MILLISECONDS`, is in seconds. A smaller version is no time: in seconds it would be before 2001."""
 
 GROUPS_MAX = 5_000
-"""Groups of one connection."""
+"""The most groups of one connection."""
 MEMBERS_MAX = 300_000
-"""Members of all groups together; each takes half a KiB."""
+"""The most members of all groups together. Each takes half a KiB."""
 CHARS_A_MEMBER = 256
 """A member counts as one more member for each 256 characters of its client id and group name."""
 
-# The largest `weight` of the subscriptions of all groups, and of one group.
 WEIGHT_MAX = 1_000_000
+"""The largest `weight` of the subscriptions of all groups together."""
 GROUP_WEIGHT_MAX = 60_000
+"""The largest `weight` of the subscriptions of one group."""
 
 GROUP_TOPICS_MAX = 5_000
 """The most topics of one group. Registering them takes one step of about 10 ms."""
 NO_ROOM = "there is no room for so many topics and tags"
 
-# The memory limit for all unanswered requests to clients, and the overhead of one request.
 ASKED_BYTES_MAX = 64 << 20
+"""The memory limit for all unanswered requests of the broker to its clients."""
 REQUEST_OVERHEAD_BYTES = 2048
+"""What each such request counts in addition to its size."""
 
 C = TypeVar("C")
 
@@ -75,10 +79,12 @@ class ClientMembership(Generic[C]):
     heard: float
     since_ms: int = 0
     wishes: Wishes = NO_WISHES
+    """This member's own subscriptions, in a short form for the operator."""
     holder: int = 0
-    """What the leases of a gRPC push consumer name it by."""
+    """The number by which leases name this member, if it is a gRPC push consumer. Otherwise 0."""
     broadcasts: bool = False
     user_mark: str = ""
+    """A digest of the name of the user who has signed the heartbeat, or ""."""
     first_heard: float = attrs.Factory(lambda self: self.heard, takes_self=True)
 
 
@@ -94,16 +100,21 @@ class ConsumerGroup(Generic[C]):
     subscriptions: dict[str, Subscription] = attrs.Factory(dict)
     weight: int = 0
     fingerprint: int = 0
+    """The fingerprint of the last full heartbeat that had one, or 0. Later heartbeats may send it instead of the subscriptions."""
     announcer: C | None = None
     """The member whose heartbeat last set the subscriptions."""
     conflicts: str = ""
     """The first topics found on which the members' subscriptions or filters differ."""
     _broadcasters: int = 0
-    _wishes: Wishes = NO_WISHES  # the last that were announced, so that members share equal ones
+    """The number of members with `broadcasts`."""
+    _wishes: Wishes = NO_WISHES
+    """The last that a member has announced. Members with equal wishes share this object."""
     _listed: bytes | None = None
+    """The cache of `listed`."""
 
     @property
     def client_ids(self) -> list[str]:
+        """The members' client ids, each once. A client may have several connections."""
         return list(dict.fromkeys(member.client_id for member in self.members.values()))
 
     @property
@@ -129,10 +140,11 @@ class ConsumerGroup(Generic[C]):
         return before is None
 
     def remove(self, conn: C) -> bool:
-        """True if it was a member."""
+        """Remove the member with this connection. True if there was one."""
         self._listed = None
         if conn in self.members:
-            self.conflicts = ""  # it may have been the one that differed; if not, the next heartbeats show that
+            # This member may have been the one that differed. If not, the next heartbeats show the conflict again.
+            self.conflicts = ""
             self._broadcasters -= self.members[conn].broadcasts
         return self.members.pop(conn, None) is not None
 
@@ -151,8 +163,12 @@ class ConsumerGroup(Generic[C]):
         return self._broadcasters == len(self.members)
 
     def subscribe(self, announced: Iterable[Subscription], announcer: C) -> bool:
-        """Apply the subscriptions of a heartbeat. Returns True if a topic was added or removed."""
+        """Apply the subscriptions of a heartbeat. Returns True if a topic was added or removed.
+
+        The group gets exactly the announced topics. For a topic that it has already, only a newer version replaces the subscription.
+        """
         wanted = {one.topic: one for one in announced}
+        # Another member, which is still in the group, has set the present subscriptions. So any difference is a conflict between them.
         if announcer != self.announcer and self.announcer in self.members and not self.conflicts:
             self.conflicts = self._differences(wanted)
         self.announcer = announcer
@@ -166,6 +182,7 @@ class ConsumerGroup(Generic[C]):
         return changed
 
     def note_wishes(self, member: ClientMembership[C], wishes: Wishes) -> None:
+        """Record a member's own subscriptions. If all members agree after this change, the conflict is over."""
         if wishes != self._wishes:
             self._wishes = wishes
         has_changed = member.wishes.digest != wishes.digest
@@ -182,12 +199,16 @@ class ConsumerGroup(Generic[C]):
         return msgspec.structs.replace(data, subscription_data_set=list(kept.values()))
 
     def disagreement(self, data: ConsumerData, client_id: str) -> str:
-        """The topics on which a heartbeat differs from the other clients of the group. A client may have an old connection still."""
+        """The topics on which a heartbeat differs from the other clients of the group, as a text. "" if there are none.
+
+        A client does not disagree with itself: it may still be a member through an old connection.
+        """
         if len(data.subscription_data_set) > GROUP_TOPICS_MAX or all(member.client_id == client_id for member in self.members.values()):
             return ""
         return self._differences({one.topic: from_heartbeat(one) for one in data.subscription_data_set})
 
     def _differences(self, wanted: Mapping[str, Subscription]) -> str:
+        """Name the first topics that only `wanted` or only the group has, or that they filter differently. "" if there are none."""
         known = self.subscriptions
         topics = sorted(
             topic
@@ -216,9 +237,11 @@ def since_ms(data: ConsumerData) -> int:
 
 
 def version_ms(version: int) -> int:
-    """A subscription's version is a timestamp. The Go client gives it in nanoseconds, and some older ones in seconds.
+    """Convert a subscription's version, which is a timestamp, to milliseconds.
 
-    0 for a client that only counts its versions. It would otherwise seem older than each store, and be moved back."""
+    The Go client gives it in nanoseconds, and some older ones in seconds. Returns 0 for a client that only counts its versions. That client
+    would otherwise seem older than each store, and its offsets would be moved back.
+    """
     if version > NANOSECONDS:
         return version // 1_000_000
     if version > MILLISECONDS:
@@ -227,7 +250,11 @@ def version_ms(version: int) -> int:
 
 
 class Clients(Generic[C]):
-    """Every producer and consumer connection of a broker."""
+    """Every producer and consumer connection of a broker.
+
+    Invariants: no group is empty. `_groups` and `_heard` have exactly the connections that are in a group. `member_count` is the sum of the
+    numbers in `_groups`, and `weight` is the sum of the consumer groups' weights.
+    """
 
     def __init__(self, expiry_s: float = EXPIRY_S) -> None:
         self.expiry_s = expiry_s
@@ -239,15 +266,20 @@ class Clients(Generic[C]):
         self.pullers: Pullers[C] = Pullers()
         self.changes = 0
         """Grows when a consumer group comes or goes, or gets another model or subscription. Most heartbeats change nothing."""
-        self._groups: dict[C, dict[tuple[str, str], int]] = {}  # connection -> ("p" or "c", group) -> its weight, in members
+        self._groups: dict[C, dict[tuple[str, str], int]] = {}
+        """For each connection, its groups as ("p" or "c", name), for producer or consumer. The number is its share of `member_count`."""
         self._heard: dict[C, float] = {}
+        """The time of each connection's last heartbeat."""
         self._producer_ids: dict[C, set[tuple[str, str]]] = {}
-        self._by_producer_id: dict[tuple[str, str], C] = {}  # by client id and user's mark
+        """The keys of `_by_producer_id` that each connection has announced."""
+        self._by_producer_id: dict[tuple[str, str], C] = {}
+        """The connection that gets a producer's reply messages, by client id and user's mark."""
         self.member_count = 0
         """What counts against `MEMBERS_MAX`."""
         self.weight = 0
         """What counts against `WEIGHT_MAX`."""
         self._asked = 0
+        """The bytes that count against `ASKED_BYTES_MAX`."""
 
     @contextmanager
     def asking(self, size: int, count: int = 1) -> Iterator[None]:
@@ -262,7 +294,11 @@ class Clients(Generic[C]):
             self._asked -= size
 
     def register_producer(self, group: str, member: ClientMembership[C], *, user_mark: str = "", gets_replies: bool = True) -> None:
-        """It gets the replies with `user_mark`, and with `gets_replies` those without a mark. Raises `RemoteProtocolError` at a limit."""
+        """Add or refresh a member of a producer group. Raises `RemoteProtocolError` at a limit.
+
+        Its connection gets the reply messages for its client id that carry `user_mark`. With `gets_replies`, it also gets those without a
+        mark.
+        """
         self._join(member, ("p", group))
         self.producers.setdefault(group, {})[member.conn] = member
         self._forget_producer_id(member.conn)
@@ -277,7 +313,10 @@ class Clients(Generic[C]):
         return self._by_producer_id.get((client_id, user_mark))
 
     def producing(self, senders: Iterable[C]) -> set[C]:
-        """The `senders` of messages, and the connections that have announced a producer. Each Java client announces the inner group."""
+        """The connections of producers: the `senders` of messages, and those that have announced a producer group.
+
+        The inner producer group does not count, because each Java client announces it.
+        """
         return set(senders).union(*(members for group, members in self.producers.items() if group != INNER_PRODUCER_GROUP))
 
     def _forget_producer_id(self, conn: C) -> None:
@@ -286,6 +325,7 @@ class Clients(Generic[C]):
                 del self._by_producer_id[producer_id]
 
     def _join(self, member: ClientMembership[C], entry: tuple[str, str]) -> None:
+        """Count a membership against the limits, and note the time of its heartbeat. Raises `RemoteProtocolError` at a limit."""
         groups = self._groups.get(member.conn, {})
         counts = 1 + (len(member.client_id) + len(entry[1])) // CHARS_A_MEMBER
         if more := counts - groups.get(entry, 0):
@@ -299,8 +339,11 @@ class Clients(Generic[C]):
         self._heard[member.conn] = member.heard
 
     def register_consumer(self, data: ConsumerData, member: ClientMembership[C], *, without_subscriptions: bool = False) -> bool:
-        """Register `member` in the group of `data`; True if the group's members or topics changed. Raises `RemoteProtocolError` if there is
-        no room."""
+        """Add or refresh `member` in the group of `data`. True if the group's members or topics have changed.
+
+        With `without_subscriptions`, the heartbeat has left them out, and the group keeps its own. Raises `RemoteProtocolError` if there is
+        no room.
+        """
         if len(data.subscription_data_set) > GROUP_TOPICS_MAX:  # check this first, because `weight` is slow
             raise RemoteProtocolError(NO_ROOM, ResponseCode.SYSTEM_BUSY)
         group = self.consumers.get(data.group_name)
@@ -364,17 +407,17 @@ class Clients(Generic[C]):
         return [conn for conn, heard in self._heard.items() if now - heard > self.expiry_s]
 
     def member(self, group: str, conn: C) -> ClientMembership[C] | None:
-        """None unless a heartbeat on this connection has announced the consumer group."""
+        """The connection's membership in a consumer group. None unless a heartbeat on this connection has announced the group."""
         known = self.consumers.get(group)
         return None if known is None else known.members.get(conn)
 
     def find_consumers(self, group: str, client_id: str) -> list[ClientMembership[C]]:
-        """A gRPC client behind a balancer is a member through each endpoint."""
+        """The memberships of one client in a group. There may be several: a gRPC client behind a balancer has one for each endpoint."""
         known = self.consumers.get(group)
         return [] if known is None else [member for member in known.members.values() if member.client_id == client_id]
 
     def has_left(self, group: str, topic: str) -> bool:
-        """Whether the group's members agree on subscriptions without this topic. Its offsets there stay behind for ever."""
+        """Whether the group's members agree on subscriptions without this topic. The group's offsets in that topic then never advance."""
         known = self.consumers.get(group)
         return known is not None and bool(known.subscriptions) and not known.conflicts and topic not in known.subscriptions
 
@@ -387,6 +430,7 @@ class Clients(Generic[C]):
         return conn in self._groups
 
     def _forget(self, conn: C, entry: tuple[str, str]) -> None:
+        """Undo `_join`. A connection that has left its last group is forgotten entirely."""
         groups = self._groups.get(conn, {})
         if entry in groups:
             self.member_count -= groups.pop(entry)

@@ -48,6 +48,7 @@ RETRY_MIN_S = 0.25
 RETRY_MAX_S = 5.0
 UNREGISTER_S = 3.0
 TELL_S = 3.0
+"""How long a change of topics waits until a name server has it."""
 LATE_S = 1.0
 """With standbys, a change waits only this long for a silent name server while another answers. Its whole site may be lost."""
 TOPICS_A_PART = 10_000
@@ -57,7 +58,7 @@ PART_COUNTER = -(1 << 40)
 
 
 class Marks(NamedTuple):
-    """What a voting broker adds to its registration."""
+    """What a broker in Raft mode adds to its registration: its generation, and whether it is a standby."""
 
     generation: int = 0
     is_standby: bool = False
@@ -70,35 +71,44 @@ class Link:
         self.owner = owner
         self.address = address
         self.registered = False
+        """The name server has accepted a registration of all topics. No attempt has failed since, and the connection was not lost."""
         self.unlisted = False
-        """An operator has removed it. After a lookup it is not: a new link may lead to the same server, and must stay registered."""
+        """An operator has removed this name server from the list, so the link unregisters when it ends.
+
+        It stays False if a lookup of a host name has dropped the address. A new link may lead to the same server, and must stay registered.
+        """
         self.last_error: str | None = None
         self.waits_since = math.inf
-        """When the first attempt began that has not succeeded."""
+        """When the first attempt since the last success began. Infinity if there is none."""
         self.accepted_at = -math.inf
         self.generation = 0
-        """The group's highest, by the latest answer."""
+        """The highest generation of this broker group that the name server knows, by its latest answer."""
         self.checks_users = False
-        """At the latest registration, it took changes only from servers and the operator."""
+        """At the latest registration, the name server accepted changes only from servers and the operator."""
         self._pending: dict[str, None] = {}
+        """The changed topics that the next registration must have."""
         self._deleted: dict[str, None] = {}
         """The topics whose routes the name server still has to remove."""
         self._all_at = -math.inf
         """When everything is registered next."""
         self._due = Signal()
         self._changes = 0
+        """The number of calls of `tell`."""
         self._told = Watermark()
+        """How many of these calls the name server has confirmed."""
         self._version: DataVersion | None = None
         """The version of the table that the name server has."""
         self._listed_as = ""
         """The broker's address in the latest registration."""
 
     def tell(self, topics: Iterable[str]) -> None:
+        """Have these topics registered at once. `told` waits for that."""
         self._pending.update(dict.fromkeys(topics))
         self._changes += 1
         self._due.set()
 
     def tell_deleted(self, topics: Iterable[str]) -> None:
+        """Have this broker group removed from the routes of these topics, after the next registration."""
         self._deleted.update(dict.fromkeys(topics))
         self.tell(())
 
@@ -109,7 +119,7 @@ class Link:
                 await self._told.reach(self._changes)
 
     def lost(self) -> None:
-        """The connection closed, so the name server has forgotten this broker."""
+        """Register everything again. The connection has closed, so the name server has forgotten this broker."""
         self.registered = False
         self.renew()
 
@@ -123,10 +133,12 @@ class Link:
         self._due.set()
 
     async def run(self) -> None:
+        """Keep the broker registered, until it is replaced or this link is removed from the list."""
         pause = RETRY_MIN_S
         while not self.owner.replaced and self in self.owner.links:
             self._due.clear()
-            if self._listed_as not in ("", self.owner.broker_addr):  # the expiry of the old entry would close this connection
+            # The broker's address has changed. Remove the old entry, because its expiry would close this connection.
+            if self._listed_as not in ("", self.owner.broker_addr):
                 await self._remove_entry()
             changes = self._changes
             topics = list(self._pending) if self.registered and trio.current_time() < self._all_at else None
@@ -139,9 +151,12 @@ class Link:
                 pause = RETRY_MIN_S
                 with trio.move_on_at(self._all_at):
                     await self._due.wait()
-            else:  # ignore `_due`: each closed connection sets it, and a proxy for a dead name server accepts and closes every connection
+            else:
+                # `_due` must not end this pause. Each closed connection sets it, and a proxy in front of a dead name server accepts and
+                # closes every connection.
                 await trio.sleep(pause)
                 pause = min(pause * 2, RETRY_MAX_S)
+        # The operator may have removed this name server and added it again. Unregistering would then undo the new link's registration.
         listed_again = any(link.address == self.address for link in self.owner.links)
         if self.owner.replaced or (self.unlisted and not listed_again):
             await self.unregister()
@@ -178,6 +193,7 @@ class Link:
             del self._deleted[topic]
 
     async def _collect(self, topics: list[str] | None) -> TopicConfigSerializeWrapper:
+        """Gather the configurations of `topics` (None: all) for a registration, in steps."""
         owner = self.owner
         names = list(owner.topics.table) if topics is None else topics
         wrapper = owner.topics.registration(names[:TOPICS_A_PART])
@@ -189,6 +205,7 @@ class Link:
         return wrapper
 
     async def _send(self, wrapper: TopicConfigSerializeWrapper) -> None:
+        """Send a registration in one or more requests, and act on the last answer. Raises `TrmqError` and `OSError`."""
         owner = self.owner
         for part in parts(wrapper, known=self.registered and self._version == wrapper.data_version):
             pieces = body_pieces(RegisterBrokerBody(topic_config_serialize_wrapper=part), quoted_keys=True)
@@ -206,6 +223,7 @@ class Link:
             owner.topics.set_order(decode_body(answer.body, KVTable).table)
 
     def _note_generation(self, generation: int) -> None:
+        """Take the group's generation from the name server's answer. Warn if it is higher than this broker's, which is then fenced."""
         before = self.generation
         self.generation = generation
         if generation == before:
@@ -227,6 +245,7 @@ class Link:
         self.registered = False
 
     async def _remove_entry(self) -> None:
+        """Ask the name server to forget the address that was registered last. A failure only sets `last_error`."""
         header = self.owner.unregistration(self._listed_as)
         with trio.move_on_after(UNREGISTER_S):
             try:
@@ -237,8 +256,13 @@ class Link:
 
 
 def parts(wrapper: TopicConfigSerializeWrapper, *, known: bool) -> Iterator[TopicConfigSerializeWrapper]:
-    """Split a large registration. A name server reads the topics only if their version differs from the previous one. Only the last part
-    has the real version, so all parts are read again after a loss. `known`: the name server already has this version."""
+    """Split a large registration into requests of at most `TOPICS_A_PART` topics.
+
+    A name server reads the topics only if their version differs from the previous one. So each part gets a version of its own, and only the
+    last part has the real one. If a part is lost, the name server then reads all parts of the next attempt.
+
+    `known`: the name server already has this version, so all parts carry it.
+    """
     table = wrapper.topic_config_table
     version = wrapper.data_version
     names = list(table)
@@ -251,7 +275,10 @@ def parts(wrapper: TopicConfigSerializeWrapper, *, known: bool) -> Iterator[Topi
 
 
 class Registration:
-    """The links to all name servers. Call `run` when the port is bound, because it is part of the broker's address."""
+    """The broker's registration at all name servers, with one `Link` for each. It also keeps what they say about the group's master.
+
+    Call `run` when the port is bound, because the port is part of the broker's address.
+    """
 
     def __init__(self, host: Host, config: BrokerConfig, topics: TopicTable) -> None:
         self.config = config
@@ -260,6 +287,7 @@ class Registration:
         self.timeout_s = config.register_broker_timeout_mills / 1000
         self.links = [Link(self, address) for address in config.namesrv_addresses]
         self._listed = {parse_address(address): address for address in config.namesrv_addresses}
+        """The configured name servers, each with its original text. A host name among them may stand for several links."""
         self._names = ServerNames(host)
         self.relisted = Signal()
         """The host names of the list are to be looked up now."""
@@ -268,16 +296,18 @@ class Registration:
         self.expiry_ms: int | None = None
         """After this silence a name server should drop the broker. None leaves that to the name server."""
         self.broker_addr = ""
+        """The address for clients. It is "" until `run` has begun."""
         self.ha_port = config.ha_listen_port
         self.master: tuple[str, str] | None = None
         """On a slave: the master's address and HA address, from the latest answer of a name server."""
         self.on_master: Callable[[], None] = lambda: None
+        """Called on a slave when `master` has changed."""
         self.answered = trio.Event()
         """A name server has answered a registration."""
         self.accepted = Signal()
         """A name server has accepted a registration, of all topics or of changed ones."""
         self.has_unfinished: bool | None = None
-        """Whether this master's last look has found unfinished messages. None before the first result."""
+        """Whether this master's last search has found unfinished messages (`naming.unfinished`). None before the first result."""
         self.missed_master = ""
         """A warning, if the roster has shown that another master has led the group without this store."""
         self.former_name = last_led_group(host)
@@ -285,6 +315,7 @@ class Registration:
         self.replaced = False
         """Another master has replaced this one, so routes must not lead here."""
         self.on_replaced: Callable[[str], None] = lambda address: None
+        """Called on a master when a name server shows another broker as the master. It gets that broker's address."""
         self.marks: Callable[[], Marks] = Marks
         self.on_generation: Callable[[], None] = lambda: None
         """Called when `routed_generation` may have changed."""
@@ -298,10 +329,14 @@ class Registration:
         return f"{self.config.broker_ip2}:{self.config.announced_ha_port or self.ha_port}"
 
     def routed_generation(self) -> int:
+        """The highest generation of this broker group that a name server has reported."""
         return max((link.generation for link in self.links), default=0)
 
     def follow_marks(self) -> None:
-        """Call this when `marks` may have changed. A name server has taken no topics from a hidden broker, so all are sent."""
+        """Register again if `marks` has changed since the last registration. Call this whenever it may have changed.
+
+        All topics are sent, because a name server has taken none from a broker that it was hiding.
+        """
         if self.marks() != self._sent_marks:
             for link in self.links:
                 link.renew()
@@ -321,7 +356,7 @@ class Registration:
             link.lost()
 
     def use_name_servers(self, addresses: Iterable[str]) -> None:
-        """Register at the new ones. The link to one that is left out unregisters, and ends."""
+        """Replace the list of name servers. The broker registers at the new ones, and unregisters from those that are left out."""
         self._listed = {parse_address(address): address for address in addresses}
         self._relink(unlisted=True)
         if has_names(self._listed):
@@ -344,6 +379,10 @@ class Registration:
             self._relink(unlisted=False)
 
     def _relink(self, *, unlisted: bool) -> None:
+        """Make `links` match the name servers' present addresses: start the new links, and wake the dropped ones so that they end.
+
+        With `unlisted`, a link that ends unregisters first.
+        """
         addresses = [self._listed.get((ip, port), f"{ip}:{port}") for ip, port in self._names.servers(self._listed)]
         former = {link.address: link for link in self.links}
         self.links = [former.get(address) or Link(self, address) for address in addresses]
@@ -398,7 +437,11 @@ class Registration:
             await self.told()
 
     async def told(self) -> None:
-        """Wait until every reachable name server has routes for the topics passed to `topics_changed`."""
+        """Wait until every reachable name server has routes for the topics passed to `topics_changed`, or `TELL_S` has passed.
+
+        With standbys, a whole site may be lost. Then the wait ends `LATE_S` after the first answer. And a name server that has been silent
+        for that long already is skipped, unless all are silent.
+        """
         late_s = LATE_S if self.config.standby_peers else math.inf
         registered = [link for link in self.links if link.registered]
         answering = [link for link in registered if trio.current_time() < link.waits_since + late_s]
@@ -443,6 +486,7 @@ class Registration:
                 nursery.start_soon(link.unregister)
 
     def request(self, body: bytes) -> tuple[RegisterBroker, bytes]:
+        """The header and the body of a REGISTER_BROKER request. It notes the marks as sent."""
         config = self.config
         marks = self._sent_marks = self.marks()
         header = RegisterBroker(
@@ -461,5 +505,6 @@ class Registration:
         return header, body
 
     def unregistration(self, address: str = "") -> UnregisterBroker:
+        """The header of an UNREGISTER_BROKER request for `address`, or for the present address."""
         config = self.config
         return UnregisterBroker(config.broker_name, address or self.broker_addr, config.broker_cluster_name, config.broker_id)

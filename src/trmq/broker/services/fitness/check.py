@@ -1,4 +1,10 @@
-"""`FitnessCheck`: what a broker measures of itself. While nothing is in doubt, it has no task and makes no call."""
+"""`FitnessCheck`: a broker measures its disk, its file descriptors and its links to the name servers.
+
+`rule` turns the measures into ailments. Under elections, `failover.succession` compares them to move the master's role to a fitter
+broker. Operators see the ailments in the runtime info.
+
+While nothing seems wrong, the check has no task and makes no call. Otherwise it *probes*: it tries the disk and pings the name servers.
+"""
 
 from __future__ import annotations
 
@@ -31,17 +37,22 @@ from .rule import SLOW, WINDOW_S, Ailment, Backoff, Measures, ailments, reasons
 PROBING_S = 3.0
 """After a call of `probe`, a slow disk is probed again and again for this long."""
 TICK_S = 0.1
+"""During a probe, the delay of the event loop is measured at this interval."""
 LATE_MIN_S = min(LIMITS_S.values())
+"""No call to the disk is late if it takes less than this."""
 
-# A name server is proven by answers within the first time, and missing after the second. The gap keeps slow ones from moving the role.
 QUICK_S = 1.0
+"""A name server is *proven* if it answers within this time."""
 SILENT_S = 3.0
+"""A name server is *missing* after this silence. One between the two limits is neither, so a slow one does not move the role."""
 
 REFUSED_S = 40.0
-"""One that answers is missing if it has taken no registration for this long. That covers a timeout and the next attempt."""
+"""A name server that answers pings is missing if it takes no registration for this long. That covers a timeout and the next attempt."""
 
 
 class Checked(Protocol):
+    """What `FitnessCheck` uses of the broker."""
+
     host: Host
     store: Store
     metadata: Metadata
@@ -53,40 +64,49 @@ class Checked(Protocol):
 
 @attrs.define
 class Pings:
-    """The probes of one name server."""
+    """The results of the pings of one name server. Times are of Trio's clock, and -inf means never."""
 
     asked_at: float = inf
-    """When the running one began."""
+    """When the running ping began. Infinity if none is running."""
     answered_at: float = -inf
     slow_at: float = -inf
+    """When the last answer came that took longer than `QUICK_S`."""
     failed_at: float = -inf
     failures: int = 0
-    """Since the last answer. One probe may wait behind a large registration."""
+    """The failed pings since the last answer. One alone proves nothing, because it may have waited behind a large registration."""
 
 
 class FitnessCheck:
-    """Lives as long as the store is open."""
+    """Measures this broker, and remembers its recent moves of the role. It lives as long as the store is open."""
 
     def __init__(self, broker: Checked) -> None:
         self._broker = broker
         self.lacks_room: Callable[[], bool] = lambda: broker.store.refuse_writes is not None
-        """Under elections, `DiskRoom` replaces this."""
+        """Whether the disk is too full. Under elections, `DiskRoom` replaces this function."""
         self.unfit_slaves: Callable[[], dict[str, str]] = dict
-        """What an elected master knows of its slaves, by address. An operator may be unable to ask them."""
+        """What an elected master knows of its slaves' ailments, by address. An operator may be unable to ask the slaves themselves."""
         self.gave_way_for = frozenset[Ailment]()
         """The ailments for which this broker has given up the role, until it has recovered."""
         self.invited_until = -inf
-        """The master has found this slave better than itself, whatever its ailments."""
+        """Until this time the slave accepts the role whatever its ailments, because the master has found it better than itself.
+
+        Only a full or unreadable disk still keeps it from the role.
+        """
         self._unreadable = unreadable_file(broker.store.disk)
+        """The file that has stopped this broker, if this start could not read it either."""
         self._backoff = self._invitations = Backoff(), 0.0
+        """Each is a `Backoff` with the time at which it was noted. The properties add the age since then."""
         self._pings: dict[Link, Pings] = {}
         self._probed_at = self._probes_until = -inf
         self._loop_delays = deque[tuple[float, float]](maxlen=round(WINDOW_S / TICK_S))
+        """When each measurement of the event loop ended, and by how many seconds it was late."""
         self._tasks: set[object] = set()
+        """The keys of the running probes."""
 
     # --- measures
 
     def measure(self) -> Measures:
+        """The present measures. It only reads what is known, and starts no probe."""
         broker = self._broker
         now = trio.current_time()
         links = self._broker.registration.links
@@ -108,30 +128,38 @@ class FitnessCheck:
         return any(self._is_missing(link, now) for link in self._broker.registration.links) or self.doubts_machine()
 
     def doubts_machine(self) -> bool:
+        """Whether file descriptors are short, or the disk has been late within the window."""
         if self._broker.host.descriptors.are_short():
             return True
         meter = self._broker.host.disk_meter
         return meter.has_slow_call(meter.clock() - WINDOW_S, LATE_MIN_S) and self.measure().late_s > 0
 
     def _is_missing(self, link: Link, now: float) -> bool:
+        """Whether this name server does not answer the broker, or does not accept its registration."""
         pings = self._pings.get(link) or Pings()
+        # Several pings in a row have failed, the last one recently and after the last accepted registration.
         if pings.failures > 1 and pings.failed_at > max(link.accepted_at, now - WINDOW_S):
             return True
+        # It answers pings, so it runs. A registration that is slow or refused gets more time.
         if pings.answered_at > max(link.waits_since, pings.failed_at, now - REFUSED_S):
             return now >= max(link.waits_since, pings.failed_at) + REFUSED_S
         return now >= link.waits_since + SILENT_S
 
     def _is_proven(self, link: Link, now: float) -> bool:
-        """When a name server returns, a slave may reach it first. So no probe of the window may have been slow."""
+        """Whether this name server lists the broker, and has answered each ping of the window quickly. There must have been one.
+
+        The last ping alone is not enough. When a name server returns, a slave may reach it before the master does.
+        """
         pings = self._pings.get(link) or Pings()
         is_waiting = now > min(pings.asked_at, link.waits_since) + QUICK_S
         return link.registered and not is_waiting and max(pings.slow_at, pings.failed_at) < now - WINDOW_S < pings.answered_at
 
     def _loop_delay_s(self, now: float) -> float:
-        """The second longest: one stall is no overload."""
+        """The second longest delay of the event loop within the window. The longest is ignored, because one stall is no overload."""
         return sorted([0.0, 0.0, *(delay_s for at, delay_s in self._loop_delays if at > now - WINDOW_S)])[-2]
 
     def _is_unreadable(self) -> bool:
+        """Whether the file that could not be read is still there. Removing the file ends the ailment."""
         if self._unreadable is not None and not self._broker.store.disk.exists(self._unreadable):
             self._unreadable = None
         return self._unreadable is not None
@@ -140,6 +168,7 @@ class FitnessCheck:
 
     @property
     def backoff(self) -> Backoff:
+        """The pause after the group's last moves of the role, which keeps the role from moving back and forth."""
         backoff, noted_at = self._backoff
         return backoff.aged(trio.current_time() - noted_at)
 
@@ -149,22 +178,32 @@ class FitnessCheck:
 
     @property
     def invitations(self) -> Backoff:
-        """The pause since a master last chose this broker as its successor. It grows if the broker fails to take the role, or to keep it.
-        A restart forgets it, so a machine that returns twice gets its masters back as quickly as the first time."""
+        """The pause since a master last chose this broker as its successor.
+
+        It grows if the broker fails to take the role, or to keep it. A restart forgets it, so a machine that returns twice gets its masters
+        back as quickly as the first time.
+        """
         backoff, noted_at = self._invitations
         return backoff.aged(trio.current_time() - noted_at)
 
     def count_invitation(self) -> None:
+        """Note that a master has chosen this broker as its successor. That begins the pause of `invitations`, or doubles it."""
         self._invitations = self.invitations.after_move(frozenset()), trio.current_time()
 
     def avoids_role(self, *, is_master: bool, is_preferred: bool) -> bool:
-        """`Condition.UNFIT`. With any but a `CERTAIN` ailment, a master compares first. And a slave takes a transfer: all may have that
-        ailment, and their master may be stopping. But a preferred voter would depose a sound master."""
+        """Whether this broker is too unfit to be the master (`Condition.UNFIT`).
+
+        A `CERTAIN` ailment always counts. With any other ailment, a master first compares itself with its slaves. And a slave still accepts
+        a transfer, because all brokers may have that ailment, and their master may be stopping. But the preferred voter (preferredLeaderId)
+        must be fit, because it would depose a sound master.
+        """
         if self._is_unreadable() or self.lacks_room():
             return True
         if is_master or trio.current_time() < self.invited_until:
             self.gave_way_for = frozenset()
             return False
+        # This broker has given up the role for an ailment. It avoids the role until it has recovered, and the preferred voter also until
+        # the pause is over.
         if self.gave_way_for:
             if self.reasons() or self.gave_way_for & ailments(self.measure()) or (is_preferred and self.backoff.left_s > 0):
                 return True
@@ -178,14 +217,20 @@ class FitnessCheck:
     # --- for the operator
 
     def reasons(self) -> dict[Ailment, str]:
-        """An ailment is probed, so that an idle broker notices its end."""
+        """A sentence for the operator about each ailment.
+
+        It starts a probe if the disk is slow, so that an idle broker notices when that ends.
+        """
         measures = self.measure()
         if trio.current_time() >= self._probes_until and not ailments(measures).isdisjoint(SLOW.values()):
             self.probe()
         return reasons(measures)
 
     def report(self) -> dict[str, str]:
-        """For GET_BROKER_RUNTIME_INFO. Other keys tell of a full disk."""
+        """The keys for GET_BROKER_RUNTIME_INFO, with the ailments of this broker and of its slaves.
+
+        This broker's full disk is left out, because other keys report it.
+        """
         own = "; ".join(text for ailment, text in self.reasons().items() if ailment is not Ailment.NO_ROOM)
         table = {"trmqUnfit": own} if own else {}
         if slaves := self.unfit_slaves():
@@ -204,7 +249,10 @@ class FitnessCheck:
             self._start(link, partial(self._ping, link.address, pings))
 
     def reconnect(self) -> None:
-        """Drop the connections to the missing name servers. One that has lost power and returned is silent on its old connection."""
+        """Drop the connections to the missing name servers, and register there again.
+
+        A name server that has lost power and returned is silent on its old connection.
+        """
         now = trio.current_time()
         for link in self._broker.registration.links:
             if self._is_missing(link, now):
@@ -213,6 +261,8 @@ class FitnessCheck:
         self._broker.registration.relisted.set()  # its name may have a new address
 
     def _start(self, key: object, work: Callable[[], Awaitable[None]]) -> None:
+        """Run a probe in a task of the round. It does nothing between two rounds, or while the probe with this `key` is running."""
+
         async def run() -> None:
             try:
                 await work()
@@ -224,6 +274,7 @@ class FitnessCheck:
             self._broker.nursery.start_soon(run)
 
     async def _probe_disk(self) -> None:
+        """Probe the disk. Repeat that as long as it is slow, until the time for probes is over."""
         while (began := trio.current_time()) < self._probes_until:
             has_succeeded = await self._broker.host.probe_disk(self._broker.store.config.commit_log_path)
             self._probed_at = trio.current_time() if has_succeeded else -inf
@@ -231,7 +282,10 @@ class FitnessCheck:
                 return
 
     async def _time_the_loop(self) -> None:
-        """The time for which the disk itself blocks the loop is no excuse for the disk."""
+        """Measure how late the event loop wakes this task. An overloaded loop makes a sound disk seem slow.
+
+        The time for which a call to the disk blocks the loop is subtracted, because that delay is the disk's fault.
+        """
         meter = self._broker.host.disk_meter
         while trio.current_time() < self._probes_until:
             due = meter.clock() + TICK_S
@@ -241,7 +295,7 @@ class FitnessCheck:
             self._loop_delays.append((trio.current_time(), now - due - covered_s(blocking, due, now)))
 
     async def _ping(self, address: str, pings: Pings) -> None:
-        """Any answer will do."""
+        """Send a cheap request to a name server, and note the result in `pings`. Any answer counts, also an error code."""
         pings.asked_at = trio.current_time()
         try:
             await self._broker.remoting.request(address, RequestCode.GET_KV_CONFIG, {"namespace": ROSTER, "key": "?"}, timeout=SILENT_S)
