@@ -1,9 +1,13 @@
-"""`TopicRetention`: applies the rules of the topics, as a part of the cleaner's rounds. It has no task of its own.
+"""`TopicRetention`: applies the retention rules of single topics. The cleaner calls it in each of its rounds, so it needs no task.
 
-**A topic with its own time holds what is visible.** So one search decides both effects, and a slave needs no clock for them.
+A rule can give a topic its own retention time, and can name consumer groups that must read a message first. It has two effects. It *hides*
+messages that are too old, by raising the first offsets of their queues. And it *holds* log files that the cleaner would delete.
 
-**The first offset rises in rare steps.** A pull below it gets PULL_OFFSET_MOVED, and Java's consumer then rests the queue for ten seconds
-or more. A consumer that lags behind the topic's time would otherwise never get a message.
+**A topic with its own time holds the log from its first visible message on.** So one search by age decides both effects, and a slave needs
+no clock for them.
+
+**Messages are hidden only at long intervals.** A pull below a queue's first offset gets PULL_OFFSET_MOVED, and Java's consumer then pauses
+the queue for ten seconds or more. If that offset rose all the time, a consumer that lags behind the topic's time would never get a message.
 """
 
 from __future__ import annotations
@@ -30,18 +34,21 @@ from trmq.wire.retention import HOUR_MS, NO_RULE, RetentionRule
 from .ages import AgeLimit
 from .holding import Holder, expired_part, first_needed, first_unread, queues_to_read
 
-# Between these limits, a step is a tenth of the topic's time.
+# The old messages of a topic are hidden at intervals of a tenth of its retention time, but within these limits.
 STEP_MIN_S = 300.0
 STEP_MAX_S = 3600.0
 
 MEASURE_S = 60.0
 """How often the holders are measured, unless the cleaner has asked for them anyway."""
 HOLDERS_MAX = 20
-"""Reports name those that hold the most."""
+"""Reports name at most this many holders: those that hold the most bytes."""
 
 
 class Readers:
-    """Finds what groups have not read, and remembers the offsets that it went by. A group may be reset before the result is used."""
+    """Finds the first unread messages of consumer groups, and remembers the committed offsets that it has used.
+
+    A pass through the queues takes many steps, so a group may be reset before the result is used. `went_back` detects that.
+    """
 
     def __init__(self, broker: BrokerServices) -> None:
         self._store = broker.store
@@ -49,17 +56,22 @@ class Readers:
         self._seen: dict[tuple[str, str, int], int] = {}
 
     def first_unread(self, group: str, topic: str, queue_id: int) -> int:
+        """The log offset of the first message of this queue that the group has not read, or `NOTHING`."""
         if offset := self._offsets.query(group, topic, queue_id):
             self._seen[group, topic, queue_id] = offset
         return first_unread(self._store, self._offsets, group, topic, queue_id)
 
     def went_back(self) -> bool:
+        """Whether a group's committed offset is lower now than when `first_unread` used it."""
         return any((self._offsets.query(*place) or 0) < offset for place, offset in self._seen.items())
 
 
 class TopicRetention:
-    """Lives as long as the open store. `is_working_master` tells whether this broker may hide messages by their age. `note` enters a log
-    offset into the table of deletions. `shared` returns when the disk and the connected slaves have it, or after some seconds."""
+    """Hides the old messages of topics that have a rule, and tells the cleaner which part of the log the rules still need.
+
+    It lives as long as the open store. `is_working_master` tells whether this broker may hide messages by their age. `note` enters a log
+    offset into the table of deletions. `shared` returns when the disk and the connected slaves have that entry, or after some seconds.
+    """
 
     def __init__(
         self,
@@ -75,17 +87,19 @@ class TopicRetention:
         self._store = broker.store
         self._cleaner = broker.store_service.cleaner
         self._followed = broker.deleted.changes
+        """The value of `DeletedTopics.changes` that the open queues have last followed."""
         self._steps: dict[str, tuple[RetentionRule, float]] = {}
-        """For each topic with its own time: the rule of its last step, and when the next one is due."""
+        """For each topic with its own time: the rule by which it was last searched for old messages, and the Trio time of the next search.
+        """
         self._clock = broker.store_service.clock
         self._needed: dict[Holder, int] = {}
-        """The result of the last pass through the queues."""
-
-        # The cleaner's round of that pass, and what else must be the same to use it again.
+        """The lowest log offset that each holder needs, as the last pass through the queues has found it."""
         self._needed_in = -1
+        """The number of the cleaner's round in which that pass was made."""
         self._needed_with = tuple[object, ...]()
-
+        """The `_inputs` of that pass. Its result is used again only while they are the same."""
         self._readers = Readers(broker)
+        """The committed offsets on which that pass relies."""
         self._measure_at = -inf
         self._held_by_topic: dict[str, dict[str, int]] = {}
         self.held: dict[Holder, int] = {}
@@ -93,25 +107,29 @@ class TopicRetention:
         self._store.indexes.hidden_below = broker.deleted.hidden_below
 
     def _rules(self) -> Iterator[tuple[TopicConfig, RetentionRule]]:
+        """Each topic that has a retention rule, with that rule. It also removes stale names from `topics.with_retention`."""
         topics = self._broker.topics
         for name in list(topics.with_retention):
             config = topics.get(name)
             if config is None or (rule := RetentionRule.of(config.attributes)) == NO_RULE:
                 topics.with_retention.pop(name, None)
-            elif takes_retention(config) and name not in topics.mappings:  # Apache's broker may have written the table
+            # trmq refuses a rule for other topics, but Apache's broker may have written the table.
+            elif takes_retention(config) and name not in topics.mappings:
                 yield config, rule
 
     async def after_round(self) -> None:
+        """The cleaner has finished a round. Hide the messages that have become too old, and update `held`."""
         if self._broker.topics.with_retention or self.held:
             await self._expire()
             await self._measure()
-        if self._followed != self._broker.deleted.changes:  # also finishes a purge whose client has disconnected
+        # This also finishes a purge whose client has disconnected.
+        if self._followed != self._broker.deleted.changes:
             await self.hide()
 
     # --- hiding
 
     async def hide(self) -> None:
-        """Let the open queues follow `DeletedTopics.hidden_below`. A closed queue follows when it is opened."""
+        """Raise the first offsets of the open queues to `DeletedTopics.hidden_below`. A closed queue follows when it is opened."""
         deleted = self._broker.deleted
         indexes = self._store.indexes
         changes = deleted.changes
@@ -122,7 +140,10 @@ class TopicRetention:
         self._followed = changes
 
     async def _expire(self) -> None:
-        """Hide what is too old in the topics whose step is due. The slaves learn it first, so that a failover brings nothing back."""
+        """Find the messages that are too old in each topic whose search is due, and note their end in the table of deletions.
+
+        This waits for the slaves, and `hide` changes the queues only afterwards. So a failover brings no hidden message back.
+        """
         if not self._is_working_master():
             self._steps.clear()
             return
@@ -141,12 +162,15 @@ class TopicRetention:
             if last_rule == rule and now < due:
                 continue
             steps[topic] = rule, now + min(max(rule.hours * 360, STEP_MIN_S), STEP_MAX_S)
-            with suppress(*UNUSABLE):  # the damaged queue may have younger messages
+            # If a queue is damaged, nothing of its topic is hidden: that queue may have younger messages.
+            with suppress(*UNUSABLE):
                 if (kept_ms := round(rule.hours * HOUR_MS)) not in limits:
                     limits[kept_ms] = await self._limit(kept_ms)
                 end = await self._expired_below(config, limits[kept_ms], rule.groups, readers := Readers(self._broker), pace)
+                # The search has taken many steps. Meanwhile the rule or the role may have changed, or a group may have been reset.
                 is_unchanged = self._broker.topics.get(topic) is config and self._is_working_master() and not readers.went_back()
-                is_unchanged &= self._clock.corrections is corrections  # else `limits` has the time of the former clock
+                # After a correction, `limits` has the time of the former clock.
+                is_unchanged &= self._clock.corrections is corrections
                 if is_unchanged and deleted.hidden_below(topic) < end <= self._store.max_phy:
                     self._note(AGED + topic, end)
                     noted = True
@@ -155,6 +179,7 @@ class TopicRetention:
             await self._shared()
 
     async def _limit(self, kept_ms: int) -> AgeLimit:
+        """The `AgeLimit` for a retention time of `kept_ms`, from the present time and the ages of the segments."""
         ages = await self._cleaner.segment_ages()
         ends = [(segment.end, age) for segment, age in zip(self._store.log.segments, ages, strict=False) if age is not None]
         return AgeLimit.of(self._clock.now_ms(), kept_ms, ends)
@@ -163,8 +188,8 @@ class TopicRetention:
         """A log offset below which each message of the topic is old enough, and read by these groups."""
         store = self._store
         topic = config.topic_name
-        # a queue may get messages after its turn
         old_end = 0
+        # A queue may get new messages after it was searched. They lie at this log offset or later, so they stay visible.
         kept_from = store.dispatched
         async for queue_id in paced(range(width(config)), pace):
             end, young_from = await must_read(store.disk, partial(expired_part, store, topic, queue_id, limit))
@@ -178,7 +203,7 @@ class TopicRetention:
     # --- holding
 
     async def held_from(self) -> int:
-        """The lowest log offset that a rule needs."""
+        """The lowest log offset that a rule needs, or `NOTHING`."""
         return min((await self._needs()).values(), default=NOTHING) if self._broker.topics.with_retention else NOTHING
 
     def may_hold_more(self) -> bool:
@@ -186,11 +211,15 @@ class TopicRetention:
         return bool(self._broker.topics.with_retention) and (self._inputs() != self._needed_with or self._readers.went_back())
 
     def _inputs(self) -> tuple[object, ...]:
+        """What the result of `_needs` depends on, besides queues and offsets: the role, the deletions, the settings and the rules."""
         topics = self._broker.topics
         return self._is_working_master(), self._broker.deleted.changes, self._store.config, *map(topics.get, topics.with_retention)
 
     async def _needs(self) -> dict[Holder, int]:
-        """One pass serves a whole round of the cleaner, unless a rule, a deletion or the role comes between."""
+        """The lowest log offset that each holder needs.
+
+        One pass through the queues serves a whole round of the cleaner, unless `_inputs` changes meanwhile.
+        """
         needs = dict[Holder, int]()
         rounds = self._cleaner.rounds
         inputs = self._inputs()
@@ -216,12 +245,14 @@ class TopicRetention:
             if rule.hours is not None and rule.hours * HOUR_MS > store.config.reserve_ms:
                 yield from ((Holder(topic), partial(first_needed, store, topic, queue_id)) for queue_id in range(width(config)))
             else:
-                yield Holder(topic), lambda: NOTHING  # many topics without a read must give way too
+                # This topic's time holds no file. The empty read lets the caller give way to other tasks, even among many such topics.
+                yield Holder(topic), lambda: NOTHING
             for group in rule.groups:
                 for name, queue_id in queues_to_read(topics, offsets, group, topic):
                     yield Holder(name, group), partial(readers.first_unread, group, name, queue_id)
 
     async def _measure(self) -> None:
+        """Update `held`, for reports. It uses the pass of this round of the cleaner, or makes its own at most every `MEASURE_S`."""
         store = self._store
         expired_end = await self._cleaner.expired_end()
         if expired_end <= store.min_phy or not self._broker.topics.with_retention:
@@ -234,7 +265,8 @@ class TopicRetention:
         else:
             return
         starts = {holder: max(store.min_phy, phy - phy % store.log.segment_size) for holder, phy in needs.items() if phy < expired_end}
-        most = sorted(starts, key=lambda holder: (starts[holder], not holder.group))  # an unread message explains more than its time
+        # Of two holders with the same start, the group comes first: an unread message tells an operator more than a topic's time.
+        most = sorted(starts, key=lambda holder: (starts[holder], not holder.group))
         self.held = {holder: expired_end - starts[holder] for holder in most if starts[holder] < expired_end}
         self._held_by_topic = {}
         for (topic, group), size in self.held.items():
@@ -245,7 +277,7 @@ class TopicRetention:
         return dict(sorted(self._held_by_topic.get(topic, {}).items()))
 
     def holders_below(self, end: int) -> list[str]:
-        """Those that needed the log below `end` in this round of the cleaner, in words. Groups come first."""
+        """Describe the holders that needed the log below `end` in this round of the cleaner. Groups come first."""
         needs = self._needed if self._needed_in == self._cleaner.rounds else {}
         return list(map(str, sorted((holder for holder, phy in needs.items() if phy < end), key=lambda holder: not holder.group)))
 

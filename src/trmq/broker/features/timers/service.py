@@ -1,4 +1,8 @@
-"""`TimerService`: the put hook of timer messages, and the master's task that drives a `Worker`."""
+"""`TimerService`: accepts timers (scheduled messages) into the timer queue, and runs the master's task that delivers them.
+
+Its put hook redirects a send with a delivery time into the timer queue. Its task reads that queue into `Pending`, and drives a `Worker`,
+which delivers and rolls the timers. It also tells retention which part of the log the pending timers need.
+"""
 
 from __future__ import annotations
 
@@ -53,14 +57,15 @@ if TYPE_CHECKING:
 TICK_S = 0.02
 """The worker sleeps at least this long, so that timers with close times share one commit."""
 TICKS_MAX = 5
-"""The longest rest, in ticks. It must stay well below the half second of P-TMR-2."""
+"""The longest pause between two batches, in ticks. It must stay well below the half second of P-TMR-2."""
 SLEEP_MAX_S = 60.0
-"""The group's clock may drift against Trio's."""
+"""While timers wait, the worker wakes at least this often, because the group's clock may drift against Trio's."""
 COPY_S = 2.0
 """How long one round of retention waits for the copies of a file's timers. The copying goes on afterwards."""
 GIVE_UP_S = 60.0
 """A broker that refuses sends gives up the timers of its oldest file if it could copy none for this long. Nothing else frees space."""
 RECORDS_OF_A_KEY = 16
+"""A recall's search in the key index reads at most this many records."""
 ROLL_BYTES = 32
 """Room in the properties for TIMER_ROLL_TIMES."""
 
@@ -69,15 +74,20 @@ BORN_AGO_MS_MAX = 60_000
 
 
 def _rest_s(delivered: int) -> float:
-    """How long the worker sleeps at least, after it has delivered so many timers since its last rest.
+    """How long the worker sleeps at least, after it has delivered this many timers since its last sleep.
 
-    A step costs much more than a timer: it has a progress record, a commit and a frame to each slave. So each timer earns one tick, and a
-    steady stream is delivered in fewer steps. If the batches are full anyway, a longer rest would save nothing.
+    A batch costs much more than a timer: it has a progress record, a commit and a frame to each slave. So each delivered timer adds one
+    tick to the sleep, and a steady stream is delivered in fewer batches. If the batches are full anyway, a longer sleep would save nothing.
     """
     return TICK_S * min(delivered, TICKS_MAX) if 0 < delivered < BATCH_MAX else TICK_S
 
 
 class TimerService(Feature):
+    """The feature of timers. It lives as long as the open store, and only a working master delivers.
+
+    The log has all durable state. Each call of `run` builds `pending` from the log again.
+    """
+
     topic = TIMER_TOPIC
     properties = frozenset(TIMERS)
     waiting = "timers"
@@ -93,25 +103,35 @@ class TimerService(Feature):
         broker.stats.totals[TIMER_ENQUEUE_NUMS, TIMER_TOPIC] = lambda: self.admitted
         broker.stats.totals[TIMER_DEQUEUE_NUMS, TIMER_TOPIC] = lambda: self.outlet.delivered
         self.pending: Pending | None = None
-        """None on a slave, and while a master reads the queue."""
+        """The timers that are not done. None on a slave, and while a new master reads the timer queue."""
         self.census = Census(broker.store, broker.deleted)
-        """Of the timers, and of the messages with a delay level."""
+        """The census of the timers, and of the messages with a delay level."""
         self.admitted = 0
+        """How many timers and recalls this service has accepted."""
         self._clock = broker.store_service.clock
         self._wake = Signal()
         self._roll_below = 0
+        """The worker is asked to roll the pending records below this log offset."""
         self._asked_at = 0.0
+        """When retention last called `copied_out`."""
         self._holds_up: tuple[int, float] | None = None
         """While retention waits for copies: the log offset of the oldest timer, and since when it is the oldest."""
         self._progressed = Signal()
+        """Set when a progress record is dispatched."""
         self._scans = Broadcast()
+        """Notified whenever `pending` has read the timer queue to its end."""
 
     def _deliver(self, request: PutRequest) -> Put:
+        """Append a due timer to its real topic, and count it in the statistics."""
         put = self.broker.put(request)
         self.broker.stats.note(Event.TIMER_DUE, request.topic)
         return put
 
     def _deliver_plain(self, records: bytes, at: int) -> int:
+        """Let the kernel append due timers to their real topics. The first begins at byte `at` of `records`.
+
+        Returns how many the kernel has taken. 0 leaves the next timer to Python.
+        """
         writer = self.broker.kernel_writer
         if writer is None or (target := writer.target()) is None:
             return 0
@@ -126,7 +146,10 @@ class TimerService(Feature):
     # --- into the timer queue
 
     def put_hook(self, request: PutRequest) -> PutRequest | None:
-        """Raises `RemoteProtocolError` or `MessageIllegal`."""
+        """Turn a message that asks for a timer into a record of the timer queue. Returns None for any other message.
+
+        Raises `RemoteProtocolError` or `MessageIllegal`.
+        """
         if not request.again and request.born_ms is not None:
             self.check_date(request.properties, request.born_ms)
         moved = timer_request(request, self.broker.config, self.broker.now_ms())
@@ -136,23 +159,37 @@ class TimerService(Feature):
         return moved
 
     def check_date(self, properties: Mapping[str, str], born_ms: int) -> None:
-        """Raises `RemoteProtocolError` for a date that a clock in doubt would bring earlier than its producer's clock."""
+        """Refuse a timer with a date if this broker's clock is in doubt, and would deliver it earlier than the producer expects.
+
+        After a reboot, the wall clock shows an outage of `doubt.ms` that no other clock has confirmed. Raises `RemoteProtocolError`.
+        """
         if (doubt := self._clock.doubt) is None or TIMER_OUT_MS in properties or TIMER_DELIVER_MS not in properties:
             return
         now_ms = self.broker.now_ms()
         date_ms = checked_ms(properties, self.broker.config, now_ms)
+        # The date is in the future by the producer's clock, and also by this broker's clock without the outage.
         may_lie_ahead = date_ms > max(born_ms, now_ms - doubt.ms) + SLOT_MS_MAX
-        # A drain's copy keeps its born time, and the drain has compared the clocks.
+        # The producer's clock is behind by no more than the outage, so this broker's clock may be the wrong one. A drain's copy
+        # (MOVED_FROM) shows nothing of that: it keeps its old born time, and the drain has compared the clocks.
         producer_denies_outage = MOVED_FROM not in properties and BORN_AGO_MS_MAX < now_ms - born_ms <= doubt.ms + BORN_AGO_MS_MAX
         if may_lie_ahead and (date_ms < now_ms or producer_denies_outage):
             complaint = "this broker's clock is ahead of the producer's, and unconfirmed since a reboot: check it, and send the timer again"
             raise RemoteProtocolError(complaint, ResponseCode.SERVICE_NOT_AVAILABLE)
 
     def admit(self, request: PutRequest, topic_size: int, share: int) -> None:
-        """Check a record for the timer queue. It may fill the broker up to `share` times timerPendingMax."""
+        """Check that the timer queue can take this record, and count it. Raises like `admit_size`.
+
+        `topic_size` is the length of the real topic's name. The record is refused if `share` times timerPendingMax records are pending. A
+        message that was accepted before (`request.again`) has no such limit.
+        """
         self.admit_size(len(request.body), topic_size, len(encode_properties(request.properties)), inf if request.again else share)
 
     def admit_size(self, body_size: int, topic_size: int, properties_size: int, share: float = 1) -> None:
+        """`admit` for a record of which only the sizes are given.
+
+        Raises `MessageIllegal` if the record or its rolled copy would be too large, `RemoteProtocolError` if too many timers are pending,
+        or `WouldBlock`.
+        """
         size = properties_size + ROLL_BYTES
         if size > PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the properties of a timer message would have {size} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")
@@ -163,15 +200,22 @@ class TimerService(Feature):
         if (count := self._count_before(offset, limit)) >= limit * share:
             complaint = f"timer message is under flow control, {count} timers are pending: send it later, or raise timerPendingMax"
             raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_ERROR)
+        # A delay counts from the record's store time. An old store time would shorten it.
         self._store.look_at_clock()
         self.admitted += 1
 
     def _count_before(self, offset: int, limit: int) -> int:
-        """The pending records, when the next gets this queue offset. 0 if they are surely below `limit`."""
+        """How many records are pending when the next one gets this queue offset.
+
+        Returns 0 if they are surely fewer than `limit`, and also while `pending` is unknown.
+        """
         return 0 if self.pending is None or offset < limit else len(self.pending) + offset - self.pending.scanned
 
     def rules_for_run(self, count: int) -> TimerRules | None:
-        """Prepare for at most `count` timers that the kernel encodes now. None leaves them to `admit`."""
+        """Prepare for at most `count` timers that the kernel encodes now.
+
+        Returns the length of a slot and the longest delay, both in ms, and the broker's name. None leaves the timers to Python and `admit`.
+        """
         config = self.broker.config
         queue = self._store.opened_queue((TIMER_TOPIC, QUEUE))
         if queue is None or not config.timer_wheel_enable or self._clock.doubt:
@@ -185,19 +229,24 @@ class TimerService(Feature):
         return config.timer_slot_ms, config.timer_max_delay_sec * 1000, config.broker_name.encode()
 
     def note_admitted(self, timers: Sequence[tuple[str, int]]) -> None:
-        """The kernel has appended timers with these topics and TIMER_OUT_MS."""
+        """Count the timers that the kernel has appended. Each pair has the real topic and TIMER_OUT_MS."""
         self.admitted += len(timers)
         if self.broker.stats.requests is not None:
             for topic, out_ms in timers:
                 self.broker.stats.note(Event.TIMER_SET, topic, out_ms)
 
     def time_left_ms(self, handle: RecallHandle) -> int:
-        """For how long the timer can still be recalled, by its own clock. Raises `WouldBlock`."""
+        """For how long this timer can still be recalled. Raises `WouldBlock`.
+
+        A timer waits by the clock of its era, which differs from the group's clock after a correction.
+        """
         clock = self._clock
         pending = self.pending
         left_ms = handle.out_ms + 1 - stamp_ms(self.broker.now_ms(), self._store.last_store_ms)
+        # How far the clock of each era may be ahead of the group's clock.
         leads = {0, *(clock.lead_ms(step.phy - 1) for step in clock.steps)}
         leads.update(() if pending is None else map(pending.eras.lead_ms, pending.timers))
+        # If all clocks agree, the timer's era does not matter. If its record is not found, the clock that is furthest ahead counts.
         if leads == {0} or (timer := read_nowait(self._store.disk, partial(self._newest_record, handle))) is None:
             return left_ms - max(leads)
         offset = timer.queue_offset
@@ -206,7 +255,7 @@ class TimerService(Feature):
         return handle.out_ms + 1 - pending.eras.now_ms(pending.eras.at(offset, offset + 1)[0]) if pending.has(offset) else 0
 
     def _newest_record(self, handle: RecallHandle) -> StoredMessage | None:
-        """None if one step of a search in the key index does not find it."""
+        """The newest record of this timer in the timer queue. None if one step of a search in the key index does not find it."""
         search = self._store.search(TIMER_TOPIC, handle.unique_key, RECORDS_OF_A_KEY, 0, 1 << 62)
         search.step()
         found = (one for one in map(decoded, search.found) if one is not None and TIMER_DEL_UNIQKEY not in one.properties)
@@ -221,7 +270,7 @@ class TimerService(Feature):
         if queue_id == PROGRESS_QUEUE:
             self._progressed.set()
 
-    # --- out of it
+    # --- out of the timer queue
 
     def start(self, nursery: trio.Nursery) -> None:
         self._roll_below = 0
@@ -235,25 +284,31 @@ class TimerService(Feature):
             self.pending = None
 
     async def _work(self) -> None:
+        """Read the pending timers from the log, and then deliver them until cancelled."""
+        # This master stores its own timers from this queue offset on. They begin a new era.
         own_from = await loaded(self._store.disk, self._queue.next_offset)
         await self._dispatched(PROGRESS_QUEUE)
         await self._dispatched(QUEUE)
+        # No timer was ever stored, so there is nothing to read until the first one comes.
         while not self._queue.next_offset():
             await self._wake.wait()
         await self.give_head_start(await loaded(self._store.disk, partial(self._to_scan, own_from)))
         pending, from_apache = await self._queue.load(self._clock, own_from)
         worker = Worker(self._service, pending, self.outlet)
         if from_apache:
-            await worker.write([])  # slaves have only the log
+            # Apache's progress is in a file, and slaves have only the log. So write it into a progress record.
+            await worker.write([])
         self.pending = pending
         delivered_before = self.outlet.delivered
         while True:
             known_at = trio.current_time()
-            await self._dispatched(QUEUE)  # a recall that was accepted by now may still wait for the flush or the slaves
+            # A recall that was accepted by now may still wait for the flush or the slaves. Its timer must not be delivered meanwhile.
+            await self._dispatched(QUEUE)
             self._wake.clear()
             await self._queue.scan(pending)
             self._scans.notify_all()
             worker.roll_below = self._roll_below
+            # While the disk is too full for sends, the worker writes only if retention waits for its copies to free space.
             may_write = self._store.writable or self._holds_up is not None
             wake_at = await worker.step(known_at) if may_write else known_at + SPACE_RETRY_S
             if wake_at <= known_at:
@@ -265,7 +320,7 @@ class TimerService(Feature):
                 await self._wake.wait()
 
     def _to_scan(self, end: int) -> int:
-        """At most so many records below this queue offset are pending."""
+        """An upper bound of the records below this queue offset that a new master must read."""
         return end if end <= FEW_RECORDS else end - self._queue.last_progress()[0].floor
 
     async def _dispatched(self, queue_id: int) -> None:
@@ -278,7 +333,10 @@ class TimerService(Feature):
     # --- for retention, Apache's slaves and operators
 
     async def scanned(self, wait_s: float) -> bool:
-        """Wait until `pending` has the timers that the queue shows now. False if that takes longer, as it may at a new master."""
+        """Wait until `pending` has the timers that the queue shows now.
+
+        Returns False if this broker does not work as the master, or if it has not loaded `pending` within `wait_s`.
+        """
         self.end_head_start()
         end = self._queue.span().stop
         with trio.move_on_after(wait_s):
@@ -292,7 +350,10 @@ class TimerService(Feature):
         return self._needed_from(self.pending)
 
     def _needed_from(self, pending: Pending | None) -> int:
-        """Without `pending`, only the committed progress counts."""
+        """`needed_from` by the progress in `pending`. With None, by the last progress record that is dispatched.
+
+        Returns 0 if the timer queue cannot be read, so that retention keeps the whole log.
+        """
         with suppress(*UNUSABLE):
             index = self._store.queue(TIMER_TOPIC, QUEUE)
             if index is None or index.min_offset == index.max_offset:
@@ -306,7 +367,8 @@ class TimerService(Feature):
                     return self._store.max_phy  # Apache's master rolls its timers in time
                 floor = progress.floor
                 owed = progress.owed
-            offset = max(index.find(self._store.min_phy), min([floor, *owed]))  # the queue's minimum follows only after a round
+            # The queue's `min_offset` follows a deletion of segments only after the cleaner's round. So search from `min_phy`.
+            offset = max(index.find(self._store.min_phy), min([floor, *owed]))
             return next((phy for phy, _, _ in self._queue.units(offset, offset + 1)), self._store.max_phy)
         return 0
 
@@ -317,12 +379,15 @@ class TimerService(Feature):
 
     @property
     def holds_up_retention(self) -> bool:
-        """Whether a recent round of retention has waited in vain."""
+        """Whether a recent round of the cleaner has waited in vain for the timers of the oldest file to be rolled."""
         return self._holds_up is not None and trio.current_time() < self._asked_at + COPY_S + 2 * self._store.config.clean_interval_s
 
     async def copied_out(self, end: int) -> bool:
-        """Roll the timers below log offset `end`, even above the disk's limit for sends. Returns whether that part of the log may go: the
-        copies are committed and durable, or they were given up."""
+        """Roll the timers below log offset `end`, even if the disk is too full for sends.
+
+        Returns whether retention may delete that part of the log: the copies are committed and durable, or the timers were given up
+        (`GIVE_UP_S`).
+        """
         store = self._store
         refusing = bool(self.broker.disk_full.problem)
         self._asked_at = trio.current_time()
@@ -336,18 +401,19 @@ class TimerService(Feature):
             return refusing and self._holds_up is not None and trio.current_time() >= self._holds_up[1] + GIVE_UP_S
         self._holds_up = None
         if self.outlet.rolled:
-            with trio.move_on_after(GIVE_UP_S), suppress(OffsetOutOfRange):  # a flush may need space; a new role may truncate the log
+            # The wait has a limit, because the flush itself may need free space. And a new role may truncate the log meanwhile.
+            with trio.move_on_after(GIVE_UP_S), suppress(OffsetOutOfRange):
                 self._service.request_flush(store.confirm)
                 await self._service.flushed.reach(store.confirm)
         return True
 
     def roll(self, below: int) -> None:
-        """Have the pending records below this log offset copied to the log's end."""
+        """Ask the worker to copy the pending records below this log offset to the log's end."""
         self._roll_below = below
         self._wake.set()
 
     def checkpoint(self) -> Checkpoint | None:
-        """The progress in Apache's terms. None while it is unknown."""
+        """The progress in the form of Apache's timer checkpoint, which Apache's slaves ask for. None while it is unknown."""
         now_ms = self.broker.now_ms()
         pending = self.pending
         if pending is None:
@@ -355,7 +421,7 @@ class TimerService(Feature):
         return Checkpoint(slot_ms(int(min(pending.earliest_ms, now_ms)), self.broker.config.timer_slot_ms), pending.scanned)
 
     def report(self) -> dict[str, str]:
-        """Apache has the first three keys."""
+        """The timers' keys of GET_BROKER_RUNTIME_INFO. Apache has the first three too."""
         pending = self.pending
         outlet = self.outlet
         numbers = {

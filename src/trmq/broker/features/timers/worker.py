@@ -1,6 +1,10 @@
-"""`Worker`: delivers the timers that are due, rolls the old ones, and writes the progress. It lives as long as its `Pending` is true.
+"""`Worker`: delivers the timers that are due, rolls the old ones, and writes the progress. `TimerService` drives it on the master.
 
-It changes `Pending` before the commit. If the commit fails, the service builds a new one from the log.
+A worker changes its `Pending` before it commits the records. If the commit fails, `Pending` no longer agrees with the log. The service then
+builds a new `Pending` from the log, and a new worker.
+
+An *agenda* is a `TimerHeap` of (due time, queue offset). A *cancel* is a record that cancels a timer: a recall, or a rolled copy. The
+*floor* is the lowest offset of the timer queue that is not done. An *owed* timer is due, but its real queue could not be used.
 """
 
 from __future__ import annotations
@@ -43,29 +47,34 @@ ROLL_AGE_MIN_S = 600.0
 ROLL_AGE_MAX_S = 86_000.0
 
 OWED_RETRY_S = 10.0
+"""The pause between two attempts to deliver the owed timers."""
 OLDEST_FRESH_S = 1.0
+"""While deliveries move the floor, the record at the floor is read only this often, unless a roll is near."""
 SMALL_STEP_MS = 1000
-"""A correction up to this size is not worth a copy, or a clock of its own for a copy."""
+"""A correction of the clock up to this size is ignored: no timer is copied for it, and no copy gets a clock of its own."""
 
 
 @attrs.define
 class TimerSink:
-    """How timers leave the queue, and how many have left."""
+    """The functions through which a `Worker` appends records, and the counts of what has become of the timers."""
 
     real_topics: RealTopics
     deliver_plain: Callable[[bytes, int], int]
-    """The kernel's `real_topics.deliver`. It gets records and where the first begins, and returns how many it has taken."""
+    """The kernel's `real_topics.deliver`. It gets joined records and the position of the first, and returns how many it has taken."""
     put: Callable[[PutRequest], object]
     commit: Callable[[], Awaitable[None]]
     delivered: int = 0
     cancelled: int = 0
     rolled: int = 0
     lost: int = 0
-    """The record was gone or damaged, or its topic was deleted."""
+    """Timers that could not be delivered: the record was gone or damaged, or the topic was deleted."""
 
 
 class Worker:
-    """Its methods raise `DiskFull`, `DiskFailed`, or one of `UNUSABLE`."""
+    """Works off the timers of one `Pending`, a batch at a time. Each batch is followed by a progress record in the same commit.
+
+    Its methods raise `DiskFull`, `DiskFailed`, or one of `UNUSABLE`.
+    """
 
     def __init__(self, service: StoreService, pending: Pending, outlet: TimerSink) -> None:
         self._service = service
@@ -80,11 +89,16 @@ class Worker:
         self._retry_at = self._look_again_at = 0.0
 
     async def step(self, known_at: float) -> float:
-        """Handle one batch of each kind. All recalls up to Trio time `known_at` are in `Pending`. Returns the time of the next step."""
+        """Handle one batch of each kind of work. Returns the Trio time at which to call again, or `inf`.
+
+        `Pending` must have all recalls that were accepted up to the Trio time `known_at`.
+        """
         pending = self._pending
         wake_at = inf
         for era, agenda in list(pending.timers.items()):
-            if agenda and len(pending.progress.owed) + BATCH_MAX <= OWED_MAX:  # else a batch could fail half way
+            # Each timer of a batch may become owed. Without room for all in that list, the batch could fail half way.
+            if agenda and len(pending.progress.owed) + BATCH_MAX <= OWED_MAX:
+                # The era's time at `known_at`. A timer that is due later may have a recall that `Pending` lacks.
                 now_ms = pending.eras.now_ms(era) - (clock_ms() - int(known_at * 1000))
                 await self._deliver(era, agenda, now_ms)
                 if (first := agenda.first()) is not None:
@@ -92,6 +106,7 @@ class Worker:
         wake_at = min(wake_at, await self._forget_cancels(), await self._retry_owed(), await self._roll())
         if await self._redate():
             wake_at = known_at
+        # Retention waits for the oldest file. It goes by the floor in the log, which is behind the floor in memory.
         holds_up = self.roll_below > self._store.min_phy and pending.floor() != pending.progress.floor
         if holds_up:
             await self.write([])
@@ -101,6 +116,7 @@ class Worker:
     # --- delivery
 
     async def _deliver(self, era: Era, agenda: TimerHeap, now_ms: int) -> None:
+        """Deliver one batch of an era's timers that are due at `now_ms`, in the order of their times."""
         due = deque[tuple[int, memoryview]]()
         count = 0
         room = BATCH_BYTES
@@ -108,6 +124,7 @@ class Worker:
         run_max = BATCH_MAX
         while count < BATCH_MAX and room > 0 and (first := agenda.first()) is not None and first[0] <= now_ms:
             await self._read_cancels(first[0])
+            # Take only the timers before the next unread cancel, because that record may cancel a later one.
             cancel = self._pending.unread.first()
             entries = agenda.due(now_ms if cancel is None else min(now_ms, cancel[0] - 1), min(run_max, BATCH_MAX - count))
             offsets = [offset for _, offset in entries]
@@ -115,7 +132,8 @@ class Worker:
             del entries[len(records) or 1 :]
             agenda.remove(entries)
             if not records:
-                run_max = 1  # one of them is damaged, large, or only on the disk
+                # One of these records is damaged, large, or only on the disk. Read the rest of the batch one by one.
+                run_max = 1
                 if (record := await loaded(self._store.disk, partial(self._queue.record, first[1]))) is None:
                     self._lose_record(first[1])
                 else:
@@ -129,10 +147,14 @@ class Worker:
             await self.write([partial(self._put_due, due)])
 
     def _put_due(self, due: deque[tuple[int, memoryview]]) -> None:
-        """Take the timers out of `due` as they are appended, so that a call after `WouldBlock` goes on with the rest."""
+        """Append due timers to their real topics. `due` has the queue offset and the record of each.
+
+        Each timer leaves `due` when it is appended, so that a call after `WouldBlock` goes on with the rest.
+        """
         joined = b"".join([record for _, record in due])
         at = 0
         while due:
+            # The kernel does not know which timers are cancelled.
             count = 0 if self._pending.has_cancels else self._outlet.deliver_plain(joined, at)
             self._outlet.delivered += count
             if not count:
@@ -145,6 +167,7 @@ class Worker:
                 at += len(due.popleft()[1])
 
     async def _read_cancels(self, until_ms: int) -> None:
+        """Read the cancels that are listed up to this time into `Pending`. Skip those whose timers are all done."""
         pending = self._pending
         while (entry := pending.unread.pop_until(until_ms)) is not None:
             is_needed = pending.progress.owed or entry[0] + CANCELS_FOR_MS >= pending.earliest_ms
@@ -154,6 +177,7 @@ class Worker:
                 await trio.lowlevel.checkpoint()
 
     async def _read(self, offset: int) -> StoredMessage | None:
+        """The message at this offset of the timer queue. If it has expired or is damaged, count it as lost and return None."""
         if (message := await self._queue.read(offset)) is None:
             self._lose_record(offset)
         return message
@@ -162,19 +186,25 @@ class Worker:
         self._lose(f"offset {offset} of {TIMER_TOPIC} has expired or is damaged")
 
     def _lose(self, why: str) -> None:
+        """Count a timer that cannot be delivered. Only the 1st, 2nd, 4th, 8th and so on is logged."""
         self._outlet.lost += 1
         if self._outlet.lost.bit_count() == 1:
             logger.error("a timer message cannot be delivered: %s (%d so far)", why, self._outlet.lost)
 
     def _put_real(self, message: StoredMessage) -> None:
-        """The copy keeps all properties, as in Apache. Its TIMER_OUT_MS keeps it from the put hooks."""
+        """Append a due timer to its real topic, unless it is cancelled.
+
+        The delivered message keeps the timer's properties, as in Apache. Because it has TIMER_OUT_MS, no put hook makes it a timer again.
+        """
         outlet = self._outlet
         if self._pending.is_cancelled(message):
             outlet.cancelled += 1
             return
         try:
             delivered = outlet.real_topics.deliver(message, own_properties(message.properties))
-        except (DiskFull, *UNUSABLE) as error:  # the batch must go on to its progress, or each attempt would repeat its first copies
+        # The real queue cannot be used now. The batch must still reach its progress record, or each attempt would deliver the earlier
+        # timers of the batch again.
+        except (DiskFull, *UNUSABLE) as error:
             owe(self._pending, message.queue_offset, error)
         else:
             outlet.delivered += delivered
@@ -182,6 +212,7 @@ class Worker:
                 outlet.lost += 1
 
     async def _forget_cancels(self) -> float:
+        """Drop some of the cancels whose timers are all done. Returns the Trio time at which to call again."""
         pending = self._pending
         firsts = [first[0] for agenda in (pending.read, pending.unread) if (first := agenda.first())]
         if not firsts:
@@ -191,11 +222,15 @@ class Worker:
         if pending.forget_cancels(now_ms, 8 * BATCH_MAX):
             return now
         if not pending.earliest_ms < now_ms + CANCELS_FOR_MS and pending.floor() != pending.progress.floor:
-            await self.write([])  # no delivery will say soon that retention may go on
+            # The floor has moved, and no delivery will write a progress record soon. Retention needs that record to go on.
+            await self.write([])
         return now + max(CANCELS_FOR_MS, min(firsts) + CANCELS_FOR_MS + 1 - now_ms) / 1000
 
     async def _retry_owed(self) -> float:
-        """A record that can be delivered now is appended to the timer queue once more. A damaged queue stops the broker here."""
+        """Try the owed timers again, at most every `OWED_RETRY_S`. Returns the Trio time of the next attempt.
+
+        A timer whose real queue can be opened is appended to the timer queue once more. A damaged queue stops the broker here.
+        """
         owed = self._pending.progress.owed
         if owed and trio.current_time() >= self._retry_at:
             self._retry_at = trio.current_time() + OWED_RETRY_S
@@ -211,6 +246,7 @@ class Worker:
         return self._retry_at if owed else inf
 
     async def _open_real_queue(self, message: StoredMessage) -> None:
+        """Open the queue that this timer is for, if it exists. Raises the error that keeps the queue from being used."""
         topic = message.properties.get(REAL_TOPIC)
         queue = message.properties.get(REAL_QID, "")
         if topic and queue.isdecimal():
@@ -219,13 +255,17 @@ class Worker:
     # --- rolling
 
     async def _roll(self) -> float:
-        """Copy the oldest records to the queue's end, before retention wants their file. Returns when to look again."""
+        """Copy a batch of the oldest records to the queue's end, before retention wants their file.
+
+        Returns the Trio time of the next look.
+        """
         pending = self._pending
         now = trio.current_time()
         if not len(pending):
             return inf
         if self._oldest[0] < pending.progress.floor:
-            # Each delivery moves the floor. A later record is not rolled sooner, unless a clock was corrected, so the look can wait.
+            # `_oldest` is done. Each delivery moves the floor, and reading the new oldest record each time would be costly. That read can
+            # wait, because a later record is not rolled sooner, unless a clock was corrected.
             if now < self._look_again_at and self._rolls_in_s(*self._oldest) > OLDEST_FRESH_S:
                 return self._look_again_at
             self._oldest = await self._look_at(pending.floor())
@@ -242,6 +282,7 @@ class Worker:
                 break
             last = offset
             message = await self._read(offset)
+            # Copy the recalls and the pending timers. Other records are rolled copies that are kept only to cancel their originals.
             if message is not None and (TIMER_DEL_UNIQKEY in message.properties or (offset in timers and not self._was_redated(message))):
                 messages.append(message)
                 size += message.size
@@ -251,25 +292,36 @@ class Worker:
         return now
 
     def _was_redated(self, timer: StoredMessage) -> bool:
-        """Then its copy may be delivered already. A further copy would lie behind that one, so nothing would cancel it."""
+        """Whether `_redate` has copied this timer already.
+
+        It must not be rolled then. The first copy may have been delivered, and nothing would cancel a second one, which lies behind it.
+        """
         return timer.queue_offset < self._pending.progress.redated_below and names_a_date(timer.properties)
 
     async def _look_at(self, offset: int) -> tuple[int, int, int]:
+        """The queue offset, log offset and store time of a record, as in `_oldest`. A value that cannot be read is 0."""
         units = await loaded(self._store.disk, partial(self._queue.units, offset, offset + 1))
         return offset, units[0][0] if units else 0, await self._queue.store_ms(offset) or 0
 
     def _rolls_in_s(self, offset: int, phy: int, store_ms: int) -> float:
+        """In how many seconds this record is to be rolled. 0 or less means now."""
         age_s = min(max(self._store.config.reserve_ms / 2000, ROLL_AGE_MIN_S), ROLL_AGE_MAX_S)
         era = self._pending.eras.at(offset, offset + 1)[0]
-        if self._has_stepped(era):  # its copies begin eras, so only a filling disk is a reason
+        # The copies of such timers keep their own clock, and so begin new eras. So they are not rolled for their age, only for a filling
+        # disk. With too many eras, they wait until the disk refuses sends.
+        if self._has_stepped(era):
             return age_s if phy >= self.roll_below or (self._pending.eras.crowded and self._store.writable) else 0.0
         return 0.0 if phy < self.roll_below else age_s - (self._pending.eras.now_ms(era) - store_ms) / 1000
 
     def _has_stepped(self, era: Era) -> bool:
+        """Whether the era's clock differs from the group's clock by more than `SMALL_STEP_MS`."""
         return abs(self._pending.eras.lead_ms(era)) > SMALL_STEP_MS
 
     def _prepare_copy(self, message: StoredMessage) -> Mapping[str, str]:
-        """Return the properties of a copy that is due when the message is. If it gets a clock of its own, note that in the progress."""
+        """Return the properties for a copy that is due at the same moment as this message.
+
+        If the copy gets a clock of its own (`CLOCK_AHEAD`), note that in the progress.
+        """
         eras = self._pending.eras
         era, _ = eras.at(message.queue_offset, message.queue_offset + 1)
         own = own_properties(message.properties)
@@ -283,14 +335,16 @@ class Worker:
         return with_remaining_delay(own, (code >> KIND_BITS) - eras.now_ms(era))
 
     async def _redate(self) -> bool:
-        """After a correction, copy a batch of the timers that name a date, so that they follow the corrected clock. Each copy cancels its
-        original. Returns whether more may be left."""
+        """After a correction, copy a batch of the timers that name a date, so that they follow the corrected clock.
+
+        Each copy cancels its original. Nothing is copied while the clock is in doubt. Returns whether more may be left.
+        """
         pending = self._pending
         progress = self._pending.progress
         last_stepped = max((era.start for era, agenda in pending.timers.items() if agenda and self._has_stepped(era)), default=-1)
         for era, agenda in () if pending.eras.clock.doubt else pending.timers.items():
             end = pending.eras.at(era.start, pending.scanned)[1]
-            # No era before a stepped one is left out, because a later correction would not return to it.
+            # The eras before a stepped one are copied too. `redated_below` only grows, so a later correction would not return to them.
             if not agenda or progress.redated_below >= end or era.start > last_stepped:
                 continue
             start = max(progress.redated_below, agenda.lowest())
@@ -309,9 +363,14 @@ class Worker:
         return False
 
     def _put_again(self, message: StoredMessage) -> None:
+        """Append a copy of this record to the timer queue, due at the same moment."""
         self._put_copy(message, self._prepare_copy(message))
 
     def _put_copy(self, message: StoredMessage, properties: Mapping[str, str]) -> None:
+        """Append a copy with these properties to the timer queue, unless the real topic was deleted.
+
+        The copy also gets the number of its rolls, and the queue offset of the first original.
+        """
         if self._outlet.real_topics.was_deleted(message):
             if TIMER_DEL_UNIQKEY not in message.properties:
                 self._outlet.lost += 1
@@ -329,7 +388,10 @@ class Worker:
     # --- the log
 
     async def write(self, appends: list[Callable[[], None]]) -> None:
-        """Append records, and then the progress that counts them. A stop in between would deliver them again."""
+        """Call `appends`, and append the progress record that counts their records, in one commit.
+
+        If the broker stopped between the two, the next master would deliver those timers again.
+        """
         lacks_progress = False
 
         def put_progress() -> None:
@@ -340,11 +402,14 @@ class Worker:
                 lacks_progress = True
 
         await self._commit([*appends, put_progress])
-        if lacks_progress:  # a new worker would deliver the records again
+        # The records are committed without their progress. Wait for room here: a new worker would deliver them again.
+        if lacks_progress:
             await with_room(partial(self._commit, [self._put_progress]))
 
     async def _commit(self, appends: list[Callable[[], None]]) -> None:
-        while self._store.paused is not None:  # outside the shield, because the pause may end with this master's role
+        """Call `appends` and commit, shielded from cancellation. Then wait for a synchronous flush, and for a key index that lags."""
+        # Wait outside the shield, because the pause may end only together with this master's role.
+        while self._store.paused is not None:
             await self._store.paused()
         await trio.lowlevel.checkpoint_if_cancelled()
         with trio.CancelScope(shield=True):
@@ -355,6 +420,7 @@ class Worker:
             await self._service.keys_indexed()
 
     def _append(self, append: Callable[[], None]) -> None:
+        """Call `append`, even if the disk is too full for sends. A record that the store refuses as illegal counts as lost."""
         try:
             with beyond_the_disk_limit(self._store):  # the service has decided that this step may write
                 append()

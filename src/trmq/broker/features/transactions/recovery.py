@@ -1,4 +1,9 @@
-"""Derives the `Ledger` from the log, and keeps the two offsets from which that begins. A new master has dispatched its whole log."""
+"""Rebuilds the `Ledger` of transactions from the log, when a broker becomes the master.
+
+`recover` reads the half queue and the op queue from two saved offsets on, which `Position` keeps. A half message that no op record names
+may have ended all the same, because a crash can lose the op record. So `Results` looks for its *result*: the message that a commit, a check
+or a discard has stored. All this relies on the queues: a new master has dispatched its whole log.
+"""
 
 from __future__ import annotations
 
@@ -41,16 +46,22 @@ from . import half
 from .ledger import Copy, Ledger, State
 
 FOR_EVER = 1 << 62
+"""A store time beyond all records, as the end of a search in the key index."""
 
 
 class Position:
-    """The two offsets. Op records follow their half messages in the log, so trmq derives the second offset from the first."""
+    """The offsets in the half queue and in the op queue before which all transactions have ended.
+
+    They are saved as committed offsets of the group `TRANSACTION_GROUP`, as in Apache. Op records follow their half messages in the log, so
+    trmq derives the second offset from the first.
+    """
 
     def __init__(self, store: Store, offsets: OffsetTable) -> None:
         self._store = store
         self._offsets = offsets
 
     def start(self, halves: QueueIndex) -> int:
+        """The offset of the half queue from which transactions may be open: the saved one, kept within the queue's limits."""
         return min(max(self._offsets.query(TRANSACTION_GROUP, HALF_TOPIC, 0) or 0, halves.min_offset), halves.max_offset)
 
     def needed_from(self) -> int:
@@ -62,17 +73,18 @@ class Position:
             return 0
 
     def _phy(self, halves: QueueIndex, offset: int) -> int:
+        """The log offset of the first half message from this queue offset on, or the log's end."""
         offset = max(offset, halves.min_offset)
         return unit_at(halves, offset).phy if offset < halves.max_offset else self._store.max_phy
 
     def first_op(self, offset: int) -> int:
-        """The first op record that may name a half message from `offset` on."""
+        """The queue offset of the first op record that may name a half message from `offset` on."""
         halves = self._store.queue(HALF_TOPIC, 0)
         ops = self._store.queue(OP_HALF_TOPIC, 0)
         return 0 if halves is None or ops is None else ops.find(self._phy(halves, offset))
 
     async def save(self, offset: int) -> None:
-        """Raises one of `UNUSABLE`."""
+        """Note that all half messages before this queue offset have ended. Raises one of `UNUSABLE`."""
         self._commit(offset, await loaded(self._store.disk, partial(self.first_op, offset)))
 
     def _commit(self, offset: int, first_op: int) -> None:
@@ -80,9 +92,9 @@ class Position:
         self._offsets.commit(TRANSACTION_GROUP, HALF_TOPIC, 0, offset, hand_back=False)
 
     async def end_with(self, at: int) -> None:
-        """The log is about to end at `at`: the transactions that ended after it are open again.
+        """Lower the offsets before the log is truncated at `at`. The transactions that ended after `at` are open again.
 
-        An op record that cannot be used may name any half message. The next master then reads both queues from their beginning.
+        An op record that cannot be read may name any half message. The next master then reads both queues from their beginning.
         """
         if (saved := self._offsets.query(TRANSACTION_GROUP, HALF_TOPIC, 0)) is None:
             return
@@ -96,16 +108,18 @@ class Position:
 
 
 async def _messages(store: Store, queue: QueueIndex, start: int) -> AsyncIterator[StoredMessage | None]:
-    """None stands for a record that is damaged."""
+    """The messages of a queue from offset `start` on. None stands for a record that is damaged."""
     async for offset in paced(range(start, queue.max_offset)):
         yield await must_read(store.disk, partial(half.read, store, queue, offset))
 
 
 class Results:
-    """Finds what a commit, a check or a discard has stored, with the key index.
+    """Finds the messages that a commit, a check or a discard has stored for a half message.
 
-    Without that index, it reads the topic's records after the last op record. A crash or a failover that parts a result from its op record
-    leaves it there, because the next op record names its half message too. Ask for the half messages in their order.
+    It searches the key index. Without that index, it reads the topic's records after the last op record. That is enough: each op record
+    also names the half messages whose results lack one. So a result that no op record covers lies after the last op record.
+
+    Ask for the half messages in the order of their queue, because each topic is read only once, from the first of them on.
     """
 
     def __init__(self, store: Store) -> None:
@@ -113,6 +127,7 @@ class Results:
         self._after_ops: dict[str, dict[int, list[StoredMessage]]] = {}  # by topic and identity
 
     async def of(self, topic: str, message: StoredMessage) -> Iterable[StoredMessage]:
+        """The messages in `topic` that belong to the transaction of this half message."""
         if self._store.index is not None:
             return _of_transaction(await _searched(self._store, topic, message), message)
         if topic not in self._after_ops:
@@ -120,6 +135,10 @@ class Results:
         return self._after_ops[topic].get(half.identity(message), ())
 
     async def _read(self, topic: str, oldest_half: int) -> dict[int, list[StoredMessage]]:
+        """The commits and copies in a topic, by `half.identity` and without their bodies.
+
+        It reads only the records after the last op record and after the log offset `oldest_half`.
+        """
         store = self._store
         found = dict[int, list[StoredMessage]]()
         start = max(oldest_half, await must_read(store.disk, self._last_op))
@@ -132,13 +151,16 @@ class Results:
         return found
 
     def _last_op(self) -> int:
-        """Its log offset, or 0."""
+        """The log offset of the last op record, or 0."""
         ops = self._store.queue(OP_HALF_TOPIC, 0)
         return 0 if ops is None or ops.min_offset == ops.max_offset else unit_at(ops, ops.max_offset - 1).phy
 
 
 async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:
-    """Returns the ledger, and the half messages that have ended but lack their op record. Raises one of `UNUSABLE`."""
+    """Read the state of each half message from the log.
+
+    Returns the ledger, and the half messages that have ended but lack their op record. Raises one of `UNUSABLE`.
+    """
     halves = await must_read(store.disk, partial(store.queue, HALF_TOPIC, 0))
     if halves is None:
         return Ledger(0), []
@@ -165,7 +187,7 @@ async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:
 
 
 async def _state(results: Results, message: StoredMessage) -> State:
-    """The state of a half message without an op record.
+    """The state of a half message that no op record names, judged by the results in the log.
 
     Apache's broker may copy a half message after its commit (ref:features#T6). So for a copy, an earlier commit counts too.
     """
@@ -174,19 +196,22 @@ async def _state(results: Results, message: StoredMessage) -> State:
             is_later = found.phy_offset > message.phy_offset
             if _is_commit(found) and (is_later or half.is_copy(message)):
                 return State.COMMITTED
+            # A check or a discard has put a copy in the place of this half message.
             if is_later and topic in (HALF_TOPIC, CHECK_MAX_TOPIC) and half.is_copy(found):
                 return State.ENDED
     return State.OPEN
 
 
 async def _searched(store: Store, topic: str, message: StoredMessage) -> KeySearch:
+    """Search the key index for the half message's UNIQ_KEY in a topic, in steps. Returns the finished search."""
     search = _search(store, topic, message)
 
     def step() -> bool:
         nonlocal search
         try:
             return search.step()
-        except TooManyFiles:  # the error has ended this search
+        # The error has ended this search, so the next attempt of `must_read` needs a new one.
+        except TooManyFiles:
             search = _search(store, topic, message)
             raise
 
@@ -206,7 +231,10 @@ def shows_commit(store: Store, message: StoredMessage) -> bool:
 
 
 def was_resumed(store: Store, discarded: StoredMessage) -> Generator[Wait | None, None, bool]:
-    """Whether the half queue has a later copy. This needs no key index. Its last step has seen the queue's end."""
+    """Whether a discarded transaction was opened again, which shows as a later copy in the half queue.
+
+    This needs no key index. It reads in steps, and the last step has seen the queue's end. So the result holds in the step that gets it.
+    """
     if (halves := (yield from read_in_steps(store.disk, partial(store.queue, HALF_TOPIC, 0)))) is None:
         return False
     identity = half.identity(discarded)
@@ -223,6 +251,7 @@ def was_resumed(store: Store, discarded: StoredMessage) -> Generator[Wait | None
 
 
 def _committed_into(message: StoredMessage) -> tuple[str, ...]:
+    """The topics in which the commit of this half message may be: the real one, and for a delayed message also those where it waits."""
     waits_in = () if RELEASED.keys().isdisjoint(message.properties) else (SCHEDULE_TOPIC, TIMER_TOPIC)
     return message.properties.get(REAL_TOPIC, HALF_TOPIC), *waits_in
 
@@ -232,6 +261,7 @@ def _search(store: Store, topic: str, message: StoredMessage) -> KeySearch:
 
 
 def _of_transaction(search: KeySearch, message: StoredMessage) -> Iterator[StoredMessage]:
+    """The messages found so far that belong to this transaction. Other messages may have the same key."""
     found = (decode_record(view, check_crc=False) for view in search.found)
     identity = half.identity(message)
     return (one for one in found if half.identity(one) == identity)

@@ -1,4 +1,6 @@
-"""`ProgressCopy`: takes a slave's snapshots of consumer offsets and delay progress, and hands back the commits that clients made there.
+"""`ProgressCopy`: copies a master's consumer offsets and delay progress to its slave, for `TableFollower`.
+
+Clients can also commit offsets at a slave. This module merges those commits with the master's snapshot, and hands them back to the master.
 
 A snapshot and the log come over different connections, so either may be ahead. Both cases would skip messages after a promotion:
 
@@ -44,7 +46,10 @@ from .table_source import TableSource, offset_in
 
 
 class Snapshot(NamedTuple):
-    """A master's table of progress. It has each change that the log records below `start`, and counts no message beyond `end`."""
+    """A table of progress that was fetched from the master, and is not in use yet.
+
+    It has each change that the log records below the log offset `start`, and counts no message beyond `end`. `take` puts it into use.
+    """
 
     start: int
     end: int
@@ -52,7 +57,11 @@ class Snapshot(NamedTuple):
 
 
 class ProgressCopy:
-    """One round's copying. `source` asks the master for tables, and `follower` appends its records."""
+    """Fetches and applies the tables of progress during one round as a slave.
+
+    It also knows up to which log offset the slave's consumer offsets are valid (`log_end`). `source` asks the master for tables, and
+    `follower` appends the master's records. `elects` says whether the group elects its master.
+    """
 
     def __init__(
         self,
@@ -85,19 +94,27 @@ class ProgressCopy:
         self._save_failed = False
         """The disk was too full for `save_offsets`."""
         self._commits = self._offsets.become_slave()
+        """The commits that clients have made at this slave."""
 
     async def save_offsets(self) -> None:
-        """Call this before the first link of a round. The file has no `log_end` if this broker was the master, and too high a one
-        after a truncation. After a crash, such a file would pass as valid for the records that are copied next."""
+        """Write the offset file with the present `log_end`. Call this before the first link of a round.
+
+        The file has no `log_end` if this broker was the master, and too high a one after a truncation. After a crash, such a file would
+        pass as valid for the records that are copied next.
+        """
         if self._offsets.table:
-            self._offsets.dirty |= self._offsets.supplement.in_use and not self._elects  # an earlier release needs that end too
+            # Write the whole table, and not only the file of changes. An earlier release does not know that file, and needs the end too.
+            self._offsets.dirty |= self._offsets.supplement.in_use and not self._elects
             self._metadata.mark(offsets.PATH)
             await self._metadata.write_or_wait()
             # Under elections the log itself has the deletions, so an old file does no harm.
             self._save_failed = self._metadata.full and not self._elects
 
     def check_saved(self) -> None:
-        """Raises `CannotFollow` until that write has succeeded. The old file could hide messages of a topic that is created again."""
+        """Raise `CannotFollow` until the write of `save_offsets` has succeeded.
+
+        With the old file, consumers could skip messages of a topic that is created again.
+        """
         self._save_failed &= self._metadata.full
         if self._save_failed:
             raise CannotFollow("this slave copies nothing before it has saved its consumer offsets: free some space on its disk")
@@ -119,7 +136,7 @@ class ProgressCopy:
         return self._commits.may_differ
 
     def records_applied(self, end: int) -> None:
-        """The offsets have the changes and deletions that the log records below `end`."""
+        """Note that the offsets have all changes and deletions that the log records below `end`."""
         if not self._is_linked:
             self._offsets.lose_master()
         # Before its snapshot, a manual slave may have passed a part of the log whose master recorded no deletions.
@@ -127,10 +144,12 @@ class ProgressCopy:
             self._reflect_log(end)
 
     def _reflect_log(self, end: int) -> None:
+        """Note that the offsets are valid up to the log offset `end`, and forget the queues that began before it."""
         self._offsets_end = end
         self._follower.begun = {queue: phy for queue, phy in self._follower.begun.items() if phy >= end}
 
     def deleted(self, names: Iterable[str]) -> None:
+        """Forget which queues of these deleted topics had messages."""
         for name in names:
             self._consumed.pop(name, None)
 
@@ -139,14 +158,17 @@ class ProgressCopy:
         return self._offsets.encode(partial(self._log_end_from, self._copied_end()))
 
     def log_end(self) -> int:
-        """The offsets are valid for the log below this. A queue that begins after it may belong to a topic that was created again."""
+        """The log offset below which the consumer offsets are valid.
+
+        A queue that begins after it may belong to a topic that was created again.
+        """
         return self._log_end_from(self._copied_end())
 
     def _copied_end(self) -> int:
         return min(self._offsets_end, self._store.max_phy)  # the log may have been truncated since
 
     def _log_end_from(self, end: int) -> int:
-        """Offsets that are valid up to `end` stay valid for the later records, unless a topic was created again in them."""
+        """Extend `end`, up to which the offsets are valid, to the confirm offset, unless a topic was created again after `end`."""
         return end if self._recreated_after(end) else max(end, self._store.confirm)
 
     def _recreated_after(self, end: int) -> bool:
@@ -156,12 +178,15 @@ class ProgressCopy:
         )
 
     async def fetch(self, path: str, known_end: int) -> Snapshot:
-        """Ask the master for the table at `path`. Its log has reached `known_end`. Raises `TrmqError`."""
+        """Ask the master for the table at `path`. The master's log is known to have reached `known_end`. Raises `TrmqError`."""
         return await (self._fetch_delay() if path == delay.PATH else self._fetch_offsets(known_end))
 
     async def _fetch_delay(self) -> Snapshot:
-        """An Apache master keeps its timers' progress in a file too, and not in its log. Without a copy, a promoted slave would not know
-        which timers were delivered."""
+        """Fetch the progress of the delay levels, and from an Apache master also that of its timers.
+
+        An Apache master keeps its timers' progress in a file, and not in its log. Without a copy of that file, a promoted slave would not
+        know which timers were delivered.
+        """
         answer = await self._source.ask(RequestCode.GET_ALL_DELAY_OFFSET)
         checkpoint = None
         if self._source.is_apache and self._store.queue(TIMER_TOPIC, 0) is not None:
@@ -180,6 +205,7 @@ class ProgressCopy:
         return Snapshot(end, end, take)
 
     async def _fetch_offsets(self, known_end: int) -> Snapshot:
+        """Fetch the consumer offsets. The groups' start times and rewinds are used at once, and the rest waits for `Snapshot.take`."""
         answer = await self._source.ask(RequestCode.GET_ALL_CONSUMER_OFFSET, {offsets.WITH_RESETS: "true"})
         theirs = await finished(decode_table(answer.body, OffsetsAndResets))
         self._offsets.master_offsets = dict(theirs.offset_table)  # older deletions in the log must not change the snapshot itself
@@ -190,18 +216,21 @@ class ProgressCopy:
         return Snapshot(start, end, partial(self._take_offsets, theirs, start, end))
 
     async def _take_offsets(self, theirs: OffsetsAndResets, start: int, end: int) -> None:
+        """Merge the master's offsets with the local ones, and hand back the local commits that are ahead of the master's."""
         await finished(self._offsets.follow_start_times(theirs))  # older records may have changed them meanwhile
         await finished(self._note_consumed(theirs.offset_table))
         self._offsets.follow_resets(theirs.resets)
         # The master died while this table waited for the log. The resets that were just copied would send consumers to it for ever.
         if not self._is_linked:
             self._offsets.lose_master()
-        # Where each choice of an offset has a record, that record has cancelled the commit. So a commit that is left wins if it is greater.
+        # If the master records all changes, the record of each deliberate move has cancelled the local commit of that queue. So a local
+        # commit that is left wins if it is greater.
         greater_wins = self._is_first_merge or self._source.records_all
         ahead: dict[str, dict[int, int]] = {}
         for part in self._commits.merge(self._offsets.table, theirs.offset_table, first=greater_wins):
             ahead |= part
             await trio.lowlevel.checkpoint()
+        # If the link has ended meanwhile, the next merge is the first of the next link.
         self._is_first_merge = not self._is_linked
         self._offsets.master_offsets = {}
         self._reflect_log(end)
@@ -229,6 +258,7 @@ class ProgressCopy:
             self._commits.handed_back(key, queue_id, offset)
 
     def _note_consumed(self, table: Mapping[str, Mapping[int, int]]) -> Steps[None]:
+        """Add the queues to `_consumed` in which the master's table has an offset above 0."""
         pace = Pace()
         for key in list(table):  # a deletion may remove keys meanwhile
             topic = key.rpartition("@")[0]

@@ -1,6 +1,7 @@
-"""`TableFollower`: keeps a slave's tables equal to its master's. It takes one snapshot of each when a link begins, and then the records.
+"""`TableFollower`: keeps a slave's tables equal to its master's.
 
-A table is copied again only when the log does not bring its change:
+When a link begins, the slave fetches a *snapshot* of each table. From then on it applies the records of changes in its copy of the log. The
+master also sends a *notice* when a table has changed. A table is fetched again only when the log does not bring its change:
 
     the master is Apache's, or of an earlier release    at each notice, and at an interval
     the table has no records (`divergences`)            the same
@@ -45,8 +46,11 @@ from .topic_copy import TopicCopy
 logger = logging.getLogger("trmq.replica")
 
 APACHE_PERIOD_S = 10.0
+"""The interval at which the tables of an Apache master are copied."""
 PERIOD_S = 60.0
+"""The same for a trmq master, for the tables whose changes its log does not bring."""
 LAG_S = 0.25
+"""How long a slave waits for the record of a change after its notice. Then it copies the table instead."""
 RETRY_S = 5.0
 """The pause after a copy has failed, and before the slave reopens a closed connection for notices."""
 
@@ -61,20 +65,23 @@ class _Attempt:
 
 @attrs.define
 class _Followed:
-    """The state of one table."""
+    """The state of one table that the slave follows."""
 
     table: Table
     needs_copy: bool = False
+    """The next attempt must fetch a snapshot. Otherwise it first waits for the records."""
     recorded_below: int = 0
     """The master's last notice said that the records below this log offset have its changes."""
     due: Signal = attrs.Factory(Signal)
+    """Set to begin the next attempt."""
     next_attempt: _Attempt = attrs.Factory(_Attempt)
+    """The attempt that begins next. A notice waits for it, because a running attempt may miss the change."""
     scope: trio.CancelScope | None = None
-    """That of the last attempt."""
+    """The cancel scope of the running or the last attempt."""
     is_copying: bool = False
 
     def copy_anew(self) -> None:
-        """Ask for a new snapshot. One of progress that waits for the log is dropped, because it may no longer be true."""
+        """Ask for a new snapshot. For a table of progress, cancel the running attempt: its snapshot may no longer be true."""
         if self.scope is not None and self.table.is_progress:
             self.scope.cancel()
         self.needs_copy = True
@@ -83,8 +90,11 @@ class _Followed:
 
 @attrs.define(slots=False, eq=False)
 class TableFollower:
-    """One per round of a slave. `applicable_end` gives the log offset below which records may be applied. `on_copied` gets the path of each
-    table that was copied. `entry_count` gives the size of the tables that can be large."""
+    """Follows the master's tables during one round as a slave. Its tasks are `apply_records` and `run`, which fetches the snapshots.
+
+    `applicable_end` gives the log offset below which records may be applied. `on_copied` gets the path of each table that was copied.
+    `entry_count` gives the size of the tables that can be large.
+    """
 
     _tables: Tables
     _metadata: Metadata
@@ -106,19 +116,22 @@ class TableFollower:
         self.arrival = Signal()
         """Set it when there may be records to apply."""
         self._applied = Watermark()
+        """The log offset below which the records are applied."""
         self.lacking = set(self._followed)
         """The tables without a snapshot of the present or the last link."""
         self._linked_at = -inf
-        self._hold(table for table in self._tables if table.decides_access)  # their last snapshot may be newer than this log
+        # The saved users and rights may come from a snapshot that is newer than this log. Old records must not replace them.
+        self._hold(table for table in self._tables if table.decides_access)
 
     @property
     def has_large_tables(self) -> bool:
+        """Whether the tables are so large that work on them would delay a new master's first acks. False under an Apache master."""
         return self._entry_count() > FEW_RECORDS and not self._source.is_apache
 
     # --- links and notices
 
     def master_found(self) -> None:
-        """Call this before the first record of a link is copied."""
+        """Hold the records back until the new master's snapshots have come. Call this before the first record of a link is copied."""
         self._holds.clear()
         self.lacking = set(self._followed)
         if self._source.master and not self._source.is_apache:
@@ -136,12 +149,17 @@ class TableFollower:
         self.arrival.set()  # records may wait for a snapshot, which cannot come now
 
     def copy_all(self) -> None:
+        """Ask for a new snapshot of each table."""
         for followed in self._followed.values():
             followed.recorded_below = 0
             followed.copy_anew()
 
     def deleted(self, names: Iterable[str]) -> None:
-        """These topics and groups have lost their offsets. They may exist again, and a copy of the offsets may be older or newer."""
+        """Note that these topics and groups were deleted, and have lost their offsets.
+
+        They may exist again, and a snapshot of the offsets may be older or newer than the deletion. So the offsets are fetched again if a
+        copy is under way, or if the master does not record all changes.
+        """
         names = [name for name in names if not name.startswith(deletion.HIDING)]
         self._progress.deleted(names)
         is_copying = any(self._followed[path].is_copying for path in (topics.PATH, offsets.PATH))
@@ -149,10 +167,14 @@ class TableFollower:
             self._followed[offsets.PATH].copy_anew()
 
     def notified(self, command: Command, notice: MetadataChanged, is_from_master: bool) -> Answer:
-        """The master says that a table has changed. Unless that is one-way, it waits until this slave has saved the change."""
+        """Handle a notice that a table has changed.
+
+        Unless the notice is one-way, its sender waits, and the answer comes when this slave has saved the change.
+        """
         path = topics.PATH if notice.path == deletion.PATH else notice.path  # the topic table carries the deletions of topics and of groups
         if (followed := self._followed.get(path)) is None:  # a table that this broker cannot use, or one that travels with another
             return None if command.is_oneway else encode_response(command, ResponseCode.SYSTEM_ERROR)
+        # The log has no record of this change. Or a replaced master has sent the notice, and its log offset means nothing here.
         if notice.recorded_below is None or not is_from_master:
             followed.needs_copy = True
         else:
@@ -161,6 +183,10 @@ class TableFollower:
         return None if command.is_oneway else Job(partial(self._have_saved, command, notice.path, followed.next_attempt))
 
     async def _have_saved(self, command: Command, path: str, attempt: _Attempt) -> bytes:
+        """Wait for the attempt and for the table's file, and return the answer to the notice.
+
+        Without a link, do not wait for the attempt.
+        """
         if self._slave.master is not None:
             await attempt.done.wait()
         if attempt.has_succeeded:
@@ -172,24 +198,29 @@ class TableFollower:
     # --- records
 
     def _hold(self, tables: Iterable[Table]) -> None:
+        """Apply no further record until each of these tables is released."""
         self._holds |= {table.path: 0 for table in tables if table.path in self._followed}
 
     async def apply_records(self) -> None:
-        """Never returns."""
+        """Apply the records of changes as they arrive in the log. Never returns."""
         while True:
             await self.arrival.wait()
             async with self._turn:
                 await self._apply()
 
     async def _apply(self) -> None:
+        """Apply the records that may be applied now, up to the lowest of `_holds`. The caller holds `_turn`."""
         reader = self._reader
         end = self._applicable_end()
         is_linked = self._slave.master is not None
-        if is_linked and self._source.is_apache:  # it ignores the records of earlier masters, so only its tables count
+        # An Apache master ignores the records of earlier masters, so only its tables count. Skip the records.
+        if is_linked and self._source.is_apache:
             if end > reader.position:
                 reader.move_to(end)
         else:
-            if not is_linked and end >= self._source.end_at_join:  # no snapshot may come, and the log has the present rights
+            # The master is gone, so its snapshots may never come. The log has reached the end that the master had at the join, so the
+            # records lead to the present rights. Only a copy that is under way still holds them back.
+            if not is_linked and end >= self._source.end_at_join:
                 self._holds = {path: below for path, below in self._holds.items() if self._followed[path].is_copying}
             end = min([end, *self._holds.values()])
             await reader.apply(end, self._topics.forget)
@@ -197,6 +228,7 @@ class TableFollower:
         self._applied.advance(end)
 
     def _release(self, path: str) -> None:
+        """Stop holding records back for this table."""
         self._holds.pop(path, None)
         self.arrival.set()
 
@@ -210,12 +242,13 @@ class TableFollower:
     # --- snapshots
 
     async def run(self) -> None:
-        """Never returns."""
+        """Keep each table up to date, in a task of its own. Never returns."""
         async with trio.open_nursery() as nursery:
             for followed in self._followed.values():
                 nursery.start_soon(self._follow, followed)
 
     async def _follow(self, followed: _Followed) -> None:
+        """Make an attempt to bring one table up to date whenever that is due. A failed copy is repeated. Never returns."""
         table = followed.table
         while True:
             await self._until_due(followed)
@@ -230,6 +263,8 @@ class TableFollower:
             except (TrmqError, OSError) as error:
                 logger.info("%s was not copied from %s: %s", table.path, self._source.master, error)
                 followed.needs_copy = True
+                # One table that cannot be copied must not keep the records from all others. But old records of access rights go on waiting:
+                # they could give a revoked right back.
                 if link == self._source.link and not table.decides_access:
                     self._release(table.path)
             followed.is_copying = False
@@ -237,6 +272,7 @@ class TableFollower:
             self.arrival.set()
 
     async def _until_due(self, followed: _Followed) -> None:
+        """Wait for a notice or for the end of the interval, and decide whether the next attempt needs a snapshot."""
         period_s = APACHE_PERIOD_S if self._source.is_apache else PERIOD_S
         with trio.move_on_after(RETRY_S if followed.needs_copy else period_s) as waiting:
             await followed.due.wait()
@@ -245,15 +281,18 @@ class TableFollower:
         followed.needs_copy |= followed.table.path == offsets.PATH and self._progress.has_own_commits
 
     async def _bring_up_to_date(self, followed: _Followed) -> None:
+        """Wait for the records that the last notice has named, or else copy the table. Raises `TrmqError`."""
         table = followed.table
         if not followed.needs_copy:
-            with trio.move_on_after(inf if table.is_progress else LAG_S):  # a copy of progress would wait for the log too
+            # A table of progress waits without a limit, because its snapshot would have to wait for the log too.
+            with trio.move_on_after(inf if table.is_progress else LAG_S):
                 await self._records_applied(followed.recorded_below)
                 return
         followed.needs_copy = False
         followed.is_copying = True
         link = self._source.link
-        if self.has_large_tables and not table.is_own:  # encoding them would delay the first acks of a new master
+        # The master may be newly elected. Encoding large tables now would delay its first acks.
+        if self.has_large_tables and not table.is_own:
             await trio.sleep_until(self._linked_at + HEAD_START_S)
         await self.copy_table(table.path)
         if link != self._source.link:
@@ -263,7 +302,7 @@ class TableFollower:
         await self._on_copied(table.path)
 
     async def copy_table(self, path: str) -> None:
-        """Replace a table by its master's. Raises `TrmqError`."""
+        """Replace a table by its master's, and tell the reader which records that snapshot covers. Raises `TrmqError`."""
         table = self._tables.by_path[path]
         link = self._source.link
         below = self._source.known_end
@@ -276,7 +315,10 @@ class TableFollower:
         self._reader.copied_below[path] = below if link == self._source.link else min(below, self._source.end_of_last_link)
 
     async def _copy_settings(self, table: Table) -> int:
-        """Returns the log offset that the master names with the table, or 0. Topics carry deletions, and other tables are just replaced."""
+        """Copy a table that is no table of progress. Returns the log offset that the master names with it, or 0.
+
+        The topics also carry the deletions, so `TopicCopy` handles them. Other tables are just replaced.
+        """
         if table.path == topics.PATH:
             self._slave.dispatch_deferred()  # the copy compares the topics with the queues
             await self._topics.copy()
@@ -286,10 +328,13 @@ class TableFollower:
         return 0
 
     async def _copy_progress(self, path: str) -> int:
-        """Use the snapshot at its place in the log: after the earlier records, and before the later ones. Returns that log offset.
+        """Fetch a table of progress, and use it at its place in the log: after the earlier records, and before the later ones.
 
-        It also waits for all messages that it counts. As the master, this broker would otherwise give their offsets to new messages."""
+        Returns that log offset. It also waits for all messages that the snapshot counts. As the master, this broker would otherwise give
+        their offsets to new messages.
+        """
         async with self._turn:
+            # The snapshot's place in the log is not known yet, so no record may be applied meanwhile.
             self._holds[path] = 0
         snapshot = await self._progress.fetch(path, max(self._source.known_end, self._reader.applied_end))
         if snapshot.start < self._reader.applied_end:

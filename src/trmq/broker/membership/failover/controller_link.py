@@ -1,10 +1,14 @@
-"""The elector of `enableControllerMode`: it tells the controller that this broker lives, and asks it who the master is.
+"""The elector of controller mode (`enableControllerMode`). It sends heartbeats to the controller, and asks it who the master is.
 
-It uses only Apache's requests, so the controller may be Apache's or trmq's. A notice (1008) only makes it ask at once.
+It turns the answers into the broker's `RoleAssignment`. On the master, it also proposes the changes of the SyncStateSet.
+`ControllerSession` has the decisions, and `ControllerLink` runs them in Trio tasks.
+
+It uses only Apache's requests, so the controller may be Apache's or trmq's. The controller's notice of a new role (1008) only makes the
+broker ask at once.
 
 **A master never resumes an epoch.** After a restart it may lack records that its slaves have acknowledged. If the controller still names
-it, it closes its connection and stays silent. The controller then elects another member of the SyncStateSet, or this broker in a new
-epoch. Apache's broker resumes, and its slaves truncate those records.
+it as the master, it *steps down*: it closes its connection and stays silent. The controller then elects another member of the
+SyncStateSet, or this broker in a new epoch. Apache's broker resumes, and its slaves truncate those records.
 
 **A broker that has lost a damaged tail** sends no heartbeats until it has copied it again. So no controller elects it.
 
@@ -61,7 +65,10 @@ DECLINE_S = 60.0
 DECLINE_MAX_S = 3600.0
 
 COPY_TIMEOUTS = 3
-"""A broker is a copy if the controller hears another one under its id for this many heartbeat timeouts. A moved broker waits for one."""
+"""A store counts as a copy if the controller hears another broker under its id for this many heartbeat timeouts.
+
+A broker that has only moved waits for one timeout, until the last heartbeat from its old address has expired.
+"""
 NOT_ALTERED = frozenset(
     {
         ResponseCode.CONTROLLER_FENCED_MASTER_EPOCH,
@@ -70,11 +77,11 @@ NOT_ALTERED = frozenset(
         ResponseCode.CONTROLLER_BROKER_NOT_ALIVE,
     }
 )
-"""After any other error, the controller may have changed the set."""
+"""The refusals that surely leave the SyncStateSet unchanged. After any other error, the controller may have changed it."""
 
 
 class Caller(Protocol):
-    """What the controller hears of a broker."""
+    """The parts of a broker that its requests to the controller describe."""
 
     @property
     def public_address(self) -> str: ...
@@ -84,7 +91,11 @@ class Caller(Protocol):
 
 
 class ControllerSession(ABC):
-    """What a broker asks the controller, and what it does with the answers. No Trio: `ControllerLink` and the event simulator drive it."""
+    """Decides what a broker asks the controller, and what it does with the answers.
+
+    The driver calls `_look` again and again, and `_heartbeat` while `_beats` is true. No Trio: `ControllerLink` and the event simulator are
+    the drivers.
+    """
 
     def __init__(
         self, config: BrokerConfig, broker: Caller, failover: Failover, controller: ControllerClient, clock: Callable[[], float]
@@ -101,20 +112,25 @@ class ControllerSession(ABC):
         """Whether heartbeats are sent. The controller elects only a broker that sends them."""
         self._stepped_down_at = self._declines_until = -math.inf
         self._serve_s = SERVE_S
+        """How much time this broker gets to begin serving after its next victory."""
         self._serve_by = math.inf
+        """The deadline for that, while it is elected and does not serve yet."""
         self._id_taken_since = math.inf
+        """Since when the controller hears another broker under this id, or `inf`."""
         self._decline_s = DECLINE_S
+        """For how long this broker will not offer to take over, after it next steps down."""
         self._began = 0
+        """Where the log began when this broker was elected. A master's heartbeats name that offset instead of the present one."""
         self._was_slave = False
         """A former slave does not ask for the group's first election. A new controller cannot know whether it has kept up."""
-
-        # How many stores the first election waits for, and whether this is one of them.
         self._awaits = 0
+        """For how many of the group's former stores the first election of a new controller is to wait."""
         self._was_member = False
-
+        """Whether this store is one of those former stores."""
         self._awaits_until = -math.inf
         """From then on this broker waits for no store, whatever the others know: a store may never come."""
         self._told = GetReplicaInfoResponse()
+        """The controller's last answer about the group. Empty while the controller does not answer."""
 
     @abstractmethod
     def _store_id(self) -> str: ...
@@ -132,13 +148,14 @@ class ControllerSession(ABC):
         """Raises `ConfigError` if another broker at this address serves as the master."""
 
     def _complain(self, problem: str) -> None:
+        """Show the operator why this broker has no master. The same text is not logged twice in a row."""
         if problem != self._failover.problem:
             logger.warning("%s", problem)
         self._failover.problem = problem
 
     @property
     def _rebooted(self) -> bool:
-        """The controller's word for a broker that must not decide an election."""
+        """Whether this log may lack acknowledged records, so that it must not decide an election. The controller calls that "rebooted"."""
         return not self._replica.may(Permission.DECIDE_ELECTION)
 
     def _has_room(self) -> bool | None:
@@ -148,12 +165,16 @@ class ControllerSession(ABC):
         return True if self._replica.may(Permission.TAKE_OVER) and self._clock() >= self._declines_until else None
 
     def _awaited(self) -> int | None:
-        """`ElectMaster.trmq_awaits`."""
+        """The value of `ElectMaster.trmq_awaits`: for how many stores the first election is to wait.
+
+        None leaves that to the reports of the other brokers. 0 ends the wait, whatever they report.
+        """
         return (self._awaits or None) if self._clock() < self._awaits_until else 0
 
     # --- heartbeats
 
     async def _heartbeat(self, address: str) -> None:
+        """Send one heartbeat to the controller's node at this address. A broker that may not lead sends none."""
         config = self._config
         failover = self._failover
         if not self._replica.may(Permission.LEAD):
@@ -183,12 +204,17 @@ class ControllerSession(ABC):
     # --- the master
 
     async def _look(self) -> None:
+        """Ask the controller about the group once, and act on the answer: register, lead, follow, step down, or ask for an election.
+
+        Raises one of `NO_ANSWER`, or `ConfigError` if another broker has this broker's id.
+        """
         failover = self._failover
         asked_at = self._clock()
         failover.update_reboot_marker()
         if isinstance(rule := failover.assignment.rule, SyncStateSet) and rule.on_change is not None:
             rule.note_progress()  # a slave that is not a member yet can be given up without the controller
             rule.on_change()
+        # The log has lost a damaged tail. The closed connection makes the controller take this broker for dead, and so not elect it.
         if self._beats and not self._replica.may(Permission.LEAD):
             self._beats = False
             await self._controller.hang_up()
@@ -201,6 +227,8 @@ class ControllerSession(ABC):
                 f"the broker at {holder} has taken this broker's id {failover.own_id}, so one of the two stores is a "
                 f"copy of the other: keep the one with the newer messages, and {forget(PATH)} on the other"
             )
+        # The controller names this id as the master, although this process has not registered. So the master has restarted, or this store
+        # is a copy of the master's. In neither case may this broker serve in that epoch.
         if is_mine and not self._registered:
             if failover.own_id in told.alive_ids and told.master_address != self._broker.public_address:
                 self._id_is_taken(f"the master at {told.master_address} has this broker's id: if this store is a copy, {forget(PATH)}")
@@ -210,6 +238,7 @@ class ControllerSession(ABC):
             await self._step_down(epoch)
             return
         await self._register()
+        # The controller is behind this broker, or has not elected yet (epoch 0). Take no role from that answer.
         if epoch < max(failover.assignment.epoch, failover.position()[0]):
             if epoch:
                 self._complain(f"the controller is in epoch {epoch}, but this broker knows a later one")
@@ -224,6 +253,7 @@ class ControllerSession(ABC):
             self._complain(refusal)
 
     def _follow(self, assignment: RoleAssignment) -> None:
+        """Become or stay a slave under this assignment. If it has no master, tell the operator why, and send a heartbeat at once."""
         vacant = self._replica.refusal_to_lead or "the controller has no broker of the SyncStateSet to elect"
         if self._rebooted:
             vacant += f"; after this broker's reboot or move, trmq's controller waits up to {COMPARE_S:g} s for the other members"
@@ -234,6 +264,10 @@ class ControllerSession(ABC):
                 self._beat_soon()
 
     async def _replica_info(self) -> tuple[GetReplicaInfoResponse, bodies.SyncStateSet]:
+        """Ask for the group's master and its SyncStateSet.
+
+        If the controller does not know the group, both are empty, and this broker must register again.
+        """
         unknown = (ResponseCode.CONTROLLER_BROKER_METADATA_NOT_EXIST,)
         answer = await self._controller.ask(RequestCode.CONTROLLER_GET_REPLICA_INFO, GetReplicaInfo(self._config.broker_name), also=unknown)
         if answer.code:
@@ -242,6 +276,10 @@ class ControllerSession(ABC):
         return answer.header(GetReplicaInfoResponse), decode_body(answer.body, bodies.SyncStateSet)
 
     async def _register(self) -> None:
+        """Register at the controller unless that is done, and begin the heartbeats if this broker may lead.
+
+        Raises `RemoteProtocolError` if the controller refuses the id, and `ConfigError` like `_id_is_taken`.
+        """
         if not self._registered:
             broker = self._broker
             failover = self._failover
@@ -253,6 +291,7 @@ class ControllerSession(ABC):
             lost = ResponseCode.CONTROLLER_BROKER_NEED_TO_BE_REGISTERED
             moved = () if rebooted else (ResponseCode.CONTROLLER_INVALID_REPLICAS,)
             answer = await self._controller.ask(RequestCode.CONTROLLER_REGISTER_BROKER, fields, also=(taken, lost, *moved))
+            # The controller knows this id at another address, so this store may be an old copy. It must register as "rebooted".
             if answer.code in moved:
                 failover.note_move()
                 await self._register()
@@ -273,15 +312,19 @@ class ControllerSession(ABC):
             self._beat_soon()
 
     def _id_is_taken(self, reason: str) -> None:
-        """Raises `ConfigError` if that lasts. A copy that went on asking would get the id when the original misses its heartbeats."""
+        """Note that the controller hears another broker under this id. Raises `ConfigError` if that lasts for `COPY_TIMEOUTS`.
+
+        A copied store must stop. If it went on asking, it would get the id when the original misses its heartbeats.
+        """
         self._id_taken_since = min(self._id_taken_since, now := self._clock())
         if now > self._id_taken_since + COPY_TIMEOUTS * self._config.controller_heartbeat_timeout_ms / 1000:
             raise ConfigError(reason)
 
     async def _stand(self) -> str | None:
-        """Ask for an election, and return the reason of a refusal.
+        """Ask the controller for an election. Returns the reason if the controller elects nobody, and otherwise None.
 
-        The first one goes to the broker that asks, unless trmq's controller hears of a better log, or waits for one."""
+        The broker that asks wins a group's first election, unless trmq's controller hears of a better log, or waits for one.
+        """
         if self._beats and not self._config.async_learner:
             fields = ElectMaster(*self._group, self._failover.own_id, invoke_time=self._broker.now_ms(), trmq_awaits=self._awaited())
             lost = (ResponseCode.CONTROLLER_ELECT_MASTER_FAILED, ResponseCode.CONTROLLER_MASTER_NOT_AVAILABLE)
@@ -292,7 +335,10 @@ class ControllerSession(ABC):
         return None
 
     async def _step_down(self, epoch: int) -> None:
-        """Show the controller a broker that dies: one heartbeat, then a closed connection."""
+        """Make the controller end an epoch in which this broker must not be the master any more.
+
+        The broker acts as if it died: it sends one heartbeat, and then closes its connection.
+        """
         self._declines_until = self._clock() + self._decline_s
         self._beats = False
         self._failover.problem = f"this broker was the master of epoch {epoch}, and waits for a new election"
@@ -307,6 +353,11 @@ class ControllerSession(ABC):
     # --- the SyncStateSet
 
     async def _lead(self, epoch: int, members: bodies.SyncStateSet, alive: frozenset[int], asked_at: float) -> None:
+        """Act as the master that the controller names: take the role if it is new, and keep the SyncStateSet up to date.
+
+        The broker resigns if it does not begin to serve in time, or if its set is stuck. `alive` has the ids that the controller hears, and
+        `asked_at` is the time of the request that gave this answer.
+        """
         failover = self._failover
         rule = self._failover.assignment.rule
         if not isinstance(rule, SyncStateSet) or failover.assignment.epoch != epoch:
@@ -320,7 +371,8 @@ class ControllerSession(ABC):
         failover.problem = ""
         rule.expect(alive)
         rule.confirmed(members.sync_state_set, members.sync_state_set_epoch, asked_at)
-        if rule.on_change is not None and (proposal := rule.propose()) is not None:  # a master that stops must leave its slaves in the set
+        # `on_change` is set only while the master serves. A master that is stopping must leave its slaves in the set.
+        if rule.on_change is not None and (proposal := rule.propose()) is not None:
             await self._alter(epoch, rule, proposal)
         if rule.on_change is not None:
             self._serve_s = SERVE_S
@@ -328,6 +380,7 @@ class ControllerSession(ABC):
             self._decline_s = DECLINE_S
             rule.on_change()
         elif failover.has_advanced():
+            # The promotion is still reading the log, so the broker is busy and does not hang.
             self._serve_by = max(self._serve_by, self._clock() + self._serve_s)
         elif self._clock() > self._serve_by and alive - {failover.own_id}:
             logger.error("this broker was elected, but does not serve yet, so it lets the group elect again: check its disk")
@@ -337,6 +390,7 @@ class ControllerSession(ABC):
             failover.resign(rule)
 
     async def _alter(self, epoch: int, rule: SyncStateSet, proposal: frozenset[int]) -> None:
+        """Propose a new SyncStateSet to the controller, and give `rule` the answer."""
         fields = AlterSyncStateSet(self._config.broker_name, self._failover.own_id, epoch, self._broker.now_ms())
         body = encode_body(bodies.SyncStateSet(sorted(proposal), rule.epoch))
         asked_at = self._clock()
@@ -363,7 +417,7 @@ class Controlled(Caller, Protocol):
 
 
 class ControllerLink(ControllerSession):
-    """An `Elector`. Its connections live in `nursery`."""
+    """The `Elector` of controller mode: it runs a `ControllerSession` in Trio tasks. Its connections live in `nursery`."""
 
     _broker: Controlled
 
@@ -378,23 +432,30 @@ class ControllerLink(ControllerSession):
         await self._controller.designate(*self._group, broker_id)
 
     def lineup(self) -> list[int]:
-        """By address, because each group gives its ids in the order in which its brokers came. Apache's controller names no addresses.
+        """The ids of the group's brokers, sorted by their addresses.
 
-        Empty while the controller is silent: a hand-over would pause the sends, and then fail."""
+        The order of the ids would not do, because each group gives them in the order in which its brokers came.
+
+        The list is empty under Apache's controller, which names no addresses. It is also empty while the controller is silent: a hand-over
+        would pause the sends, and then fail.
+        """
         return [id for _, id in sorted(self._told.ids_by_address.items())]
 
     async def change_voters(self, peers: str) -> None:
         raise no_voters(self._config.broker_name)
 
     async def retire(self) -> None:
-        """The controller elects when this broker's connection closes."""
+        """Do nothing: the controller elects when this broker's connection closes."""
         await trio.lowlevel.checkpoint()
 
     def on_loss(self) -> None:
-        """Each heartbeat asks `ReplicaState` first, so none leaves from now on."""
+        """Do nothing: each heartbeat asks `ReplicaState` first, so none is sent from now on."""
 
     async def own_id(self) -> int:
-        """A new store waits for the controller. Raises `StoreMismatch`."""
+        """Return this broker's id. A new store waits until the controller gives it one. Raises `StoreMismatch`.
+
+        It also finds out for how many stores the first election of a new controller is to wait.
+        """
         broker = self._broker
         disk = self._broker.host.disk
         code = f"{broker.public_address};{broker.now_ms()}{broker.host.random.getrandbits(20)}"
@@ -408,6 +469,7 @@ class ControllerLink(ControllerSession):
         await remove_file(disk, CLAIM_PATH)  # a kill may have left it, and it would bring this id back to an emptied store
         self._was_slave = broker.identity.role == "SLAVE" and broker.store.max_phy > 0
         self._was_member = broker.store.max_phy > 0 or not broker.group_file.is_empty
+        # A master that has stopped cleanly has the group's whole log. After any other past, another store may have a better one.
         if not (broker.identity.was_master and broker.last_stop in CLEAN):
             self._awaits = await self._former_stores()
             self._awaits_until = self._clock() + COMPARE_S
@@ -417,14 +479,15 @@ class ControllerLink(ControllerSession):
         """How many stores the group had, as far as this broker can tell. 0 for a new group, and for a master that was always alone."""
         broker = self._broker
         file = self._broker.group_file
-        if not self._was_member:  # before this broker registers, which makes a name server forget that the group was down
+        # Ask before this broker registers at the name servers, because that makes them forget that the group was down.
+        if not self._was_member:
             return int(await has_run(broker.remoting, broker.config))
         if file.is_empty:
             return 0 if broker.identity.role == "ASYNC_MASTER" else 2
         return file.known.slaves and file.known.slaves + 1
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Runs until cancelled. Raises `ConfigError` if another running broker has this broker's id."""
+        """Send heartbeats and ask the controller, until cancelled. Raises `ConfigError` if another running broker has this broker's id."""
         async with trio.open_nursery() as nursery:
             for address in (*self._controller.addresses, None):
                 nursery.start_soon(self._send_heartbeats, address)
@@ -441,7 +504,11 @@ class ControllerLink(ControllerSession):
                     await self._failover.wake.wait()
 
     async def _send_heartbeats(self, listed: str | None) -> None:
-        """None stands for a leader that controllerAddr lacks. Without heartbeats, it would take all brokers for dead."""
+        """Send heartbeats to one node of the controller, whenever `_beats` allows it. Never returns.
+
+        `listed` is the node's address in controllerAddr. None stands for a leader that this key lacks. Without heartbeats, that leader
+        would take all brokers for dead.
+        """
         while True:
             self._failover.on_beat()
             if self._beats and (address := listed or self._controller.unlisted):

@@ -1,7 +1,8 @@
-"""The role of a slave under elections: follow the master of the newest assignment, and truncate the log where their epochs part.
+"""The role of a slave in a group that elects: follow the master of the newest assignment, and truncate the log where it has diverged.
 
-Unlike a slave in a manual group, it needs no operator for that. An elected master has every committed record. That does not hold for
-records from a time without elections, so only an operator gives those up. A log that the master's cannot continue is copied again.
+The slave finds that point by comparing its epochs with the master's. Unlike a slave in a manual group, it needs no operator to truncate,
+because an elected master has every committed record. That does not hold for records from a time without elections, so only an operator
+gives those up. If the master's log cannot continue the slave's log, the slave drops it and copies the master's.
 
 Source: ref:ha#4.4; `AutoSwitchHAClient#doTruncate`.
 """
@@ -54,6 +55,7 @@ ASK_AGAIN_S = 1.0
 ASK_AGAIN_MAX_S = 60.0
 
 COMPARE_S = 5.0
+"""The interval of `_compare_offsets_ahead`."""
 
 
 def _follows_forced_switch(failover: Failover) -> bool:
@@ -62,7 +64,7 @@ def _follows_forced_switch(failover: Failover) -> bool:
 
 
 class ElectedJoining(Joining):
-    """Asks the assignment for the master, not the name servers."""
+    """Joins the elected master. It takes the master's address from the assignment, not from the name servers, and compares epochs."""
 
     _broker: BrokerState
 
@@ -79,10 +81,15 @@ class ElectedJoining(Joining):
         """Set when this slave has followed a master although it lacks older records."""
 
     def shared_end(self) -> int:
+        """The log offset from which retention must keep the log.
+
+        After a forced switch, this log may have committed messages that the new master never had. They are kept until the link is up.
+        """
         may_have_tail = _follows_forced_switch(self._failover) and not self._broker.replication.link_is_up
         return (self._common or 0) if may_have_tail else super().shared_end()
 
     async def find(self) -> MasterAddress:
+        """Join the master of the present assignment, and return its HA address. Raises `CannotFollow` or `TruncationNeeded`."""
         assignment = self._failover.assignment
         if not assignment.master or assignment.rule is not None:
             raise CannotFollow(f"the group has no master: {self._failover.problem or 'an election is under way'}")
@@ -111,22 +118,28 @@ class ElectedJoining(Joining):
         return attrs.evolve(master, epoch=assignment.epoch)
 
     async def _elected_master(self, answer: Command) -> MasterAddress:
-        """Equal bytes do not show equal epochs: each master ends a segment with the same blank."""
+        """Act on a trmq master's answer to the JOIN. Raises `CannotFollow` or `TruncationNeeded`."""
         master = await self._joined_master("" if answer.code else answer.header(JoinResponse).ha_address, answer)
         told = answer.header(JoinResponse)
         if self._common is not None and _follows_forced_switch(self._failover) and await self._has_lost_removal(told.min_offset):
             # No truncation brings those queues back. As the master, this broker would hide messages that its group still has.
             await self._outlived("a forced switch has undone the deletion or the purge of a topic")
+        # The master has found equal bytes at the end of this log, but the epochs differ there. That can happen, because each master ends a
+        # segment with the same blank.
         if self._common not in (None, self._broker.store.max_phy):
             await self._differs(told.max_offset, told.min_offset)
         if told.lacks_from is not None and self._asked is not None:
             self._failover.late_epoch = self._asked[1]
+        # This slave lacks older records, and the master allows it to drop its log and copy the whole one.
         if told.may_copy:
             self._truncate(NewCopyNeeded(self._broker.store.max_phy, f"{self._broker.group_file.lack}, and another slave has all its own"))
         return master
 
     async def _has_lost_removal(self, master_start: int) -> bool:
-        """Whether the master lacks a deletion or a purge of this broker. The logs cannot tell: a copied table may be ahead of its log."""
+        """Whether the master lacks a deletion or a purge of a topic that this broker has carried out.
+
+        It asks for the master's table. The logs cannot tell, because a copied table may be ahead of its log.
+        """
         assert self._asked is not None
         assert self._common is not None
         if not (removed := self._broker.deleted.removed_beyond(master_start)):
@@ -141,7 +154,7 @@ class ElectedJoining(Joining):
         return replace(super()._request(since), wants_copy=self._wants_copy() or None)
 
     def _wants_copy(self) -> bool:
-        """Whether this broker can be elected, lacks older records, and has room for them."""
+        """Whether to ask for a new copy of the whole log: this broker can be elected, lacks older records, and has room for them."""
         store = self._broker.store
         start = self._broker.group_file.lacks_from
         if start is None or self._broker.config.async_learner or trio.current_time() < self._broker.rounds.truncation_failure[0]:
@@ -150,13 +163,17 @@ class ElectedJoining(Joining):
         return not total or total - free + store.min_phy - start < total * min(store.config.disk_force_ratio, store.config.disk_warn_ratio)
 
     async def may_copy(self) -> bool:
-        """Ask while following. This slave goes on acknowledging meanwhile, so only the JOIN of the next `find` decides."""
+        """Ask the master, while this slave follows it, whether the slave may drop its log and copy the whole one.
+
+        The answer is only a hint. This slave goes on acknowledging meanwhile, so only the JOIN of the next `find` decides.
+        """
         with suppress(TrmqError):
             if self._wants_copy() and not self.apache and not (answer := await self._ask_to_join()).code:
                 return bool(answer.header(JoinResponse).may_copy)
         return False
 
     async def _elected_apache_master(self) -> MasterAddress:
+        """Check the settings and the log of an Apache master, which does not know JOIN. Raises `CannotFollow` or `TruncationNeeded`."""
         apache = ApacheMaster(self.client, self.master)
         log = self._broker.store.log
         await apache.check(self._broker.config, log.segment_size)
@@ -171,6 +188,10 @@ class ElectedJoining(Joining):
         return MasterAddress(parse_address(f"{theirs.get('brokerIP2', '')}:{theirs.get('haListenPort', '')}"), self.master, end=high)
 
     async def _differs(self, high: int, low: int) -> None:
+        """Give up the part of this log that has diverged from the master's, whose log reaches from `low` to `high`.
+
+        Raises `TruncationNeeded`, or `CannotFollow` if an operator must decide or the truncation is not possible now.
+        """
         log = self._broker.store.log
         common = self._common
         if common is None:  # no election has shown that these records are uncommitted
@@ -187,14 +208,20 @@ class ElectedJoining(Joining):
         self._truncate(self.rules.with_room(truncation_for(log.max_phy, self.master, high, common, was_master=True)))
 
     async def _outlived(self, reason: str) -> None:
-        """The epochs show which part of this log was the group's. That part has expired, whatever its age. The rest is a diverged tail."""
+        """Drop this log, because the master's cannot continue it. Raises `TruncationNeeded` or `CannotFollow`.
+
+        The epochs show which part of this log was the group's. That part counts as expired, whatever its age. The rest is a diverged tail.
+        """
         if self._common is None:
             await super()._outlived(reason)
         else:
             self._truncate(self.rules.with_room(NewCopyNeeded(max(self._common, self._broker.store.min_phy), reason)))
 
     async def _common_end(self) -> int | None:
-        """Ask on the connection of the JOIN. After a restart, the same address may show a log that has lost its end."""
+        """Fetch the master's epochs, and return the value for `_common`. Raises `CannotFollow`.
+
+        It asks on the connection of the JOIN. After a restart, the same address may show a log that has lost its end.
+        """
         assert self._asked is not None
         conn, epoch = self._asked
         answer = await conn.request(RequestCode.GET_BROKER_EPOCH_CACHE, {"brokerName": self._broker.config.broker_name}, timeout=ASK_S)
@@ -209,7 +236,7 @@ class ElectedJoining(Joining):
 
 
 class ElectedSlave(SlaveRole):
-    """One round as a slave. It lasts while other brokers take turns as the master."""
+    """One round as a slave in a group that elects. The round goes on when another broker becomes the master."""
 
     slave: EpochSlave
     _joining: ElectedJoining
@@ -255,7 +282,11 @@ class ElectedSlave(SlaveRole):
         return master
 
     async def _drop_owed_commits(self) -> None:
-        """They may count lost messages, even if this log needed no truncation. Handed back, they would skip the new master's messages."""
+        """After a forced switch, owe the master no commit any more, and lower the offsets of those groups to the ends of their queues.
+
+        The owed commits may count lost messages, even if this log needed no truncation. Handed back, they would make consumers skip
+        messages of the new master.
+        """
         broker = self._broker
         table = self._broker.offsets
         if table.owed:
@@ -266,7 +297,11 @@ class ElectedSlave(SlaveRole):
             await broker.metadata.write_or_wait()
 
     async def _ask_for_older_records(self) -> None:
-        """No event reports that another slave has caught up, that the disk has room, or that the master has deleted the records."""
+        """While this log lacks the group's older records, keep asking whether it may copy them, and reconnect if so.
+
+        It polls, because no event reports that another slave has caught up, that the disk has room, or that the master has deleted the
+        records.
+        """
         await self._joining.follows_late.wait()
         if problem := late_log.problem(self._broker.config, self._broker.group_file):
             logger.warning("%s", problem)
@@ -281,6 +316,7 @@ class ElectedSlave(SlaveRole):
                 self.slave.reconnect()
 
     def _on_request(self, conn: Connection, command: Command) -> Answer:
+        """Answer a request that the master sends over the connection of the JOIN."""
         if command.code == RequestCode.HEART_BEAT:  # the master asks whether this slave still follows it
             link = self.slave.master
             follows = link is not None and self._failover.is_current(link.epoch) and self._joining.leads_to_master(conn)
@@ -288,15 +324,17 @@ class ElectedSlave(SlaveRole):
         if command.code != RequestCode.TRMQ_COMPARE_FITNESS:
             return super()._on_request(conn, command)
         master, answer = answer_master(self._broker, command)
+        # The master is handing over. If this slave becomes the master, it must know whether the former one is sick.
         if master.successor:
             self._sick.note_report(master.broker_id, master, self._broker.fitness.measure(), trio.current_time())
         return answer
 
     def _applicable_end(self) -> int:
+        """The log offset below which records may change the tables. They must be dispatched and committed."""
         return min(self._broker.store.confirm, self._broker.replica.committed)
 
     async def _compare_offsets_ahead(self) -> None:
-        """Keep the work of a promotion small."""
+        """Compare large tables of consumer offsets with their queues now and then, so that a promotion has little left to compare."""
         while True:
             await trio.sleep(COMPARE_S)
             if self.tables.has_large_tables:
@@ -310,7 +348,7 @@ class ElectedSlave(SlaveRole):
         self._failover.wake.set()  # a notice may have come while the ports were closed
 
     def _leave_master(self, former: RoleAssignment) -> None:
-        """Do not wait for a timeout: the former master may be silent."""
+        """Drop the connections to a master that was replaced. It may be silent, and the slave must not wait for a timeout."""
         if former.master and former.rule is None:
             self._joining.client.abandon(former.master)
         self.slave.change_master()
@@ -325,5 +363,6 @@ class ElectedSlave(SlaveRole):
             await self._trim()
 
     async def _trim(self) -> None:
+        """Drop the epochs that have no record in this log, for Apache's broker, which would take them for a part of it."""
         with suppress(DiskFull):  # trmq itself ignores epochs beyond the log
             await self._failover.trim()

@@ -1,6 +1,10 @@
-"""The group's own vote (`enableDLegerCommitLog`): Raft, with the term as the epoch and the log offset as the index.
+"""`GroupVote`: the elector of Raft mode (`enableDLegerCommitLog`), in which the brokers of a group elect their master themselves.
 
-`trmq.raft` elects. The entries are the records of the ordinary commit log, and the HA port replicates them.
+It is the driver of three objects of the core. `Election` chooses the leader, `Reconfiguration` changes the roster, and `Voter` turns the
+result into the broker's role. This module gives them messages and time, saves the vote, and sends their messages.
+
+Raft's term is the epoch, and its index is the log offset. The entries are the records of the ordinary commit log, and the HA port
+replicates them.
 
 Source: ref:ha#7; ref:design#D7. It has DLedger's keys, but neither its files nor its protocol.
 """
@@ -46,12 +50,13 @@ logger = logging.getLogger("trmq.replica")
 
 PATH = "trmq/vote.json"
 FULL_DISK_S = 1.0
+"""The pause between two attempts to save the vote on a full disk."""
 CHANGE_S = 20.0
 """A change of the voters is answered within this time, before the client gives up."""
 
 
 def broker_ids(group: Group) -> dict[str, int]:
-    """Voter -> its broker id. Raises `ConfigError`."""
+    """Map each voter's id, such as n0, to its broker id. Raises `ConfigError` if the id of a voter or a standby has another form."""
     for member in group.with_standbys:
         if not VOTER_ID.fullmatch(member):
             key = "dLegerPeers" if member in group.addresses else "standbyPeers"
@@ -60,13 +65,16 @@ def broker_ids(group: Group) -> dict[str, int]:
 
 
 def configured_group(config: BrokerConfig) -> Group:
-    """Raises `ConfigError`."""
+    """The voters and standbys that the settings list. Raises `ConfigError`."""
     name = config.dleger_group or config.broker_name
     return parse_group(name, config.dleger_peers, config.dleger_self_id, standby_peers=config.standby_peers)
 
 
 async def forget_vote(disk: Disk) -> None:
-    """Remove the file from a store that is used in another mode. A majority need not get its next records, so the next vote needs all."""
+    """Remove the saved vote from a store that is used in another mode, and mark the store as a newcomer.
+
+    The records of that mode need not reach a majority. So the next election in Raft mode needs all voters.
+    """
     if disk.exists(PATH):
         disk.rename(PATH, NEWCOMER_PATH)  # this needs no room
         await sync_name(disk, NEWCOMER_PATH)
@@ -85,7 +93,12 @@ class Voting(Leader, Protocol):
 
 
 class GroupVote:
-    """An `Elector`. Raises `ConfigError` for wrong keys, and `StoreMismatch` for another voter's store."""
+    """The `Elector` of Raft mode. Each *turn* of its loop ticks the election, saves the vote and the roster, and then sends.
+
+    So no message leaves before the vote that it depends on is durable.
+
+    The constructor raises `ConfigError` for wrong keys, and `StoreMismatch` for another voter's store.
+    """
 
     def __init__(self, broker: Voting, failover: Failover) -> None:
         config = broker.config
@@ -108,18 +121,26 @@ class GroupVote:
         declared = group.with_standbys if group.standbys else ()
         self._voters = Reconfiguration(self._election, self._file.view, broker.store.now_ms, declared)
         self._vote = saved
+        """The vote that was saved last, or is being saved. A change of the roster alone saves it again."""
         self.changing = trio.Lock()
+        """Held while a request changes the roster."""
         self._election.term = max(self._election.term, self._file.term)
         self._voter = Voter(self._election, failover, lambda: broker.public_address, lambda: self._voters.roster.retired)
         self.on_loss()
         self._sent = Broadcast()
+        """Notified at the end of each turn."""
         self.next_turn: Callable[[], Awaitable[object]] = self._sent.wait
         self._delayed_to = 0.0
+        """The election's deadline as `_decline_while_starting` has last set it. Each deadline is delayed only once."""
         failover.sites = self._switch = SiteSwitch(broker, failover, self._election, self._voters, self)
         self._note_sites()
 
     def on_loss(self) -> None:
-        """A vote withholds `Permission.LEAD` by a floor. So it can give the lost records up when no other voter has them."""
+        """Tell the election if the log has lost a damaged tail.
+
+        The former end becomes this voter's *floor*: the voter does not lead before its log has reached that end again. This is how Raft
+        mode withholds `Permission.LEAD`. A floor can be lowered, so the group can give the lost records up when no other voter has them.
+        """
         if (former := self._failover.replica.lost_tail.former) is not None:
             self._election.lost(Position(former.epoch, former.end), trio.current_time())
 
@@ -158,18 +179,24 @@ class GroupVote:
                 view = voters.view
                 vote, messages = election.ready()
                 messages += voters.calls(trio.current_time())
+                # Save a new vote, or the old vote with a new view. A blank voter has no vote yet, and saves nothing.
                 if not election.blank and (unsaved := vote or (self._vote if view != self._file.saved_view else None)):
                     await self._save(unsaved, view)
                 self._announce(peers, view)
+                # A message may have brought a newer roster during the save. That one is published only after its own save.
                 if view.roster is voters.roster:
                     self._note_sites()
                 peers.send(map(self._voter.with_address, messages))
+                # A message may have raised the term during the save. The broker takes a role only in a term that is durable.
                 if term == election.term:
                     self._voter.act(trio.current_time())
                 self._sent.notify_all()
 
     def _decline_while_starting(self) -> None:
-        """A promotion would wait for this voter's window. So it takes no transfer, and lets another voter campaign first."""
+        """While the window against duplicates is still read from the log, take no transfer, and let other voters campaign first.
+
+        A promotion of this broker would have to wait for that window.
+        """
         election = self._election
         duplicates = self._broker.duplicates
         if duplicates is not None and duplicates.is_filling:
@@ -178,6 +205,7 @@ class GroupVote:
                 election.deadline = self._delayed_to = election.deadline + election.timeouts.election
 
     def _announce(self, peers: VoterPeers, view: View) -> None:
+        """Give a changed view to the connections, which pass it on to the other voters. Log the voters if they have changed."""
         if view == peers.announced:
             return
         before = peers.group
@@ -196,6 +224,7 @@ class GroupVote:
             logger.warning("the voters are %s: write that into dLegerPeers, or change them with `trmq ha voters`", listed)
 
     def _note_sites(self) -> None:
+        """Copy the standbys and the generation into `Failover`, and call its watchers if they have changed."""
         failover = self._failover
         standbys = self._voters.standbys
         found = self._group.me in standbys, frozenset(map(broker_id_of, standbys)), self._voters.generation
@@ -205,6 +234,7 @@ class GroupVote:
                 watcher()
 
     def _stop_if_displaced(self) -> None:
+        """Raise `StoreMismatch` if another store has taken this voter's id at another address."""
         if (seat := self._voters.displaced_by) is not None:
             raise StoreMismatch(
                 f"another store has become the voter {self._group.me}, at {seat.address[0]}:{seat.address[1]}: leave this broker stopped; "
@@ -218,6 +248,10 @@ class GroupVote:
         self._voter.on_lost(member, trio.current_time())
 
     async def _settle_file(self) -> None:
+        """Make the vote file durable before the first message is sent. A killed process may have left a vote that a power cut would undo.
+
+        While the disk is full, this waits, and drops the answers to the messages that come meanwhile.
+        """
         unsaved = None
         while True:
             try:
@@ -231,7 +265,10 @@ class GroupVote:
             await self._save(self._election.ready().vote or unsaved, self._voters.view)
 
     async def _save(self, vote: Vote, view: View) -> None:
-        """While the disk is full, the answers to new messages are dropped. Raft repeats what is lost."""
+        """Save the vote and the view durably.
+
+        While the disk is full, this tries again with the newest ones, and drops the answers to new messages. Raft repeats what is lost.
+        """
         while True:
             try:
                 await self._flush_for(vote)
@@ -246,7 +283,7 @@ class GroupVote:
                 view = self._voters.view
 
     async def save_now(self) -> None:
-        """Returns when the present roster is durable, or a newer one."""
+        """Wake the loop, and return when the present roster or a newer one is durable."""
         stamp = self._voters.roster.stamp
         self._voter.fence()
         self._failover.wake.set()
@@ -254,7 +291,10 @@ class GroupVote:
             await self._sent.wait()
 
     async def retire(self) -> None:
-        """Name a successor. It needs neither a random wait nor a pre-vote, and no other voter competes with it."""
+        """For a master that stops: resign, and wait briefly until the successor that the election names has begun a new term.
+
+        That successor needs neither a random wait nor a pre-vote, and no other voter competes with it.
+        """
         election = self._election
         term = self._election.term
         election.resign(trio.current_time())
@@ -264,11 +304,12 @@ class GroupVote:
                 await self._sent.wait()
 
     async def _flush_for(self, vote: Vote) -> None:
+        """Flush the log if this vote ends the voter's floor. The new copies of the lost records must be durable first."""
         if self._file.loses_floor(vote):
             await self._broker.store_service.flush()
 
     async def transfer(self, broker_id: int) -> None:
-        """Raises `ConfigError`."""
+        """Begin a leadership transfer to the slave with this broker id. Raises `ConfigError`, or its subclass `NotNow`."""
         election = self._election
         member = f"n{broker_id - 1}"
         if election.declines(member):
@@ -283,14 +324,18 @@ class GroupVote:
         self._failover.wake.set()
 
     def lineup(self) -> list[int]:
-        """Empty during a switch, which moves the role itself."""
+        """The broker ids of the voters, sorted. Empty during a switch, which moves the role itself."""
         roster = self._voters.roster
         return [] if roster.goal else sorted(map(broker_id_of, roster.members))
 
     # --- changes of the voters
 
     async def change_voters(self, peers: str) -> None:
-        """Returns when this list counts for good. Raises `ConfigError`."""
+        """For the master: make `peers`, a list in the form of dLegerPeers, the voters. Returns when that list counts for good.
+
+        A new voter must first copy the records that are committed now. Raises `ConfigError`, or its subclass `OutcomeUnknown` if the change
+        is not finished after `CHANGE_S` or when this master's role ends.
+        """
         if len(peers) > LIST_MAX:
             raise ConfigError(f"the list has more than {LIST_MAX} characters: use shorter host names")
         wanted = self._group.with_peers(peers)
@@ -313,6 +358,10 @@ class GroupVote:
         raise OutcomeUnknown("the change is not finished, and may still take effect: repeat it when the voters run and have a master")
 
     def _follow_settings(self) -> None:
+        """For the master: move the roster one step towards an edited dLegerPeers, once all voters of that list run with it.
+
+        A new voter must first have copied the log up to the start of this epoch.
+        """
         rule = self._failover.assignment.rule
         voters = self._voters
         if rule is None or self.changing.locked() or (members := voters.asked_for(trio.current_time())) is None:
@@ -325,6 +374,10 @@ class GroupVote:
             self.advance(members, rule)
 
     def advance(self, members: tuple[str, ...], rule: CommitRule, goal: tuple[str, ...] | None = None) -> bool:
+        """For the master: take the next safe step towards these voters. Returns whether they count for good.
+
+        Call it in each turn until then. It does nothing while the present view is not saved. `goal` replaces the goal of a switch.
+        """
         if self._voters.view != self._file.saved_view or self._election.leader != self._group.me:
             return False
         holds_committed = 0 < rule.committed <= rule.replicas.held(rule.quorum)
@@ -333,6 +386,7 @@ class GroupVote:
         return done
 
     def _objection(self, wanted: Group) -> str | None:
+        """Why the voters cannot change to `wanted` now, as a text for the operator. None if they can."""
         view = self._voters.view
         now = trio.current_time()
         group = view.group(self._group)
