@@ -1,7 +1,12 @@
-"""`Census`: how many messages of each topic wait in some system queues, and which come first.
+"""`Census`: counts the messages that wait in system queues, by the topic that they will go to, and finds the first ones of a topic.
 
-Only a record names the topic that it goes to. So the census reads each waiting record once, when somebody asks, and remembers 22 bytes of
-it. Sends and deliveries do not know the census. It finds their changes by comparing blocks of `BLOCK` queue offsets with its last look.
+A master has one census for timers and delayed messages, and one for half messages. `serving.reports.waiting` asks them.
+
+The consume queue does not tell a message's target topic: only the record does. So the census reads each waiting record once, on demand,
+and remembers 22 bytes of it. Sends and deliveries do not update the census. It divides each queue into blocks of `BLOCK` offsets, and
+finds the changes by comparing each block's version with that of the last update.
+
+A *recall* is a record that cancels a timer. A *mark* here is the hash that a timer and its recall have in common (`recall_mark`).
 """
 
 from __future__ import annotations
@@ -37,20 +42,24 @@ from trmq.message import (
 from trmq.runtime.signals import paced
 
 BLOCK = 4096
-"""As in the heap of timers."""
+"""The queue offsets in one block, as in the heap of timers."""
 READ_AT_ONCE = 16
+"""The records that one call of `_read` reads."""
 RECALLS_AT_ONCE = 32_768
-"""A larger dict would take too long to grow."""
+"""About so many marks are compared in one pass. A larger dict would take too long to grow."""
 NO_TOPIC = 0
-"""The number of a record that will reach no topic: it is damaged, recalled or a recall, or its topic was deleted."""
+"""The topic number of a record that will reach no topic: it is damaged, recalled or a recall, or its topic was deleted."""
 
 
 class Judged(NamedTuple):
     """What the census keeps of a waiting record."""
 
     topic: int
+    """The number that the census has given its target topic, or `NO_TOPIC`."""
     order: int
+    """As in `Found`."""
     mark: int
+    """The `recall_mark` of a timer or a recall. 0 for other records."""
     is_rolled: bool
     """It is a rolled copy of a timer."""
 
@@ -67,20 +76,28 @@ class Deletions(Protocol):
 
 
 class Part(NamedTuple):
-    """The waiting records of one queue within one block. `version` changes when they do. A part of `recalls` cancels timers."""
+    """The waiting records of one queue within one block, as the owner of the queue describes them."""
 
     name: Hashable
+    """Identifies the part from one update to the next."""
     topic: str
     queue_id: int
     start: int
+    """The first queue offset of the block."""
     size: int
+    """The number of waiting records."""
     version: Hashable
+    """Changes when the set of waiting records changes."""
     offsets: Callable[[], Iterable[int]]
     recalls: bool = False
+    """The part has the records that cancel timers."""
 
 
 class Found(NamedTuple):
-    """A waiting record. `order` is a timer's time, and the log offset of other records."""
+    """A waiting record, with its position in the system queue.
+
+    `order` is the due time (ms) of a timer or a delayed message, and the log offset of other records.
+    """
 
     order: int
     topic: str
@@ -90,18 +107,24 @@ class Found(NamedTuple):
 
 @attrs.define
 class _Block:
-    """The arrays have one item for each record. A mark is equal for a timer and its recall, and 0 for other records."""
+    """What the census remembers of one `Part`. The arrays have one item for each record, with the fields of `Judged`."""
 
     part: Part
     places: array[int]
+    """The queue offsets, less `part.start`."""
     topics: array[int]
     orders: array[int]
     marks: array[int]
     counts: Counter[int] = attrs.Factory(Counter)
+    """The number of records, by topic number."""
 
 
 class Census:
-    """It is true for one term of a master, in which a queue offset names one record."""
+    """The counts of waiting messages by target topic, as of the last `update`.
+
+    It is valid for one term of a master, because only in that time does a queue offset always name the same record. `_totals` is the sum of
+    the `counts` of all blocks.
+    """
 
     def __init__(self, store: Store, deleted: Deletions) -> None:
         self._store = store
@@ -109,17 +132,23 @@ class Census:
         self._blocks: dict[Hashable, _Block] = {}
         self._totals = Counter[int]()
         self._numbers: dict[str, int] = {}
+        """The number of each target topic. The blocks store these numbers in place of the names."""
         self._last_number = NO_TOPIC
         self._deleted_at: dict[str, int | None] = {}
-        """The last deletion of each topic, as it was when the topic got its number."""
+        """The log offset of each topic's last deletion, as it was when the topic got its number."""
         self._done: trio.Event | None = None
+        """Set at the end of the running update. None if no update runs."""
         self.uncounted = 0
         """While `update` goes on: about how many records it has yet to look at."""
 
     async def update(self, nursery: trio.Nursery, parts: Callable[[], Iterable[Part]], wait_s: float) -> None:
-        """Catch up with `parts`, which names its recalls first. After `wait_s` the work goes on in the background."""
+        """Bring the counts up to date with `parts`, which must yield its parts of recalls first.
+
+        If an update is running already, this waits for that one. After `wait_s` it returns, and the work goes on in `nursery`.
+        """
         if self._done is None:
             self._done = trio.Event()
+            # The real number is not known yet, but 0 would say that the counts are complete.
             self.uncounted = 1
             nursery.start_soon(self._update, parts, self._done)
         with trio.move_on_after(wait_s):
@@ -132,6 +161,7 @@ class Census:
         return self._totals[self._numbers[topic]] if topic in self._numbers else 0
 
     async def first(self, topic: str, limit: int) -> list[Found]:
+        """The `limit` waiting records for this target topic that have the lowest `order`, sorted by it."""
         number = self._numbers.get(topic)
         found = list[Found]()
         async for block in paced(list(self._blocks.values())):
@@ -145,6 +175,7 @@ class Census:
     # --- catching up
 
     async def _update(self, parts: Callable[[], Iterable[Part]], done: trio.Event) -> None:
+        """Drop the blocks whose parts are gone, read the parts that have changed, and subtract the recalled timers."""
         try:
             await self._follow_deletions()
             now = {part.name: part async for part in paced(parts())}
@@ -165,7 +196,10 @@ class Census:
             done.set()
 
     async def _follow_deletions(self) -> None:
-        """All records are read again only if some were counted for a deleted topic."""
+        """Forget the topics without waiting records. If a topic was deleted since its records were counted, forget all blocks.
+
+        Only in that case are all records read again.
+        """
         async for topic, at in paced(list(self._deleted_at.items())):
             if not self.count(topic):
                 del self._totals[self._numbers.pop(topic)], self._deleted_at[topic]
@@ -180,7 +214,10 @@ class Census:
         return part.name not in self._blocks or self._blocks[part.name].part.version != part.version
 
     async def _read_block(self, part: Part) -> _Block:
-        """Returns its new recalls, or its new timers that are rolled copies."""
+        """Replace the block of this part, and adjust the totals. Only the records that the old block lacks are read.
+
+        Returns a block for `_cancel`, with only the new recalls, or only the new timers that are rolled copies.
+        """
         await trio.lowlevel.checkpoint()
         old = self._blocks.get(part.name)
         block = _empty(part)
@@ -211,9 +248,11 @@ class Census:
         except (CorruptRecord, DiskFull, *UNUSABLE):
             if len(offsets) == 1:
                 return [(offsets[0], NOTHING)]
+            # Read the records singly, so that one bad record does not hide the others.
             return [one for offset in offsets for one in await self._read_some(part, [offset])]
 
     def _read(self, part: Part, offsets: list[int]) -> list[tuple[int, Judged]]:
+        """Read and judge the records at these ascending queue offsets. Raises `CorruptRecord` if the queue lacks their units."""
         index = self._store.queue(part.topic, part.queue_id)
         read = self._store.log.read
         first = offsets[0]
@@ -228,8 +267,10 @@ class Census:
         return found
 
     def _judge(self, part: Part, record: memoryview, phy: int, code: int) -> Judged:
+        """Find a record's target topic, order and mark. A new topic gets its number here. `code` is the tag code of the unit."""
         properties = decode_properties(properties_of([record])[0])
-        if part.recalls:  # the others in such a part are rolled copies
+        # A part of recalls also has rolled copies. They get no mark here, so they cancel nothing.
+        if part.recalls:
             return Judged(NO_TOPIC, 0, recall_mark(properties) if TIMER_DEL_UNIQKEY in properties else 0, is_rolled=False)
         if (topic := properties.get(REAL_TOPIC)) is None or self._deleted.covers(topic, phy):
             return NOTHING
@@ -244,8 +285,11 @@ class Census:
         return Judged(self._numbers[topic], code >> KIND_BITS, recall_mark(properties), is_rolled=TIMER_ROLL_TIMES in properties)
 
     async def _cancel(self, recalls: list[_Block], rolled: list[_Block]) -> None:
-        """A recalled timer stays in its queue until it is due. A new recall cancels earlier timers. A rolled copy lies behind its recall,
-        so it is compared with all recalls."""
+        """Stop counting the timers that are recalled. The arguments are the results of `_read_block`, and are emptied.
+
+        A recalled timer stays in its queue until it is due. A new recall cancels the timers with its mark that are earlier in the queue. A
+        rolled copy can be later than its recall, so each new copy is compared with all recalls.
+        """
         blocks = list(self._blocks.values())
         timers = [block for block in blocks if block.part.topic == TIMER_TOPIC and not block.part.recalls]
         while marks := await _take_marks(recalls):
@@ -259,7 +303,7 @@ class Census:
                 self._strike(block, recalled)
 
     def _strike(self, block: _Block, below: Mapping[int, int]) -> None:
-        """Stop counting the timers with these marks, each below its queue offset."""
+        """Stop counting each timer of the block whose mark is in `below`, if its queue offset is less than the value there."""
         for at in compress(range(len(block.marks)), map(below.__contains__, block.marks)):
             if (topic := block.topics[at]) != NO_TOPIC and block.part.start + block.places[at] < below[block.marks[at]]:
                 block.topics[at] = NO_TOPIC
@@ -268,7 +312,7 @@ class Census:
 
 
 def recall_mark(properties: Mapping[str, str]) -> int:
-    """Equal for a timer and the records that recall it. It is not 0."""
+    """A hash that is equal for a timer and the records that recall it. It is never 0."""
     topic = properties.get(REAL_TOPIC)
     key = properties.get(TIMER_DEL_UNIQKEY, properties.get(UNIQ_KEY, "")).removeprefix(f"{topic}+")
     return hash((topic, key, properties.get(TIMER_OUT_MS))) | 1
@@ -295,7 +339,7 @@ def _append(block: _Block, offset: int, topic: int, order: int, mark: int) -> No
 
 
 async def _take_marks(blocks: list[_Block]) -> dict[int, int]:
-    """Mark -> queue offset, for the last few blocks. It removes them from the list."""
+    """Remove blocks from the end of the list until they have `RECALLS_AT_ONCE` marks. Returns the queue offset for each mark."""
     marks: dict[int, int] = {}
     while blocks and len(marks) < RECALLS_AT_ONCE:
         block = blocks.pop()

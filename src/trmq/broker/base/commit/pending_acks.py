@@ -1,4 +1,7 @@
-"""When a send is answered, and with which code. No Trio: `ack_service` and the event simulator drive it.
+"""Decides when a request that has stored records is answered, and with which code.
+
+After the commit, an answer may have to wait for the flush and for the slaves. `PendingAcks` keeps it until then, or until its timeout.
+This module uses no Trio: `ack_service` and the event simulator drive it.
 
     committed ─▶ SYNC_FLUSH: wait for the flush ─▶ SYNC_MASTER: wait for the quorum ─▶ answer
 
@@ -8,7 +11,8 @@
     otherwise                              SEND_OK
 
 Both timeouts begin at the append, and the slaves write during the flush. So waiting in turn takes no longer than waiting for both. At a
-deadline the offsets decide, not the clock. Ends are exclusive physical offsets. Times are seconds of a clock that does not jump.
+deadline the offsets decide, not the clock. An *end* is the log offset after a record.
+Times are seconds of a clock that does not jump.
 
 Source: `CommitLog#handleDiskFlushAndHA`, `GroupCommitService`; ref:design#D5. Upholds P-FLUSH-1, P-FLUSH-2, P-FLUSH-4, P-ACK-1, P-ACK-3,
 P-ACK-4.
@@ -49,6 +53,7 @@ class Stored(Deferred, gc=False, eq=False):
     end: int
     waits: bool = False
     requests = 1
+    """How many requests it answers."""
 
     def singly(self) -> Iterable[Stored]:
         """One `Stored` for each request."""
@@ -60,7 +65,7 @@ class Stored(Deferred, gc=False, eq=False):
 
 
 class SendAnswer(Stored, gc=False, eq=False):
-    """The answer to a send. Its late form carries the same ids under another code."""
+    """The answer to a send. It keeps the fields of the frame, so that `late` can encode the same ids under another code."""
 
     message_id: str = ""
     queue_id: int = 0
@@ -79,7 +84,11 @@ class RetryCopyAnswer(SendAnswer, gc=False, eq=False):
     """The answer to a consumer that sends a failed message to its retry topic."""
 
     def late(self, code: int) -> bytes | None:
-        """Java's consumer ignores the status of this send, so a timeout must be an error. A master that has no slave goes on alone."""
+        """Answer a timeout with an error, unless the request comes directly from trmq's client.
+
+        Java's consumer ignores the status of this send, and would take a timeout for a success. SLAVE_NOT_AVAILABLE stays a status, because
+        a master that has no slave goes on alone.
+        """
         reads_status = self.request.language == OWN_LANGUAGE and FORWARDED_FOR not in self.request.ext
         if self.answer is None or reads_status or code == ResponseCode.SLAVE_NOT_AVAILABLE:
             return SendAnswer.late(self, code)
@@ -100,7 +109,10 @@ class RunAnswer(Stored, gc=False, eq=False):
         raise AssertionError("each send of a run gets its own code: call `singly` first")
 
     def singly(self) -> Iterable[Stored]:
-        """An answer has the opaque and the header form of its request, so it stands for that."""
+        """Cut the frames apart, and yield one `Stored` for each send.
+
+        A run keeps no requests. An answer has the opaque and the header form of its request, so the decoded answer takes its place.
+        """
         frames = self.answer or b""
         at = 0
         for request, end in zip(FrameDecoder().feed(frames), self.ends, strict=bool(frames)):
@@ -110,6 +122,8 @@ class RunAnswer(Stored, gc=False, eq=False):
 
 
 class _OneOfRun(Stored, gc=False, eq=False):
+    """The answer to one send of a run. Its late form is the same frame with another code."""
+
     def late(self, code: int) -> bytes | None:
         return self.answer and with_code(self.answer, code)
 
@@ -120,7 +134,10 @@ class AckAnswer(Stored, gc=False, eq=False):
     late_remark = "the ack is in effect, but a fault may undo it ({}): repeat the request"
 
     def late(self, code: int) -> bytes | None:
-        """A master that has no slave goes on alone. Otherwise each ack would fail until the slave returns."""
+        """Answer a timeout with an error that asks the consumer to repeat the request.
+
+        A master that has no slave answers with success. Otherwise each ack would fail until the slave returns.
+        """
         if self.answer is None or code == ResponseCode.SLAVE_NOT_AVAILABLE:
             return self.answer
         return encode_response(self.request, ResponseCode.SYSTEM_ERROR, remark=self.late_remark.format(ResponseCode(code).name))
@@ -134,7 +151,10 @@ class AnswerSink(Protocol):
 
 
 class Holders(Protocol):
-    """The replicas of the log: `Replicas`, or the `CommitRule` of an elected master."""
+    """The replicas of the log: `Replicas`, or the `CommitRule` of an elected master.
+
+    `held` returns the log offset up to which this quorum has the log.
+    """
 
     @property
     def connected(self) -> int: ...
@@ -142,13 +162,14 @@ class Holders(Protocol):
 
 
 class PendingBatch(msgspec.Struct, eq=False):
-    """The answers to one read batch of one connection. `began` is the time of the append."""
+    """The answers to the requests from one read of one connection, in the order of the log. `began` is the time of the append."""
 
     conn: AnswerSink
     answers: list[Stored]
     began: float
     quorum: Quorum
     no_slave: bool = False
+    """The batch needed slaves, but none was connected. It waits only for the flush."""
 
     def singly(self) -> list[Stored]:
         return [one for some in self.answers for one in some.singly()]
@@ -157,6 +178,7 @@ class PendingBatch(msgspec.Struct, eq=False):
         """The answers for a log that is flushed up to `flushed`, and that the quorum holds up to `held`."""
         frames = []
         end = max([one.end for one in self.answers])
+        # A run is cut into single answers only if one of them may need another code than success.
         for one in self.singly() if end > held or end > flushed or self.no_slave else self.answers:
             if one.end > held:
                 frame = one.late(ResponseCode.FLUSH_SLAVE_TIMEOUT)
@@ -172,7 +194,10 @@ class PendingBatch(msgspec.Struct, eq=False):
 
 
 class AckBoard(Generic[T]):
-    """Items that wait until one mark reaches their end. Ends and deadlines only grow, so a plain queue is enough."""
+    """A queue of items that wait until a log offset, the *mark*, reaches their end, or until their deadline.
+
+    `entries` has the end, the deadline and the item. Ends and deadlines only grow, so a plain queue is enough.
+    """
 
     __slots__ = ("entries", "mark")
 
@@ -187,7 +212,10 @@ class AckBoard(Generic[T]):
         self.entries.append((end, deadline, item))
 
     def advance(self, mark: int) -> list[T]:
-        """Raise the mark, and take out the items that it has reached. It never falls: a slave that left still wrote what it reported."""
+        """Raise the mark, and take out the items that it has reached.
+
+        The mark never falls: a slave that has left has still written what it reported.
+        """
         if mark > self.mark:
             self.mark = mark
         entries = self.entries
@@ -206,26 +234,34 @@ class AckBoard(Generic[T]):
 
 
 Frames = Callable[[PendingBatch, int, int], list[bytes]]
+"""Gets a batch, the flushed offset and the held offset, and returns the frames to send. See `PendingBatch.frames`."""
 Count = Callable[[list[Stored], float, list[bytes] | None], None]
 """Gets answered requests, the ms that they took, and the frames that were chosen for them. None stands for their frames of success."""
 
 
 @attrs.define(slots=False, eq=False)
 class PendingAcks:
-    """The answers that wait. The driver calls `flushed` and `replicated` in the step in which they happen, and `tick` at `tick_at`."""
+    """Keeps the answers that wait for the flush or for slaves, and sends each when it is decided.
+
+    A waiting batch is in one place at a time: on the board of the flush, then on the board of its quorum, then in `_due`. It skips a board
+    whose mark has reached it already.
+
+    The driver calls `flushed` and `replicated` in the step in which they happen, and `tick` at `tick_at`.
+    """
 
     _config: BrokerConfig
     _replicas: Holders
     _clock: Callable[[], float]
     _request_flush: Callable[[int], None]
     _tick_sooner: Callable[[], None]
-    """Tells the driver that `tick_at` is earlier now. An answer does not move it, so one timer serves thousands of sends."""
+    """Tells the driver that `tick_at` has become earlier. An answer does not move it, so one timer serves thousands of sends."""
     _count: Count = lambda answers, ms, frames: None
     _frames: Frames = PendingBatch.frames
     """Chooses the answers of a batch that has waited. An elected master has its own rule."""
 
     def __attrs_post_init__(self) -> None:
         self.tick_at = math.inf
+        """When the driver must call `tick`. It is `inf` without a deadline, and `-inf` while there is a backlog of answers."""
         self.on_decided: Callable[[], None] | None = None
         """Called when `waits_up_to` may have changed. It is normally None, so that sends pay for no call."""
         self._sync_flush = self._config.flush_disk_type == "SYNC_FLUSH"
@@ -261,7 +297,7 @@ class PendingAcks:
         return ready
 
     def _wait(self, batch: PendingBatch) -> list[bytes]:
-        """Let a batch wait. Returns its answers if there is nothing to wait for."""
+        """Put a batch on the first board that has not reached its end, and return []. If all have, return the batch's answers."""
         end = batch.answers[-1].end
         if batch.quorum.size > 1:
             if self._replicas.connected:
@@ -279,7 +315,10 @@ class PendingAcks:
         return []
 
     def _track(self, quorum: Quorum, end: int) -> None:
-        """Keep a mark for this quorum. A new quorum removes those that no batch needs any more, because sets of ids come and go."""
+        """Make sure that this quorum has a board, and note that a record up to `end` needs it.
+
+        A new quorum removes the boards that no batch needs any more. Quorums can name sets of broker ids, and those come and go.
+        """
         if quorum not in self._quorums:
             for unused in [known for known, last in self._last_ends.items() if not self.waits_up_to(last)]:
                 del self._quorums[unused], self._last_ends[unused]
@@ -287,9 +326,11 @@ class PendingAcks:
         self._last_ends[quorum] = end
 
     def _held(self, batch: PendingBatch) -> int:
+        """The log offset up to which the batch's quorum has the log. `EVERYTHING` if the batch needs no slave."""
         return self._quorums[batch.quorum].mark if batch.quorum.size > 1 else EVERYTHING
 
     def _park(self, board: AckBoard[PendingBatch], batch: PendingBatch, timeout_ms: int) -> None:
+        """Put a batch on a board. Its deadline is `timeout_ms` after its append."""
         deadline = batch.began + timeout_ms / 1000
         board.add(batch.answers[-1].end, deadline, batch)
         if deadline < self.tick_at:
@@ -297,7 +338,7 @@ class PendingAcks:
             self._tick_sooner()
 
     def flushed(self, end: int) -> None:
-        """The log is on the disk up to `end`."""
+        """The log is on the disk up to `end`. Answer the batches that waited for that, or let them wait for their quorum."""
         for batch in self._flush.advance(end):
             held = self._held(batch)
             if batch.answers[-1].end > held:
@@ -308,7 +349,7 @@ class PendingAcks:
             self._answer()
 
     def replicated(self) -> None:
-        """The replicas may hold more of the log."""
+        """The replicas may hold more of the log. Answer the batches that their quorum holds now."""
         for quorum, board in self._quorums.items():
             for batch in board.advance(self._replicas.held(quorum)):
                 self._due.append((batch, self._flush.mark, board.mark))
@@ -326,6 +367,7 @@ class PendingAcks:
         """Send the oldest answers that are due, with one write for each connection. The rest is a backlog, which only `tick` sends."""
         if self.on_decided is not None:
             self.on_decided()
+        # There is a backlog already, and the driver is about to call `tick`.
         if self.tick_at == -math.inf:
             return
         batches = []

@@ -1,4 +1,11 @@
-"""`ClockKeeper`: compares this broker's `GroupClock` with the other clocks of its group, and writes a master's corrections into the log."""
+"""`ClockKeeper`: compares this broker's `GroupClock` with the other clocks of its group, and writes a master's corrections into the log.
+
+A slave takes its master's clock (`follow`). A master corrects the clock when most wall clocks of the group disagree with it (`run`).
+
+After a reboot, only this machine's wall clock tells how long the outage was. That time is *in doubt* (`GroupClock.doubt`): waiting
+messages do not count it until the keeper ends the doubt. A *skew* is how far another clock is ahead of the group's. A *single* broker is a
+master that knows of no slave. docs/internals/clock.md has the rules.
+"""
 
 from __future__ import annotations
 
@@ -29,20 +36,28 @@ from .peers import Peer, Reading, Skew, after_outage, ask_peers, correction_ms, 
 logger = logging.getLogger("trmq.broker")
 
 QUEUE = 2
-"""Of the timer topic. Its last record has the `Corrections`. Apache's brokers and earlier releases copy it, and do not read it."""
+"""The queue of the timer topic whose last record has the `Corrections`. Apache's brokers and earlier releases only copy it."""
 COMPARE_S = 30.0
+"""The usual pause between two comparisons of the clocks."""
 COMPARE_SOON_S = 2.0
+"""The pause while the clock is in doubt, or while a master's wall clock disagrees with it."""
 LOOK_ALONE_S = 5.0
 """Nothing announces the end of a machine's sleep or pause. So a single broker looks at its clocks this often."""
 CORRECT_EVERY_S = 1.0
-"""At most, although a wall clock that stands still asks for more."""
+"""The least pause after a correction. A wall clock that stands still would cause them more often."""
 
-# A single broker doubts only a long outage, until a time server has set the clock of its machine, or has had the time to.
 LONG_OUTAGE_MS = 1_800_000
+"""A single broker doubts an outage of at least this length, unless the system reports its clock as synchronised."""
 DOUBT_ALONE_S = 120.0
+"""How long a single broker's doubt lasts at most. A time server can set the machine's clock meanwhile."""
 
 
 class ClockKeeper(Feature):
+    """Keeps the group's clock on one broker, in either role.
+
+    A master calls `on_change` when due times may have moved: after a correction, the end of a doubt, or a sleep of the machine.
+    """
+
     client: RemotingClient
     """Set by `follow`."""
 
@@ -55,18 +70,27 @@ class ClockKeeper(Feature):
         self._on_change = on_change
         self._replication: Replication | None = None
         self._lead = Signal()
+        """Wakes `run`."""
         self._follow = Signal()
+        """Wakes `follow`."""
         self._doubt_until = inf
+        """The Trio time at which a master ends its doubt even without another clock."""
         self._is_unsaved = False
+        """`_begin_doubt` has ended the doubt, and `run` has yet to save the clock file."""
         self._copies_from: int | None = None
         """Where the log ended when this broker became a slave."""
         self._logged = self._read_log()
+        """The corrections that were last read from the log or written to it."""
+        # The log has a correction that the clock file lacks.
         if self._logged.count > self._clock.corrections.count:
             self._file.resume(self._logged)
         self._clock.on_skew = self._lead.set
 
     def _read_log(self) -> Corrections:
-        """Without a readable record, the file and the other brokers still know the corrections."""
+        """The corrections in the last record of `QUEUE`, or empty ones if there is no readable record.
+
+        That is no error, because the clock file and the other brokers still know the corrections.
+        """
         with suppress(CorruptRecord, msgspec.DecodeError, *UNUSABLE):
             index = self._store.queue(TIMER_TOPIC, QUEUE)
             unit = None if index is None else index.unit(index.max_offset - 1)
@@ -76,20 +100,21 @@ class ClockKeeper(Feature):
 
     @property
     def _is_single(self) -> bool:
-        """A master that has lost its slaves is not single: its own clock may be the wrong one."""
+        """Whether this is a master that knows of no slave. One that has lost its slaves is not single: its clock may be the wrong one."""
         return not self.broker.is_slave and not self.broker.group_file.known.slaves
 
     @property
     def _is_vouched_for(self) -> bool:
-        """A single broker has no other clock to ask than the system's time service."""
+        """Whether this broker is single, and the system reports its clock as synchronised. It has no other clock to ask."""
         return self._is_single and self.broker.store_service.host.clock_is_synchronised()
 
     def compare_soon(self) -> None:
-        """A link between this broker and another has come up."""
+        """Compare the clocks without the usual pause. Call this when a link between this broker and another has come up."""
         self._lead.set()
         self._follow.set()
 
     def reading(self) -> Reading:
+        """This broker's clocks, as it reports them to another broker that asks."""
         clock = self._clock
         wall_ms = self.broker.store_service.host.wall_ms()
         group_ms = None if clock.doubt else clock.now_ms()
@@ -104,10 +129,14 @@ class ClockKeeper(Feature):
     # --- at the start, and as a slave
 
     async def follow(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Runs as long as the store is open."""
+        """Take the master's clock again and again, whenever this broker is a slave. Runs as long as the store is open.
+
+        A master that starts in doubt first asks the other brokers of its group, before this task reports that it has started.
+        """
         async with trio.open_nursery() as nursery:
             self.client = RemotingClient(self.broker.store_service.host, nursery, credentials=self.broker.config.inner_credentials)
-            if self._clock.doubt and not self.broker.is_slave and not self._is_single:  # it will take sends before a slave connects
+            # This master will take sends before a slave connects. So it asks the name servers for the other brokers.
+            if self._clock.doubt and not self.broker.is_slave and not self._is_single:
                 self._settle(await self._ask(await self._registered()))
             task_status.started()
             while True:
@@ -116,10 +145,12 @@ class ClockKeeper(Feature):
                 replication = self._replication
                 if replication is not None and replication.slave is not None and (master := replication.slave.master) is not None:
                     for peer in await self._ask(peer_addresses(replication)):
+                        # If the role or the master has changed during the request, the answer is stale.
                         if self._replication is replication and replication.slave.master is master and self._take(peer):
                             await self._save()
 
     async def _registered(self) -> list[str]:
+        """The addresses of the group's other brokers, from the first name server that knows the group."""
         config = self.broker.config
         for name_server in config.namesrv_addresses:
             info = await cluster_info(self.client, name_server)
@@ -128,8 +159,12 @@ class ClockKeeper(Feature):
         return []
 
     def _take(self, master: Peer) -> bool:
-        """Returns whether anything has changed."""
+        """Adopt the master's time, corrections and stops, and end this slave's doubt. Returns whether anything has changed.
+
+        Nothing is taken from a master whose own clock is in doubt.
+        """
         clock = self._clock
+        # Apache's broker and earlier releases report only a wall clock. The slave then takes that time.
         skew, corrections = (master.wall, clock.corrections) if master.corrections is None else (master.group, master.corrections)
         stops = clock.stops if master.corrections is None else master.stops
         if skew is None or (skew.agrees and corrections == clock.corrections and not clock.doubt and stops == clock.stops):
@@ -148,6 +183,7 @@ class ClockKeeper(Feature):
     # --- as the master
 
     def begin_round(self, replication: Replication) -> None:
+        """Prepare for a new role. A slave only notes where its log ends. A master brings its clock in line with the log."""
         self._replication = replication
         self._follow.set()
         if self.broker.is_slave:
@@ -156,12 +192,15 @@ class ClockKeeper(Feature):
         clock = self._clock
         store = self._store
         self._logged = self._read_log()
-        if self._logged.count >= max(1, clock.corrections.count):  # the former master's last correction may be news
+        # This broker may have copied the former master's last correction with the log, before it has asked for the clock.
+        if self._logged.count >= max(1, clock.corrections.count):
             if not clock.doubt:
                 clock.set(clock.now_ms() + self._logged.total_ms - clock.corrections.total_ms)
             clock.corrections = self._logged
         self._fit_to_log()
-        if clock.doubt and self._copies_from not in (None, store.max_phy):  # it has copied records, and has not heard their clock
+        # As a slave, this broker has copied records, but has never got its master's clock. The doubt then covers the time since the last of
+        # those records, in place of its own outage.
+        if clock.doubt and self._copies_from not in (None, store.max_phy):
             last_ms = store.last_store_ms + sum_after(clock.corrections.steps, store.max_phy - 1)
             former = clock.doubt
             clock.doubt = Step(store.max_phy, max(0, clock.now_ms() - last_ms))
@@ -172,7 +211,10 @@ class ClockKeeper(Feature):
             self._begin_doubt(clock.doubt.ms)
 
     def _begin_doubt(self, outage_ms: int) -> None:
-        """In a group only a second clock confirms an outage, unless it is so short that a wrong clock does little harm."""
+        """Decide how long a new master doubts an outage. A single broker may end the doubt at once.
+
+        In a group only a second clock confirms an outage, unless it is so short that a wrong clock does little harm.
+        """
         is_long = outage_ms >= (LONG_OUTAGE_MS if self._is_single else COMPARE_S * 1000)
         if not self._is_single:
             self._doubt_until = inf if is_long else trio.current_time() + COMPARE_S
@@ -189,7 +231,10 @@ class ClockKeeper(Feature):
             logger.warning("this machine's clock says that %d s have passed: waiting messages will count them %s", outage_ms // 1000, until)
 
     def _fit_to_log(self, *new: Step) -> None:
-        """A slave may have heard of a correction beyond the end of its log."""
+        """Add the `new` steps to the corrections, and fit all steps into the range of the log.
+
+        A step can lie beyond the log's end: a slave may have heard of a correction before it has copied the log up to there.
+        """
         clock = self._clock
         store = self._store
         clock.corrections = replace(clock.corrections, steps=fitted([*clock.corrections.steps, *new], store.min_phy, store.log.next_phy))
@@ -198,6 +243,7 @@ class ClockKeeper(Feature):
         self._fit_to_log()
 
     async def run(self) -> None:
+        """The master's loop: ask the other clocks, end a doubt or make a correction, and write the result to the log and the file."""
         clock = self._clock
         assert self._replication is not None
         slept_ms = self._slept_ms()
@@ -208,6 +254,7 @@ class ClockKeeper(Feature):
             before = clock.doubt, clock.corrections
             if clock.doubt:
                 self._settle(peers)
+            # A master that reaches none of its slaves corrects nothing, because its own wall clock may be the wrong one.
             elif (peers or self._is_single) and (step_ms := correction_ms(clock.skew_ms(), [peer.wall for peer in peers])):
                 logger.warning("the clock of this broker group is set by %+.1f s, as its wall clocks say", step_ms / 1000)
                 self._move(step_ms, since=0)
@@ -225,18 +272,27 @@ class ClockKeeper(Feature):
                 await self._lead.wait()
 
     def _slept_ms(self) -> int:
-        """It grows while the machine sleeps. The group's clock counts that time, but the tasks that wait for it use Trio's."""
+        """A number that grows while the machine sleeps: the uptime less Trio's time.
+
+        The group's clock counts a sleep, but Trio's does not. So tasks that wait for a due time must be woken after one.
+        """
         return self.broker.store_service.host.uptime_ms() - int(trio.current_time() * 1000)
 
     def _settle(self, peers: Sequence[Peer]) -> None:
-        """End the doubt, if another clock or the time allows it."""
+        """End the doubt if there is enough evidence, and move the clock if the outage had another length than it seemed.
+
+        The best evidence is the group's clock at a broker that has no doubt. Without one, the wall clocks decide: when another broker
+        answers, when a single broker's clock was set or is synchronised, or at `_doubt_until`.
+        """
         clock = self._clock
         own_ms = self._clock.skew_ms()
         doubt = clock.doubt
         assert doubt is not None
+        # The wall clock was set since the start, and not to a time before the outage.
         was_set = self._is_single and own_ms != 0 and own_ms >= -doubt.ms
         if running := [(peer.group, peer.corrections) for peer in peers if peer.group and peer.corrections]:
             skew, corrections = max(running, key=lambda one: one[1].count)
+            # The two brokers may know different corrections. That difference is no part of the outage.
             skew = skew.plus(clock.corrections.total_ms - corrections.total_ms)
         elif peers or was_set or self._is_vouched_for or trio.current_time() >= self._doubt_until:
             skew = after_outage([Skew(own_ms, own_ms), *(peer.wall for peer in peers)], doubt.ms)
@@ -248,7 +304,11 @@ class ClockKeeper(Feature):
             self._move(skew.low_ms, since=doubt.phy)
 
     def _move(self, step_ms: int, *, since: int) -> None:
-        """The clock was wrong for the records from log offset `since` on. `_write` must follow before any other append."""
+        """Move the clock by `step_ms`, and add that to the corrections. `_write` must follow before any other append.
+
+        The clock was wrong for the records from log offset `since` on. `since` is 0 for an ordinary correction, and the log offset of the
+        outage when a doubt ends.
+        """
         clock = self._clock
         former = self._clock.corrections
         clock.set(clock.now_ms() + step_ms)
@@ -258,6 +318,7 @@ class ClockKeeper(Feature):
         self._fit_to_log(Step(since, -step_ms), Step(self._store.log.next_phy, step_ms))
 
     async def _write(self) -> None:
+        """Append and commit the corrections, unless the log has their steps already. It does so even if the disk is too full for sends."""
         corrections = self._clock.corrections
         store = self._store
         if corrections.steps != fitted(self._logged.steps, store.min_phy, store.log.next_phy) and corrections != self._logged:

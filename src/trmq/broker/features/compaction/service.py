@@ -1,5 +1,7 @@
 """`Compaction`: holds retention back for compaction topics, has snapshots written, and serves reads.
 
+A *snapshot* is a copy, in the log, of the newest message of each key of one queue. Its last record is its *seal* (see `snapshots`).
+
 **A queue needs the log from its snapshot on, and from its first later message on.** Retention removes nothing of that, not even on a full
 disk. A snapshot counts when it is durable here and dispatched, which under elections means committed. A slave follows the same rule, so it
 waits for its master's snapshot.
@@ -39,12 +41,15 @@ from .writer import SnapshotWriter
 logger = logging.getLogger("trmq.broker")
 
 COMPLAIN_S = 600.0
+"""The least time between two log lines about a failure, or about files that cannot be removed."""
 RETRY_S = 60.0
 """The pause after a failed snapshot. Each attempt reads the whole queue."""
 FAILURES = (CorruptRecord, DiskFull, MessageIllegal, msgspec.DecodeError, *UNUSABLE)
 
 
 class Compaction(Feature):
+    """The feature of compaction topics. Reads and retention use it in either role, and only a master writes snapshots."""
+
     topic = COMPACTED_TOPIC
 
     def __init__(self, broker: BrokerServices) -> None:
@@ -55,8 +60,10 @@ class Compaction(Feature):
         self.used = False
         """Whether the log may have a snapshot. If not, all topics are read in the ordinary way."""
         self._dispatched = Signal()
+        """Set when a record of a snapshot has been dispatched."""
         self._renew = Signal()
         self._wanted = 0
+        """`run` renews the snapshots of the queues that need the log below this offset. 0 if nothing is asked."""
         self._held_since: tuple[int, float] | None = None  # a needed log offset, and since when (Trio time) retention waits for it
         self._quiet_until = -inf
 
@@ -81,7 +88,10 @@ class Compaction(Feature):
     # --- reading
 
     def before_request(self, topic: str) -> None:
-        """Raises `WouldBlock` while many seals are unread, as at a new slave. A read would take them all in within one step."""
+        """Read the new seals before a request for a compaction topic, as many as one step allows.
+
+        Raises `WouldBlock` while many seals are unread, as at a new slave. Without this, the request would read them all in one step.
+        """
         pace = Pace()
         has_read = False
         try:
@@ -90,7 +100,9 @@ class Compaction(Feature):
                     if pace.due():
                         raise WouldBlock(trio.lowlevel.checkpoint)
         except NotInMemory as missing:
-            if has_read:  # a request gets only a few loads, and then reads on the event loop
+            # A request may raise `NotInMemory` only a few times, and then reads on the event loop. So after progress, wait with
+            # `WouldBlock` instead.
+            if has_read:
                 raise WouldBlock(partial(self._store.disk.load, missing)) from None
             raise
 
@@ -101,18 +113,24 @@ class Compaction(Feature):
             seal, index = found
             if (kept := reading.pull(self.snapshots, seal, index, max(offset, 0), max_messages, max_bytes, wanted)) is not None:
                 return kept
-            if seal.end >= index.min_offset:  # else this slave lacks messages, and the store's answer sends the consumer to the master
+            # The snapshot has nothing more, so go on with the queue. But if the snapshot ends before the queue begins, this slave lacks
+            # messages. Then the offset stays, and the store's answer sends the consumer to the master.
+            if seal.end >= index.min_offset:
                 offset = index.min_offset
         return self._store.pull(topic, queue_id, offset, max_messages, max_bytes, wanted, unpacks)
 
     def min_offset(self, topic: str, queue_id: int) -> int:
-        """A compaction queue begins at 0 for ever. So no consumer starts too late, even if it asks a slave that lacks the snapshot."""
+        """The first offset of any queue, as clients shall see it.
+
+        A compaction queue begins at 0 for ever. So no consumer starts too late, even if it asks a slave that lacks the snapshot.
+        """
         index = self._store.queue(topic, queue_id)
         return 0 if index is None or is_compacted(self._topics.get(topic)) else index.min_offset
 
     def offset_by_time(self, topic: str, queue_id: int, ms: int, boundary: Boundary = "LOWER") -> int:
         """`Store.offset_by_time`, with the messages that only a snapshot has."""
         found = self._snapshot_of(topic, queue_id)
+        # The last message up to `ms` is the one before the first message from `ms + 1` on.
         since = ms + 1 if boundary == "UPPER" else ms
         if found is None or self._store.offset_by_time(topic, queue_id, since) > found[1].min_offset:
             return self._store.offset_by_time(topic, queue_id, ms, boundary)
@@ -122,27 +140,36 @@ class Compaction(Feature):
         return max(0, offset)
 
     def _snapshot_of(self, topic: str, queue_id: int, offset: int = -1) -> tuple[Seal, QueueIndex] | None:
-        """None also if the queue itself serves `offset`. So a damaged seal fails only the reads that may need a snapshot."""
+        """The seal of the queue's snapshot and the queue's index, or None if it has no snapshot.
+
+        None also if the queue itself serves `offset`. So a damaged seal fails only the reads that may need a snapshot.
+        """
         if not self.used or not is_compacted(self._topics.get(topic)):
             return None
         index = self._index(topic, queue_id)
-        if index is not None and index.min_offset <= offset and index.min_offset < index.max_offset:  # a seal may move an empty queue
+        # An empty queue does not count, because reading a seal may move its offsets (`Snapshots._continue_queue`).
+        if index is not None and index.min_offset <= offset and index.min_offset < index.max_offset:
             return None
-        while self.snapshots.read_seal():  # all of them: without its snapshot, a consumer would be moved past the kept messages
+        # Read all seals. Without its snapshot, a consumer would be moved past the kept messages.
+        while self.snapshots.read_seal():
             pass
         index = self._index(topic, queue_id)
         snapshot = self.snapshots.get(topic, queue_id)
         return None if snapshot is None or index is None else (snapshot.seal, index)
 
     def _index(self, topic: str, queue_id: int) -> QueueIndex | None:
-        """Retention raises the minimums of the queues some time after it has removed a segment. A pull would skip the units in between."""
+        """The queue's index, with a minimum offset that agrees with the log's start. None if there is no such queue.
+
+        Retention raises the minimums only some time after it has removed a segment. Meanwhile a pull would skip the expired units, and not
+        look in the snapshot.
+        """
         index = self._store.queue(topic, queue_id)
         if index is not None:
             index.correct_min(self._store.min_phy)
         return index
 
     async def incomplete(self) -> str | None:
-        """A topic of which this broker has neither the first messages nor their snapshot."""
+        """A compaction topic of which this broker has neither the first messages nor their snapshot. None if there is none."""
 
         def lacks(topic: str, queue_id: int) -> bool:
             index = self._index(topic, queue_id)
@@ -165,19 +192,23 @@ class Compaction(Feature):
     async def kept_from(self, wanted: int) -> int:
         """The lowest log offset that must stay. Retention wants to remove the log below `wanted`: a master makes that possible soon."""
         needed = self._store.max_phy if await self.read_seals() else 0
-        if self.used and not self.working:  # first, because a pull may read the seal meanwhile
+        # A slave keeps the chunks that have no seal yet. Ask for them before `_needs`, because a pull may read the seal meanwhile.
+        if self.used and not self.working:
             needed = min(needed, await self._need(self.snapshots.unsealed_from))
         needed = min([needed, *(await self._needs()).values()])
         if needed < wanted:
             self.renew_below(wanted)
             self._note_held(needed)
+        # A failover may still remove a snapshot that the queues show. So all the log must stay.
         return 0 if self.used and self.broker.unsure() else needed
 
     def _names(self) -> set[str]:
+        """The topics that are configured for compaction, and those that have a snapshot."""
         listed = {name for name, config in self._topics.table.items() if config.attributes and is_compacted(config)}
         return listed | self.snapshots.topics()
 
     async def _needs(self) -> dict[tuple[str, int], int]:
+        """The lowest log offset that each compaction queue needs, by topic and queue id."""
         names = self._names()
         pace = Pace()
         needs: dict[tuple[str, int], int] = {}
@@ -187,6 +218,7 @@ class Compaction(Feature):
         return needs
 
     async def _need(self, read: Callable[[], int]) -> int:
+        """Call `read`, which returns a needed log offset. After a failure, log it and return 0, so that the whole log stays."""
         try:
             return await loaded(self._store.disk, read)
         except FAILURES as error:
@@ -194,8 +226,10 @@ class Compaction(Feature):
             return 0
 
     def _needed_from(self, topic: str, queue_id: int) -> int:
+        """The lowest log offset that a queue needs: that of its snapshot, or of its first message that the snapshot does not cover."""
         index = self._index(topic, queue_id)
         snapshot = self.snapshots.get(topic, queue_id)
+        # The snapshot is not durable yet. After a power cut, the queue would need the older log again.
         if snapshot is not None and snapshot.end_phy > self._store.flushed:
             return 0
         needed, offset = (self._store.max_phy, 0) if snapshot is None else (snapshot.seal.phy, snapshot.seal.end)
@@ -204,6 +238,7 @@ class Compaction(Feature):
         return needed
 
     def _note_held(self, needed: int) -> None:
+        """Note that retention waits at this log offset. A slave warns when that has lasted for `COMPLAIN_S`."""
         now = trio.current_time()
         if self._held_since is None or self._held_since[0] != needed:
             self._held_since = needed, now
@@ -222,6 +257,7 @@ class Compaction(Feature):
             self._renew.set()
 
     async def run(self) -> None:
+        """Write the snapshots that `renew_below` asks for."""
         while True:
             await self._renew.wait()
             try:
@@ -234,7 +270,10 @@ class Compaction(Feature):
                 self._wanted = 0
 
     async def _seals_count(self) -> bool:
-        """Wait until the appended seals are dispatched and durable. Otherwise their queues would be copied again."""
+        """Wait until the appended seals are dispatched and durable. Otherwise their queues would be copied again.
+
+        Returns False if a seal is damaged.
+        """
         while (readable := await self.read_seals()) and self.snapshots.seal_waits:
             await self._dispatched.wait()
         if self.used:
@@ -242,12 +281,12 @@ class Compaction(Feature):
         return readable
 
     async def _write(self, topic: str, queue_id: int) -> bool:
-        """Returns False after a failure."""
+        """Write a new snapshot of one queue. Returns False after a failure."""
         disk = self._store.disk
         try:
             await loaded(disk, partial(self._index, topic, queue_id))
             former = await loaded(disk, partial(self.snapshots.get, topic, queue_id))
-            wanted = is_compacted(self._topics.get(topic)) or topic in self.snapshots.topics()  # it may have been created again meanwhile
+            wanted = is_compacted(self._topics.get(topic)) or topic in self.snapshots.topics()  # the topic may be a new one by now
             if wanted and (queue := self._store.find_queue(topic, queue_id)) is not None:
                 writer = SnapshotWriter(self.broker, self.snapshots, queue, self._dispatched)
                 await writer.write(None if former is None else former.seal)
@@ -260,7 +299,7 @@ class Compaction(Feature):
         return True
 
     def _complain(self, sentence: str) -> None:
-        """Each round of retention may fail in the same way, for many queues."""
+        """Log an error, at most one in `COMPLAIN_S`. Each pass of retention may fail in the same way, for many queues."""
         if trio.current_time() >= self._quiet_until:
             self._quiet_until = trio.current_time() + COMPLAIN_S
             logger.error("%s", sentence)

@@ -1,11 +1,14 @@
 """`FirstCopies`: an index of the log's last seconds, in which a marked send (`wire.repeat`) looks for its first copy.
 
-It is built on demand, so a broker without marked sends does nothing for it. It has two levels, and each reads a record only once:
+A *marked* send may have reached the broker group before: a proxy or a client repeats it, or a former master forwards it. Its *first copy*
+is the record that the earlier try has stored. `handlers.produce.marked` serves these sends.
+
+The index is built on demand, so it costs nothing without marked sends. It has two levels, and each reads a record only once:
 
 1. `cover` reads the heads of the records, and notes their log offsets by born time.
 2. `decode` reads the records of one born time, and notes them by a *fingerprint* of their content.
 
-Like the window, it only names candidates. `StoredSends` compares each with the request.
+Like the window, the index only names candidates. `StoredSends` compares each with the request.
 """
 
 from __future__ import annotations
@@ -36,38 +39,44 @@ from .log_end import Age, heads, record_at
 BLOCK_BYTES = 2 << 20
 """One step reads this much of the log."""
 HANDLER_WAIT_S = 1.0
-"""The index goes back this much further than a repeat can be old, because that may wait for its handler."""
+"""The index goes back this much further than a repeat can be old, because the repeat may wait for its handler."""
 IDLE_S = client_times.SEND_TIMEOUT_MAX_S
 """The index is freed after a whole period of this length without use."""
+
+# The limits of one call of `decode`: records, and their bytes.
 DECODED_A_STEP = 400
 BYTES_A_STEP = 1 << 20
+
 _HEAD = struct.Struct(">I24xq4xq")
 """Size, log offset and born time."""
 
 
 def fingerprint(born_ms: int, body_crc: int, unique: str, properties: Mapping[str, str]) -> int:
+    """A hash that is equal for a message and its first copy. `unique` is the UNIQ_KEY, or empty. Parameters call it `printed`."""
     return hash((born_ms, body_crc, unique, properties.get(KEYS)))
 
 
 @attrs.define
 class Block:
-    """The records that begin in one `BLOCK_BYTES` of the log. All values are log offsets."""
+    """The part of the index for the records that begin in one `BLOCK_BYTES` of the log. It names each record by its log offset."""
 
     changed_at: float = 0.0
+    """In Trio time."""
     store_ms: int | None = None
-    """That of the first record whose head was read."""
+    """The store time of the first record whose head was read."""
     undecoded: defaultdict[int, array[int]] = attrs.Factory(lambda: defaultdict(partial(array, "q")))
-    """By born time."""
+    """By born time: the records of which only the head was read."""
     decoded: dict[int, list[int]] = attrs.Factory(dict)
-    """By fingerprint, in order."""
+    """By fingerprint: the candidates, in the order of the log."""
     claimed: dict[Hashable, set[int]] = attrs.Factory(dict)
     """By sender: the records that stand for one of its marked sends already."""
     of_repeats: set[int] = attrs.Factory(set)
-    """A repeat has stored these."""
+    """The records that a repeat has stored."""
     origins: dict[int, frozenset[int]] = attrs.Factory(dict)
-    """For a record of a marked send: the hashes of its origins. Its born host names only the last connection."""
+    """For a record of a marked send: the hashes of the connections on which it may have come. Its born host names only the last one."""
 
     def enter(self, printed: int, phy: int) -> None:
+        """Make the record at `phy` a candidate for this fingerprint, unless it is one already."""
         offsets = self.decoded.setdefault(printed, [])
         at = bisect_left(offsets, phy)
         if offsets[at : at + 1] != [phy]:
@@ -75,12 +84,16 @@ class Block:
 
 
 class FirstCopies:
-    """One per round, because the log is truncated only between two."""
+    """Finds the records that may be the first copy of a marked send. Call `cover`, then `decode`, then `candidates`.
+
+    Each round has a new index, because the log is truncated only between two rounds.
+    """
 
     def __init__(self, store: Store, start_soon: Callable[[Callable[[], Awaitable[None]]], None], send_timeout_s: float) -> None:
         self._store = store
         self._start_soon = start_soon
         self.kept_s = client_times.repeat_within_s(send_timeout_s) + HANDLER_WAIT_S
+        """How far the index goes back, in seconds."""
         self._was_used = False  # in this period of `IDLE_S`
         self._blocks: dict[int, Block] = {}  # by number, in order
         self._low = self._high = 0  # the heads between these offsets have been read
@@ -96,8 +109,9 @@ class FirstCopies:
         return self._low <= max(start, self._store.log.min_phy) or self._age.seconds >= self.kept_s
 
     async def cover(self, start: int) -> None:
-        """Read the log up to its present end, and back until the index `reaches` `start`. Several tasks share the work."""
+        """Read the heads up to the log's present end, and back until the index `reaches` `start`. Several tasks share the work."""
         end = self._store.log.max_phy
+        # The index is new, or was unused for so long that its heads are too old. Do not read all the log since then.
         if not self._is_reading and (not self._high or trio.current_time() - self._used_at >= self.kept_s):
             self._forget_heads()
         self._used_at = trio.current_time()
@@ -116,14 +130,14 @@ class FirstCopies:
             await trio.lowlevel.checkpoint()
 
     def _forget_heads(self) -> None:
-        """Begin again at the log's end. What marked sends have noted stays."""
+        """Drop the undecoded records, and begin again at the log's end. Candidates, claims and origins stay."""
         self._low = self._high = self._store.log.max_phy
         self._age = Age()
         for block in self._blocks.values():
             block.undecoded.clear()
 
     async def _free_when_idle(self) -> None:
-        """Runs while there are blocks."""
+        """Wait for a period of `IDLE_S` without use, and then free the blocks, one in each step. It runs while there are blocks."""
         while self._was_used or self._is_reading:
             self._was_used = False
             await trio.sleep(IDLE_S)
@@ -140,11 +154,13 @@ class FirstCopies:
         return max(phy - phy % size for size in sizes), min(phy - phy % size + size for size in sizes)
 
     def _read_newer(self, end: int) -> None:
+        """Read the heads from `_high` on, up to the end of that block or segment at most."""
         high = min(self._bounds(self._high)[1], max(end, self._store.log.max_phy))
         self._read_heads(self._high, high)
         self._high = high
 
     def _read_older(self) -> None:
+        """Read the heads below `_low`, back to the start of that block or segment."""
         low = self._bounds(self._low - 1)[0]
         if (store_ms := self._read_heads(low, self._low)) is not None:
             self._age.go_back_to(store_ms)
@@ -167,7 +183,10 @@ class FirstCopies:
         return first_ms
 
     def _block(self, phy: int) -> Block:
-        """The block that is about to change. A new one takes the place of an old one, so no step frees many."""
+        """The block for this log offset, which the caller is about to change. It is created if it is missing.
+
+        Each new block removes up to two old ones that are not needed. So no step frees many.
+        """
         number = phy // BLOCK_BYTES
         now = trio.current_time()
         self._was_used = True
@@ -183,7 +202,7 @@ class FirstCopies:
         return block
 
     def _needed(self) -> range:
-        """The numbers of the blocks that `reaches` vouches for. They stay however long ago they were read, as a disk may be slow."""
+        """The numbers of the blocks on which `reaches` relies. They stay however long ago they were read, as a disk may be slow."""
         covered = range(self._low // BLOCK_BYTES, self._high // BLOCK_BYTES + 1)
         age = Age()
         for number, block in reversed(self._blocks.items()):
@@ -194,23 +213,29 @@ class FirstCopies:
     # --- the contents
 
     def decode(self, born_ms: int, commit: Callable[[], Awaitable[None]]) -> None:
-        """Make the records of this born time candidates. Raises `WouldBlock` after each step, for the disk, and for a `commit`."""
+        """Read the records of this born time, and make them candidates.
+
+        Raises `WouldBlock` after the work of one step, for a cold read, and to have a record written with `commit`. The next call
+        continues.
+        """
         count = size = 0
         for block in self._blocks.values():
             while offsets := block.undecoded.get(born_ms):
                 if count == DECODED_A_STEP or size > BYTES_A_STEP:
                     raise WouldBlock(trio.lowlevel.checkpoint)
+                # The record is appended but not yet written, so it cannot be read.
                 if self._store.log.max_phy <= offsets[-1] < self._store.log.next_phy:
                     raise WouldBlock(commit)
                 if (stored := record_at(self._store, offsets[-1], self._store.config.record_bytes_max)) is not None:
-                    for unique in stored.properties.get(UNIQ_KEY, ""), "":  # the broker may have given it its key
+                    # The send may have had no UNIQ_KEY, and the broker has added one. So enter the record with and without it.
+                    for unique in stored.properties.get(UNIQ_KEY, ""), "":
                         block.enter(fingerprint(born_ms, stored.body_crc, unique, stored.properties), stored.phy_offset)
                     size += stored.size
                 offsets.pop()
                 count += 1
 
     def store_host(self, phy: int) -> Address | None:
-        """That of the record at `phy`, if there is one. Raises `WouldBlock`."""
+        """The store host of the record at `phy`. None if no record begins there. Raises `WouldBlock`."""
         front = read_nowait(self._store.disk, partial(self._store.log.read, phy, FIXED_SIZE))
         if front is None or record_front(front, phy) is None:
             return None
@@ -222,7 +247,10 @@ class FirstCopies:
         return decode_host(store_host)
 
     def candidates(self, printed: int, sender: Hashable, start: int, *, only_of_repeats: bool) -> Iterator[int]:
-        """The records from `start` on with this fingerprint that `sender` has not claimed, the oldest first."""
+        """The log offsets of the records from `start` on with this fingerprint that `sender` has not claimed, the oldest first.
+
+        With `only_of_repeats`, only those that a repeat has stored.
+        """
         for block in self._blocks.values():
             if (offsets := block.decoded.get(printed)) is not None:
                 later = map(offsets.__getitem__, range(bisect_left(offsets, start), len(offsets)))
@@ -230,11 +258,15 @@ class FirstCopies:
                 yield from filter(block.of_repeats.__contains__, free) if only_of_repeats else free
 
     def claim(self, sender: Hashable, offsets: list[int]) -> None:
+        """Note that these records have answered a send of `sender`. They are no candidates for its other sends, which may be equal."""
         for block, some in self._by_block(offsets):
             block.claimed.setdefault(sender, set()).update(some)
 
     def appended(self, born_ms: int, printed: int, offsets: list[int], origins: frozenset[int], *, by_repeat: bool) -> None:
-        """A marked send has appended these records, and its twin may come before the next `cover`. `printed` is that of the first."""
+        """Enter the records that a marked send has just appended. Another try of that send may come before the next `cover`.
+
+        `printed` is the fingerprint of the first record. The other records of a batch are left to `decode`.
+        """
         self._block(offsets[0]).enter(printed, offsets[0])
         for block, some in self._by_block(offsets[1:]):
             block.undecoded[born_ms].extend(some)
@@ -244,8 +276,10 @@ class FirstCopies:
             block.origins.update(dict.fromkeys(some, origins))
 
     def origins(self, phy: int) -> frozenset[int]:
+        """The origins that `appended` has noted for this record. Empty for other records."""
         block = self._blocks.get(phy // BLOCK_BYTES)
         return frozenset() if block is None else block.origins.get(phy, frozenset())
 
     def _by_block(self, offsets: list[int]) -> Iterator[tuple[Block, Iterator[int]]]:
+        """Group ascending log offsets by their blocks. Missing blocks are created."""
         return ((self._block(number * BLOCK_BYTES), some) for number, some in groupby(offsets, BLOCK_BYTES.__rfloordiv__))

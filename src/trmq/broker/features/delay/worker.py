@@ -1,6 +1,9 @@
 """`DelayWorker`: reads the queues of the schedule topic in order, has each due message delivered, and saves its progress.
 
-* One task works. It sleeps until the earliest head is due, or until a message reaches an empty queue. Nothing polls.
+Each delay level has one queue. Its *head* is the next message to deliver, and the tag code of a unit is the message's due time (ms).
+In this file, a *round* is one pass over all levels, with one batch of each and one commit.
+
+* One task delivers. It sleeps until the earliest head is due, or until a message reaches an empty queue. Nothing polls.
 * A level's offset moves only after the commit of all that was appended for its messages. After a crash or a full disk a message may be
   handled again, but none is left out.
 * A record that is gone (expired or damaged) is passed over.
@@ -43,13 +46,13 @@ ROUND_S = 0.005
 
 
 class DelayWorker:
-    """It runs on a master only, and may run again after it was cancelled.
+    """Delivers the messages of all delay levels when they are due. It runs on a master only, and may run again after it was cancelled.
 
-    `deliver` appends the copy of a message, and the worker commits it. `MessageIllegal` gives the message up. After `DiskFull` or
-    `WouldBlock` the message comes again.
+    `deliver` appends the copy of a message, and the worker commits it. If `deliver` raises `MessageIllegal`, the message is dropped. After
+    `DiskFull` or `WouldBlock` the worker tries the message again.
 
-    It calls `save` `save_after_s()` seconds after an offset has moved. `save` must have the offsets written only when the log is durable,
-    as `Metadata.mark` does.
+    The worker calls `save` `save_after_s()` seconds after an offset has moved. `save` must have the offsets written only when the log is
+    durable, as `Metadata.mark` does.
     """
 
     def __init__(
@@ -64,6 +67,7 @@ class DelayWorker:
         """By queue id. `DelayService` adds them."""
         self.skipped = Skipped()
         self.on_moved: Callable[[], None] | None = None
+        """Called after a level's offset has moved, or a skipped message was handled."""
         self._deliver = deliver
         self._service = service
         self._store = service.store
@@ -77,7 +81,7 @@ class DelayWorker:
         self._blocked: WouldBlock | None = None  # a message that is due waits for the disk, or for room behind a blocked write
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
-        """Messages have reached a queue of the topic. Cheap: the store calls this in the middle of a commit."""
+        """Wake the worker if this queue was empty. It must be cheap: the store calls this in the middle of a commit."""
         level = self.levels.get(queue_id)
         if level is not None and level.index is None:
             level.index = self._store.queue(SCHEDULE_TOPIC, queue_id)
@@ -101,6 +105,7 @@ class DelayWorker:
         return min([self._store.max_phy, *map(self._needed_from, self.levels.values())])
 
     def _needed_from(self, level: Level) -> int:
+        """`needed_from` for one level, including its skipped messages. 0 keeps the whole log, if the queue cannot be read."""
         queue = level.index
         if not level.usable:
             return 0
@@ -114,7 +119,10 @@ class DelayWorker:
     # --- the tasks
 
     async def run(self) -> None:
-        """Never returns. Call `fit_to_queues` first. Raises `DiskFailed`, or one of `UNUSABLE`."""
+        """Deliver messages and save the offsets. Never returns.
+
+        Call `fit_to_queues` first. Raises `DiskFailed`, or one of `UNUSABLE`.
+        """
         self._blocked = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(with_room, self._run_rounds)
@@ -129,7 +137,9 @@ class DelayWorker:
             self._save()
 
     async def _run_rounds(self) -> None:
-        self._idle.clear()  # after a full disk no message of the last round was handled, not the last of a queue either
+        """Run a round whenever a message may be due. After `DiskFull`, `with_room` calls this again."""
+        # A full disk may have refused the last round. Then a queue that this round has marked as empty still has its messages.
+        self._idle.clear()
         while True:
             self._arrival.clear()
             wake_at, appended = await self._round()
@@ -138,7 +148,7 @@ class DelayWorker:
                 await self._arrival.wait()
 
     async def _wait_for_store(self, appended: bool) -> None:
-        """Append no faster than the store flushes and indexes."""
+        """Wait after a round, so that the worker appends no faster than the store flushes and indexes. Also wait out a `WouldBlock`."""
         if appended and self._store.config.sync_flush:
             await self._service.flushed.reach(self._store.max_phy)
         if appended and self._store.keys_behind:
@@ -151,7 +161,11 @@ class DelayWorker:
     # --- when a message is due
 
     def _wait_until(self, level: Level, unit: QueueUnit) -> float | None:
-        """None if the message is due, else the Trio time at which to ask again. Its queue waits with it."""
+        """Returns None if the message is due, else the Trio time at which to ask again. Its queue waits with it.
+
+        A message is due when the group's clock reaches its due time. It is also due when it has waited its full delay since this process
+        first saw it, whatever that clock says.
+        """
         wait_s = self._wait_s(unit)
         now = trio.current_time()
         if wait_s <= 0:
@@ -160,6 +174,7 @@ class DelayWorker:
             return now  # commit first, then look at this new head alone
         if now < (latest := level.latest()):
             return min(now + wait_s, latest)
+        # The head has waited the level's delay. But it may have been stored when the level had a longer one. Note that, and ask again.
         if level.longer[0] != unit.offset and (record := level.read(self._store, unit)) is not None:
             level.longer = unit.offset, level.longer_s(record, unit.code)
             return now
@@ -174,6 +189,7 @@ class DelayWorker:
         return (unit.code - self._service.clock.now_at(unit.phy)) / 1000
 
     def clock_changed(self) -> None:
+        """Have the due times looked at again, because the group's clock has changed."""
         self._arrival.set()
 
     # --- one round
@@ -193,7 +209,10 @@ class DelayWorker:
         return wake_at, bool(ends)
 
     def _append_batches(self) -> tuple[float, dict[Level, int]]:
-        """Returns the Trio time of the next round, and the queue offset after each level's batch."""
+        """Append the due messages of each level, without a commit.
+
+        Returns the Trio time of the next round, and the queue offset after each level's batch.
+        """
         wake_at = inf
         until = trio.current_time() + ROUND_S
         levels = list(self.levels.values())
@@ -201,6 +220,7 @@ class DelayWorker:
         for level in levels[self._first :] + levels[: self._first]:
             if level.queue_id in self._idle:
                 continue
+            # The round's time is used up. The next round begins with this level, so that busy levels cannot starve the others.
             if ends and trio.current_time() > until:
                 self._first = levels.index(level)
                 return until, ends
@@ -222,6 +242,10 @@ class DelayWorker:
         return trio.current_time()
 
     def _fill(self, level: Level, ends: dict[Level, int]) -> float:
+        """Append the due messages of one level, up to the limits of a batch. Returns the Trio time of the next look at this queue.
+
+        `ends` is updated after each message, so it is also right after an exception.
+        """
         queue = level.index
         room = BATCH_BYTES
         until = trio.current_time() + ROUND_S
@@ -240,6 +264,7 @@ class DelayWorker:
         return trio.current_time()
 
     def _handle(self, level: Level, unit: QueueUnit, record: memoryview | None) -> None:
+        """Deliver one message, or drop it if it is gone, damaged or refused. `record` is None if it is gone."""
         if (message := _decoded(record)) is not None:
             try:
                 self._deliver(level, unit, message)
@@ -272,7 +297,7 @@ class DelayWorker:
 
 
 def _decoded(record: memoryview | None) -> StoredMessage | None:
-    """None if the record is gone or damaged."""
+    """The message in the record. None if the record is gone or damaged."""
     with suppress(CorruptRecord):
         return None if record is None else decode_record(record)
     return None

@@ -1,4 +1,7 @@
-"""`LiteIndex`: the newest record with a key, from a cache or from the key index.
+"""`LiteIndex`: finds the messages of lite topics and the groups' positions in them, and appends new positions.
+
+A lite topic is a small ordered stream inside a *parent topic*, with offsets of its own. It has no consume queue. So each lookup asks for
+the newest record with one of these keys, from a cache or from the key index:
 
     topic            key                 record
     parent topic     L#name              the lite topic's last message, its *head*
@@ -34,7 +37,7 @@ from trmq.message import KEYS, LITE_OFFSET, LITE_SINCE, LITE_TOPIC, encode_prope
 from trmq.remoting.service import Wait
 
 POSITION_QUEUE = 98
-"""Of Apache's revive topic. Neither Apache's broker nor a client uses it."""
+"""The queue of Apache's revive topic that has the positions. Neither Apache's broker nor a client uses it."""
 ACKED = "TRMQ_ACKED"
 """A property of a position: the later offsets that are finished too. Earlier releases ignore it, and deliver those again."""
 CACHED_MAX = 50_000
@@ -45,14 +48,16 @@ Key: TypeAlias = tuple[str, str]
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
-    """A record. `offset` is a message's offset in its lite topic, or the value of a position."""
+    """Where a message or a position is in the log. `offset` is a message's offset in its lite topic, or the value of a position."""
 
     offset: int
     phy: int
     size: int
     store_ms: int
     since: int = 0
+    """Of a message: its LITE_SINCE, the log offset at which its lite topic began."""
     acked: tuple[int, ...] = ()
+    """Of a position: the later offsets that are finished too."""
 
 
 def first_unfinished(offset: int, acked: Container[int]) -> int:
@@ -62,13 +67,15 @@ def first_unfinished(offset: int, acked: Container[int]) -> int:
 
 
 class Damage(msgspec.Struct, frozen=True, gc=False):
-    """A search has met a damaged record at the Trio time `at`."""
+    """The result of a search that has met a damaged record at the Trio time `at`. `text` is the error for requests."""
 
     text: str
     at: float
 
 
 class Unsettled(msgspec.Struct, frozen=True, gc=False):
+    """A record that is appended but not yet dispatched. The first of its `keys` is that of the head or of the position."""
+
     keys: tuple[Key, ...]
     entry: Entry
     arrival: tuple[str, int, str] | None = None
@@ -78,9 +85,11 @@ class Unsettled(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Search:
-    """One search in the key index. `found` is `Damage` if a message is damaged: an older one in its place would repeat an offset.
+    """One search in the key index for the newest record with a key. After `steps`, `found` has the result, or None if there is none.
 
-    A damaged position is passed over, because the one before it only repeats messages."""
+    `found` is `Damage` if a message is damaged: taking an older one in its place would repeat an offset. A damaged position is passed over,
+    because the one before it only repeats messages.
+    """
 
     def __init__(self, store: Store, key: Key) -> None:
         self.found: Entry | Damage | None = None
@@ -89,7 +98,7 @@ class _Search:
         self._is_position = not key[1].startswith("L#")
 
     def steps(self) -> Generator[Wait | None, None, None]:
-        """Yields None for a pause, or what it must wait for."""
+        """Run the search. Yields None for a pause, or a function whose result the caller must await."""
         try:
             yield from self._steps()
         except CorruptRecord as error:
@@ -97,6 +106,7 @@ class _Search:
             self.found = Damage(text, trio.current_time())
 
     def _steps(self) -> Generator[Wait | None, None, None]:
+        """Read the candidates of the key index, the newest first, until one has the key."""
         store = self._store
         disk = self._store.disk
         assert store.index is not None
@@ -108,6 +118,7 @@ class _Search:
                 yield partial(disk.load, phy)
             elif phy is None:
                 yield None
+            # There are no more candidates (-1), or the others have expired.
             elif phy < store.min_phy:
                 return
             else:
@@ -118,11 +129,12 @@ class _Search:
                         raise CorruptRecord(f"at log offset {phy}, {error}") from error
                 if self.found is not None:
                     return
+                # Many records may have the same hash. Pause, so that they do not hold up the event loop.
                 if (collisions := collisions + 1) > 2:
                     yield None
 
     def _read(self, phy: int) -> Entry | None:
-        """None for another key with the same hash."""
+        """The entry for the record at `phy`. None if it has expired, or has another key with the same hash."""
         view = self._store.stored(phy)
         topic, key = self._key
         if view is None:
@@ -140,22 +152,27 @@ class _Search:
 
 
 class LiteIndex:
-    """One per round of a master. `kept_since` is that of `LiteTopics`."""
+    """Looks up heads, messages and positions. Each round of a master has a new one. `kept_since` is that of `LiteTopics`.
+
+    The cache never gets stale, because each new record passes through `unsettled`, and `settle` then puts it into the cache.
+    """
 
     def __init__(self, store: Store, deleted: DeletedTopics, position_topic: str, kept_since: Callable[[str, int], int]) -> None:
         self.unsettled: deque[Unsettled] = deque()
+        """In the order of the log."""
         self._store = store
         self._deleted = deleted
         self._position_topic = position_topic
         self._kept_since = kept_since
         self._newest: dict[Key, Entry] = {}  # of the unsettled records
-        self._cache: OrderedDict[Key, Entry | Damage | None] = OrderedDict()  # of the dispatched records
-        self._searches: dict[Key, _Search] = {}  # that go on in a task; a newer record with the key ends one
+        self._cache: OrderedDict[Key, Entry | Damage | None] = OrderedDict()  # of the dispatched records; None: there is no such record
+        self._searches: dict[Key, _Search] = {}
+        """The long searches that run in tasks. `settle` removes one when a newer record has its key, so that its result is ignored."""
 
     # --- reading
 
     def head(self, topic: str, name: str, *, unsettled: bool = False) -> Entry | None:
-        """The last message. None if the lite topic has none, or has expired."""
+        """The last message of a lite topic. None if it has none, or has expired. With `unsettled`, undispatched messages count too."""
         key = topic, lite_keys(name, "")[0]
         found = (self._newest.get(key) if unsettled else None) or self._find(key)
         if found is None or not self._is_kept(topic, found):
@@ -163,16 +180,18 @@ class LiteIndex:
         return None if self._store.corrected(found.phy, found.store_ms) < self._kept_since(topic, found.phy) else found
 
     def message(self, topic: str, name: str, head: Entry, offset: int) -> Entry | None:
-        """None if the log does not have it."""
+        """The message at this offset of the lite topic whose last message is `head`. None if the log does not have it."""
         if offset >= head.offset:
             return head if offset == head.offset else None
         found = self._find((topic, lite_keys(name, str(offset))[1]))
+        # A message with another `since` is from before the lite topic expired and began again.
         return found if found is not None and found.since == head.since and self._is_kept(topic, found) else None
 
     def first(self, topic: str, name: str, head: Entry, start: int = 0, ms: int = 0) -> int:
         """The first offset from `start` on whose message is still in the log, and was stored at or after `ms`. The end if there is none."""
         low = start
         high = head.offset + 1
+        # A binary search. It tries `start` first, so it needs only one lookup if that is the answer.
         middle = start
         while low < high:
             found = self.message(topic, name, head, middle)
@@ -181,7 +200,7 @@ class LiteIndex:
         return high
 
     def position(self, group: str, topic: str, name: str, head: Entry) -> int | None:
-        """None if the group has none in this lite topic."""
+        """The first offset that the group has not finished. None if the group has no position in this lite topic."""
         return None if (found := self._position(group, topic, name, head)) is None else found.offset
 
     def acked(self, group: str, topic: str, name: str, head: Entry) -> tuple[int, ...]:
@@ -189,6 +208,7 @@ class LiteIndex:
         return () if (found := self._position(group, topic, name, head)) is None else found.acked
 
     def _position(self, group: str, topic: str, name: str, head: Entry) -> Entry | None:
+        """The group's newest position, settled or not. None if it is older than the lite topic, or than a deletion of the group."""
         key = self._position_topic, f"{group}${topic}${name}"
         found = self._newest.get(key) or self._find(key)
         if found is None or found.phy < head.since or self._deleted.covers(GROUP + group, found.phy):
@@ -196,6 +216,7 @@ class LiteIndex:
         return found
 
     def record(self, entry: Entry) -> memoryview:
+        """The bytes of the entry's record. Raises `WouldBlock` or `CorruptRecord`."""
         view = read_nowait(self._store.disk, partial(self._store.stored, entry.phy, entry.size))
         if view is None:
             raise CorruptRecord(f"the record at log offset {entry.phy} is damaged: run `trmq store check`")
@@ -205,11 +226,16 @@ class LiteIndex:
         return entry.phy >= self._store.min_phy and not self._deleted.covers(topic, entry.phy)
 
     def _find(self, key: Key) -> Entry | None:
+        """The newest dispatched record with this key, or None. Raises `WouldBlock` or `CorruptRecord`.
+
+        The cache also remembers that there is no record, and for `RETRY_S` that a record is damaged.
+        """
         known = self._cache.get(key)
         if key in self._cache and not (isinstance(known, Damage) and trio.current_time() >= known.at + RETRY_S):
             self._cache.move_to_end(key)
         else:
             search = _Search(self._store, key)
+            # The search cannot end in this step. The caller waits for a new one that fills the cache, and then calls again.
             for _ in search.steps():
                 raise WouldBlock(partial(self._search_long, key))
             self._remember(key, search.found)
@@ -218,7 +244,7 @@ class LiteIndex:
         return found
 
     async def _search_long(self, key: Key) -> None:
-        """If several tasks search for one key, the first one's result counts."""
+        """Search in as many steps as it takes, and cache the result. If several tasks search for one key, the first one's result counts."""
         search = _Search(self._store, key)
         self._searches.setdefault(key, search)
         try:
@@ -239,6 +265,7 @@ class LiteIndex:
     # --- writing
 
     def appended(self, topic: str, queue_id: int, name: str, offset: int, since: int, put: Put) -> None:
+        """Note a message that was just appended as the new head of its lite topic. It is unsettled until its dispatch."""
         keys = tuple((topic, key) for key in lite_keys(name, str(offset)))
         self._add(Unsettled(keys, Entry(offset, put.phy_offset, put.size, self._store.last_store_ms, since), (topic, queue_id, name)))
 
@@ -270,7 +297,10 @@ class LiteIndex:
         self._newest[record.keys[0]] = record.entry
 
     def settle(self) -> Iterator[tuple[str, int, str]]:
-        """Call this after each dispatch. It yields the arrivals."""
+        """Move the records that are dispatched from `unsettled` into the cache. Call this after each dispatch.
+
+        Yields the topic, the queue id and the lite topic of each message among them.
+        """
         dispatched = self._store.dispatched
         while self.unsettled and self.unsettled[0].entry.phy < dispatched:
             record = self.unsettled.popleft()
@@ -283,7 +313,10 @@ class LiteIndex:
                 yield record.arrival
 
     def refused(self) -> list[tuple[str, str, str]]:
-        """Call this after a commit that stored nothing. Returns the `moved` of the positions that are undone."""
+        """Forget the records that the disk has refused. Call this after a commit that stored nothing.
+
+        Returns the group, the topic and the lite topic of each position that is undone.
+        """
         undone = []
         while self.unsettled and self.unsettled[-1].entry.phy >= self._store.log.next_phy:
             if (moved := self.unsettled.pop().moved) is not None:

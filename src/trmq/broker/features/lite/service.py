@@ -1,5 +1,8 @@
 """`LiteTopics`: the lite topics of a master, and the tasks that wake subscribers and end invisible times and subscriptions.
 
+A lite topic is a small ordered stream inside a *parent topic*. Here `topic` is the parent topic, and `name` the lite topic. It *expires*
+when its last message is older than the parent topic's expiration.
+
 A *loan* is the `Progress` of one group in one lite topic, while it has popped messages without an ack. The lite topic gives that group
 nothing else meanwhile, which keeps the order.
 """
@@ -38,6 +41,7 @@ A_STEP = 256
 
 
 def loan_place(group: str, topic: str, name: str) -> Place:
+    """The key of a loan in `Loans`. Its topic field has both the parent topic and the lite topic."""
     return Place(group, f"{topic}${name}", 0)
 
 
@@ -48,15 +52,23 @@ def lite_topic_of(place: Place) -> tuple[str, str]:
 
 
 class Expired(NamedTuple):
-    """The attribute `EXPIRED`."""
+    """A parent topic's attribute `EXPIRED`, which remembers the lite topics that have expired under earlier settings.
+
+    A lite topic has expired if its last message is before both the time `ms` and the log offset `log_end`.
+    """
 
     ms: int = 0
+    """Without the corrections of the group's clock: a reader adds their present total."""
     log_end: int = 0
     min_ttl_ms: int | None = None
+    """The `minLiteTTl` that has applied since. None if the topic lacks the attribute."""
 
 
 class LiteTopics(Feature):
-    """Requests call `check` first. The tasks beside `run` append nothing, so they go on after `stop`, until the round ends."""
+    """The feature of lite topics: appends their messages, and keeps a master's index, subscribers and loans.
+
+    Requests call `check` first. The tasks beside `run` append nothing, so they go on after `stop`, until the round ends.
+    """
 
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
@@ -65,17 +77,22 @@ class LiteTopics(Feature):
         self.holds = broker.holds
         self.position_topic = REVIVE_TOPIC_PREFIX + broker.config.broker_cluster_name
         self.joined = Signal()
+        """Set when a subscriber joins. It wakes `_end_subscriptions`."""
         self._has_damage = Signal()
         self._has_news = Signal()
         self._forget()
 
     def _forget(self) -> None:
+        """Begin with an empty state, at the start and after each round as a master."""
         self.index = LiteIndex(self.store, self.broker.deleted, self.position_topic, self.kept_since)
         self.subscribers = Subscribers()
         self.loans = Loans()
         self._inherited = math.inf
+        """Where the log ended when this master started. `inf` before that and after `stop`, so that `check` refuses requests."""
         self._news: OrderedDict[tuple[str, str, str | None], None] = OrderedDict()
+        """The topic, the lite topic and the group whose subscribers `_tell` shall wake. None stands for all groups."""
         self._damaged: dict[tuple[str, str, str], None] = {}
+        """The arguments of the calls of `wake_later` that still wait."""
 
     def check(self) -> None:
         """Raises `RemoteProtocolError` unless the key index has the records of all earlier masters."""
@@ -87,12 +104,12 @@ class LiteTopics(Feature):
             )
 
     def expiration(self, topic: str) -> int:
-        """In minutes. Zero or less means never."""
+        """How many minutes after their last message the topic's lite topics expire. Zero or less means never."""
         config = self.topics.get(topic)
         return -1 if config is None else int(config.attributes.get(EXPIRATION, -1))
 
     def kept_since(self, topic: str, phy: int = 0) -> int:
-        """The time (ms) before which a last message at this log offset means that its lite topic has expired."""
+        """The oldest store time (ms) that a last message at log offset `phy` may have. With an older one, its lite topic has expired."""
         return max(self._by_expiration(topic), self._by_earlier_expirations(topic, phy))
 
     def _expired(self, topic: str) -> Expired:
@@ -105,15 +122,20 @@ class LiteTopics(Feature):
         return self.broker.config.min_lite_ttl if noted is None else noted
 
     def _by_expiration(self, topic: str) -> int:
+        """`kept_since` by the present settings. 0 if the lite topics never expire."""
         minutes = self.expiration(topic)
         return self.broker.now_ms() - max(minutes * 60_000, self._min_ttl_ms(topic)) if minutes > 0 else 0
 
     def _by_earlier_expirations(self, topic: str, phy: int) -> int:
+        """`kept_since` by the attribute `EXPIRED`. 0 for a message that came after the last change of the settings."""
         expired = self._expired(topic)
         return expired.ms + self.broker.store_service.clock.corrections.total_ms if phy < expired.log_end else 0
 
     def with_expired(self, wanted: TopicConfig) -> TopicConfig:
-        """A topic's next configuration. An expiry leaves no record, so a longer expiration alone would bring lite topics back."""
+        """The configuration `wanted`, with the attribute `EXPIRED` brought up to date. Call this before a topic is updated.
+
+        An expiry leaves no record. Without the attribute, a longer expiration would bring expired lite topics back.
+        """
         topic = wanted.topic_name
         clock = self.broker.store_service.clock
         # A tool may have copied the attribute from another broker group, where it speaks of another log.
@@ -121,6 +143,7 @@ class LiteTopics(Feature):
         minutes = int(attributes.get(EXPIRATION, -1))
         min_ttl_ms = self.broker.config.min_lite_ttl
         ms, log_end, _ = self._expired(topic)
+        # The settings change. Note what has expired under the old ones.
         if self.expiration(topic) > 0 and (self.expiration(topic), self._min_ttl_ms(topic)) != (minutes, min_ttl_ms):
             # After a reboot with a wrong clock, all lite topics may only seem expired.
             unconfirmed_ms = 0 if clock.doubt is None else clock.doubt.ms
@@ -149,14 +172,17 @@ class LiteTopics(Feature):
         return put
 
     def dispatched(self) -> None:
-        """For the store's `on_arrival`."""
+        """Tell the subscribers and the wildcard groups of the messages that were just dispatched. For the store's `on_arrival`."""
         for topic, queue_id, name in self.index.settle():
             self._announce(topic, name, None)
             for sweep in self.subscribers.sweeps.get(topic, {}).values():
                 sweep.unread[queue_id] = None
 
     def refused(self) -> None:
-        """An ack that is undone ends its loan, so no invisible time would wake the group."""
+        """Undo the records that the disk has refused, and wake the groups whose acks were among them.
+
+        Such an ack has ended its loan already, so no invisible time would wake the group.
+        """
         for moved in self.index.refused():
             self.wake(*moved)
 
@@ -173,6 +199,7 @@ class LiteTopics(Feature):
         self._has_damage.set()
 
     def _announce(self, topic: str, name: str, group: str | None) -> None:
+        """Have `_tell` wake this lite topic's subscribers: those of `group`, or all if it is None."""
         if self.subscribers.of(topic, name):
             self._news[topic, name, group] = None
             self._has_news.set()
@@ -180,7 +207,11 @@ class LiteTopics(Feature):
     # --- loans
 
     def loan(self, place: Place, head: Entry, position: int) -> Progress | None:
-        """A loan ends when its lite topic begins again, or when something else than its acks has moved the group."""
+        """The loan at this place, or None. `position` is the group's present position in the lite topic.
+
+        A loan is dropped here if its lite topic has begun again, or if anything but its own acks has moved the group. For that, its
+        `number` has the `since` of the lite topic.
+        """
         found = self.loans.get(place)
         if found is not None and (found.number, found.committed) != (head.since, position):
             self.loans.drop(place)
@@ -188,11 +219,13 @@ class LiteTopics(Feature):
         return found
 
     def lend(self, loan: Progress, offsets: Iterable[int], lease: Lease) -> None:
+        """Give these offsets a lease. A new loan enters the table."""
         if self.loans.get(loan.place) is not loan:
             self.loans.add(loan)
         self.loans.lend(loan, offsets, lease)
 
     def finish(self, loan: Progress, offset: int) -> None:
+        """End the lease of one message. The loan ends with its last lease."""
         self.loans.finish(loan, (offset,))
         if not loan.leases:
             self.loans.drop(loan.place)
@@ -205,12 +238,13 @@ class LiteTopics(Feature):
         super().start(nursery)
 
     async def run(self) -> None:
-        """This master's `minLiteTTl` may differ from the last one's."""
+        """Note this master's `minLiteTTl` in the topics that have an expiration. It may differ from the last master's."""
         async for topic in paced(list(self.topics.table)):
             if self.expiration(topic) > 0 and self._expired(topic).min_ttl_ms != self.broker.config.min_lite_ttl:
                 self.topics.update(self.with_expired(self.topics.table[topic]))
 
     async def _serve(self) -> None:
+        """Run the tasks that append nothing until the round ends, and then drop the state."""
         try:
             async with trio.open_nursery() as nursery:
                 for task in (self._tell, self._wake_damaged, self._end_invisible_times, self._end_subscriptions):
@@ -224,9 +258,11 @@ class LiteTopics(Feature):
 
     @property
     def _silence_s(self) -> float:
+        """How long a subscriber may send no request before it is removed."""
         return self.broker.config.lite_subscription_check_timeout_mills / 1000
 
     async def _tell(self) -> None:
+        """Make each announced lite topic ready for its subscribers, and wake their held pops."""
         while True:
             await self._has_news.wait()
             pace = Pace()
@@ -247,12 +283,16 @@ class LiteTopics(Feature):
                 self.wake(*key)
 
     async def _end_invisible_times(self) -> None:
-        """A loan that is visible again keeps its retry counts for a while. It must end some time, because its subscribers may be gone."""
+        """Make popped messages visible again when their time is over, and wake the group when the whole loan is visible.
+
+        Such a loan stays for `_silence_s`, to keep its retry counts. Then it is dropped, because its subscribers may be gone.
+        """
         while True:
             loan = await self.loans.next_due()
             place = loan.place
             now = trio.current_time()
             if loan.locked:
+                # Lite topics have no limit of attempts here.
                 loan.expire(now, 1 << 62, 4 * MESSAGES_MAX, partial(self.broker.holders.kept_until, place.group, self.broker.now_ms()))
                 self.loans.wake_at(loan, loan.deadline if loan.locked else now + self._silence_s)
             else:
@@ -261,6 +301,7 @@ class LiteTopics(Feature):
                 self.wake(place.group, *lite_topic_of(place))
 
     async def _end_subscriptions(self) -> None:
+        """Remove the subscribers that have been silent for `_silence_s`, with `A_STEP` subscriptions in each step."""
         while True:
             oldest = next(iter(self.subscribers.table.values()), None)
             if oldest is None:

@@ -1,5 +1,7 @@
 """The pop journal: leases and acks as records of the log, so that a restarted or new master knows them.
 
+`Journal` writes it, and `Replay` reads it. `Pops` uses both.
+
 A record is a JSON list of `Span`s. Each states the present value of some offsets of one queue. **A missing record never loses a message:**
 a reader ignores a span that would leave a gap, so the offsets in the gap are delivered again. The journal is therefore written where
 possible, and consumers go on when the disk is full.
@@ -7,8 +9,8 @@ possible, and consumers go on when the disk is full.
 A push consumer usually acks within milliseconds. So the spans of its pops may be *deferred*: they go in front of those of the next record.
 Such a span finishes no message, and an ack never overtakes it. Spans that a blocked log cannot take wait in the same list.
 
-The records are in a queue of Apache's revive topic that neither Apache's broker nor a client uses. From time to time the master states
-everything again. The consumer offset of `READER` says where the last complete snapshot begins.
+The records are in a queue of Apache's revive topic that neither Apache's broker nor a client uses. From time to time the master writes
+all leases again, as a *snapshot*. The consumer offset of `READER` says where the last complete snapshot begins.
 
 Upholds P-POP-3.
 """
@@ -46,7 +48,9 @@ logger = logging.getLogger("trmq.broker")
 QUEUE_ID = 99
 READER = REVIVE_GROUP
 UNWRITABLE = (DiskFull, MessageIllegal, *UNUSABLE)
+"""The errors after which a record is not in the journal, and waiting for a blocked write does not help."""
 UNUSABLE_PAUSE_S = 60.0
+"""The pause before `Pops` tries again to make a dead letter that has failed."""
 SPAN_LEASES = 32
 """The most leases in one span of a snapshot."""
 
@@ -56,7 +60,7 @@ READ_BYTES = 32 << 10
 
 
 class InFlight(msgspec.Struct, array_like=True, gc=False):
-    """A `Lease` and its offsets. It ends `left_ms` after the record was stored."""
+    """A `Lease` and its offsets, as the journal stores them. The lease ends `left_ms` after the record was stored."""
 
     offsets: list[int]
     pop_ms: int
@@ -73,11 +77,16 @@ class InFlight(msgspec.Struct, array_like=True, gc=False):
         return cls(offsets, lease.pop_ms, left_ms, lease.times, lease.attempt, lease.free, lease.holder, lease.kept)
 
     def lease(self, until: float, *, may_be_kept: bool) -> Lease:
+        """The `Lease` that ends at the Trio time `until`. It is a kept one only with `may_be_kept`."""
         return Lease(self.pop_ms, until, self.times, self.attempt, self.free, holder=self.holder, kept=self.kept and may_be_kept)
 
 
 class Span(msgspec.Struct, array_like=True, gc=False):
-    """The offsets from `start` to `end` (exclusive) are finished, except for those in `lent`. With `anew`, the group begins at `start`."""
+    """One entry of the journal: the state of a range of offsets, for one group in one queue.
+
+    The offsets from `start` to `end` (exclusive) are finished, except for those in `lent`. With `anew`, the earlier spans of this place do
+    not count, and the group begins at `start`.
+    """
 
     place: Place
     start: int
@@ -93,7 +102,7 @@ _decode = msgspec.json.Decoder(list[Span]).decode
 
 
 def record_at(store: Store, topic: str, queue_id: int, offset: int) -> bytes | None:
-    """None if the message has expired. Raises `NotInMemory`, `CorruptRecord`, or one of `UNUSABLE`."""
+    """The record at this queue offset. None if it has expired. Raises `NotInMemory`, `CorruptRecord`, or one of `UNUSABLE`."""
     pull = store.pull(topic, queue_id, offset, 1, 1)
     if pull.next_offset <= offset:
         raise Unreadable(f"queue {queue_id} of {topic} lacks unit {offset}: run `trmq store check`")
@@ -101,12 +110,16 @@ def record_at(store: Store, topic: str, queue_id: int, offset: int) -> bytes | N
 
 
 def span(place: Place, start: int, end: int, leases: Iterable[tuple[int, Lease]], now: float) -> Span:
+    """Build a span from pairs of an offset and its lease. Consecutive pairs with an equal lease share one `InFlight`."""
     lent = [InFlight.of([offset for offset, _ in same], lease, now) for lease, same in groupby(leases, itemgetter(1))]
     return Span(place, start, end, lent)
 
 
 def restated(progress: Progress, now: Callable[[], float]) -> Iterator[Span]:
-    """Spans for all offsets of `progress`. It may change between two of them, and each has the values of its moment."""
+    """Yield the spans of a snapshot, for all offsets of `progress`.
+
+    `progress` may change between two spans. Each span has the values of the moment at which it is yielded.
+    """
     start = 0
     end = progress.next
     offsets = list(progress.leases)
@@ -116,24 +129,26 @@ def restated(progress: Progress, now: Callable[[], float]) -> Iterator[Span]:
         stop = part[-1] + 1 if first + SPAN_LEASES < len(offsets) else end
         yield span(progress.place, start, stop, [(offset, leases[offset]) for offset in part if offset in leases], now())
         start = stop
-    if progress.next > end:  # a reader that met a gap has ignored the pops since the beginning
+    # New messages were popped during this snapshot. A reader that met a gap has ignored their spans, so state them again.
+    if progress.next > end:
         later = [(offset, progress.leases[offset]) for offset in range(end, progress.next) if offset in progress.leases]
         yield span(progress.place, end, progress.next, later, now())
 
 
 class Journal:
-    """The writing end. One per round of a master."""
+    """Appends the records of the journal, and counts those that are missing. Each round of a master has a new one."""
 
     def __init__(self, store: Store, topic: str, now_ms: Callable[[], int], is_void: Callable[[Span, int], bool]) -> None:
         """`is_void` says whether a deletion or a reset has ended what a span at that log offset states."""
         self.topic = topic
         self.visible = Watermark()
-        """A queue offset. The store dispatches a record when it is as safe as the messages that consumers get."""
+        """The queue offset after the last dispatched record. Such a record is as safe as the messages that consumers get."""
         self.end = 0
         """The queue offset after the last appended record."""
         self.gaps = 0
         """How many records were found missing since the last snapshot began."""
         self.deferred: list[Span] = []
+        """The spans that go in front of those of the next record."""
         self.blocked: Callable[[], Awaitable[None]] | None = None
         """If `append` has raised `WouldBlock` since the last record: waits for the end of its cause."""
         self._blocked_at_phy = 0
@@ -142,14 +157,17 @@ class Journal:
         self._is_void = is_void
 
     async def open(self) -> None:
-        """Wait until all records of earlier masters can be read."""
+        """Find the journal's end, and wait until all records of earlier masters can be read."""
         if (queue := await must_read(self._store.disk, partial(self._store.find_queue, self.topic, QUEUE_ID))) is not None:
             self.end = queue.next_offset
             self.visible.advance(queue.index.max_offset)
             await self.visible.reach(self.end)
 
     def append(self, spans: list[Span]) -> int:
-        """Append one record, and return its end in the log. Raises `WouldBlock` or one of `UNWRITABLE`."""
+        """Append one record with the deferred spans and these, and return its end in the log. The caller must have it committed.
+
+        Raises `WouldBlock` or one of `UNWRITABLE`.
+        """
         if self.blocked is not None:
             self._drop_void()
         store = self._store
@@ -176,7 +194,7 @@ class Journal:
         except MessageIllegal:
             if not self.deferred:
                 raise
-            # A small segment cannot hold them together. Without its record, a confirmed ack would be undone by a kill.
+            # All spans together are too large for a small segment, so write them apart. Otherwise a kill would undo a confirmed ack.
             self._append_each_deferred()
             return self.append(spans)
         self.blocked = None
@@ -210,6 +228,7 @@ class Journal:
             self.end = end
 
     def _append_each_deferred(self) -> None:
+        """Append each deferred span as a record of its own. A span that is still too large counts as a gap."""
         rest = self.deferred
         self.deferred = []
         try:
@@ -223,7 +242,10 @@ class Journal:
             self.deferred = rest
 
     def _drop_void(self) -> None:
-        """Behind a deletion, a span that has waited could finish messages of the next group or topic with that name."""
+        """Drop the deferred spans that a deletion or a reset has ended while the log was blocked, and count a gap for them.
+
+        Written behind a deletion, such a span could finish messages of the next group or topic with that name.
+        """
         valid = [one for one in self.deferred if not self._is_void(one, self._blocked_at_phy - 1)]
         if len(valid) < len(self.deferred):
             self.gaps += 1
@@ -231,10 +253,10 @@ class Journal:
 
 
 class Replay:
-    """The reading end: builds the `Progress` of all groups from the journal and the consumer offsets."""
+    """One reading of the journal: builds the `Progress` of all groups from its spans and the consumer offsets."""
 
     def __init__(self, broker: BrokerServices, keeps: Callable[[InFlight], bool]) -> None:
-        """A lease for which `keeps` is false becomes an ordinary one."""
+        """A kept lease (see `clients.holders`) for which `keeps` is false becomes an ordinary one."""
         self._store = broker.store
         self._offsets = broker.offsets
         self._deleted = broker.deleted
@@ -243,16 +265,23 @@ class Replay:
         self._now = trio.current_time()
         self._now_ms = broker.now_ms()
         self.dropped_kept = False
+        """Whether `keeps` has made a kept lease an ordinary one."""
         self.holders: set[tuple[str, int]] = set()
         """Each group and holder that a lease of the journal names."""
         self._begun_after_rewind: set[Place] = set()
+        """The places at which the journal has the beginning that belongs to the group's last reset."""
         self.popped_after_rewind: set[Place] = set()
-        """A pop has followed the group's last reset here. If the table has that as pending, the master died before it saved the table."""
+        """The places at which a pop has followed the group's last reset. If the table of offsets still has that reset as pending, the
+        master died before it saved the table."""
         self._found: dict[Place, Progress] = {}
         self._first_phy: dict[tuple[str, int], int] = {}
         self._min_offset: dict[tuple[str, int], int] = {}
 
     async def read(self, topic: str, end: int) -> dict[Place, Progress]:
+        """Apply the records from the last snapshot up to queue offset `end`, and return the `Progress` of each place.
+
+        After a damaged record it returns nothing, so the groups go on from their consumer offsets. Raises one of `UNUSABLE`.
+        """
         store = self._store
         offset = self._offsets.query(READER, topic, QUEUE_ID) or 0
         while offset < end:
@@ -276,7 +305,8 @@ class Replay:
     async def _begins_at(self, place: Place) -> int:
         """The log offset of the queue's first message. Earlier spans speak of expired messages, or of a topic that was deleted.
 
-        The first call for a queue also notes that message's queue offset, for `_follows_a_gap`.
+        If the queue has no message, the result is above all log offsets. The first call for a queue also notes the first message's queue
+        offset, for `_follows_a_gap`.
         """
         key = place.topic, place.queue_id
         if key not in self._first_phy:
@@ -288,12 +318,19 @@ class Replay:
         return self._first_phy[key]
 
     def _opens_resends(self, one: Span, phy: int) -> bool:
-        """A group's start in the queue of its resent dead letters is written before the first of them. If the master is killed before it
-        has saved its offsets, only this span says that the group reads that queue."""
+        """Whether this span starts a group in the queue of its resent dead letters. It counts although it is before that queue's messages.
+
+        The group's start is written before the first of them. If the master is killed before it has saved its offsets, only this span says
+        that the group reads that queue.
+        """
         is_first = one.anew and one.start == 0 and one.place.topic.startswith(RETRY_PREFIX)
         return is_first and self._offsets.query(*one.place) is None and not self._deleted.covers(one.place.topic, phy)
 
     def _apply(self, one: Span, phy: int, store_ms: int) -> None:
+        """Replace the leases in the span's range by those of the span. `phy` and `store_ms` are those of its record.
+
+        The span is ignored if its group was deleted since, if the group's start in the queue is unknown, or if it follows a gap.
+        """
         place = one.place
         if self._deleted.covers(GROUP + place.group, phy):
             return
@@ -314,8 +351,10 @@ class Replay:
             return
         leases = progress.leases
         covered = range(one.start, one.end)
+        # Go through the smaller of the two: a span may cover very many finished offsets.
         for offset in covered if len(covered) <= len(leases) else [offset for offset in leases if offset in covered]:
             leases.pop(offset, None)
+        # The time since the record was stored counts against the invisible times.
         passed_ms = max(0, self._now_ms - self._store.corrected(phy, store_ms))
         for lent in one.lent:
             if lent.holder:
@@ -331,7 +370,10 @@ class Replay:
         return one.start > max(progress.next, expired_below)
 
     def _complete(self, progress: Progress) -> None:
-        """The consumer offset may be newer than the journal: pull consumers and tools move it too."""
+        """Sort the leases, enter their deadlines, and drop those below the consumer offset.
+
+        The consumer offset may be newer than the journal, because pull consumers and tools move it too.
+        """
         stored = self._offsets.query(*progress.place) or 0
         leases = progress.leases
         progress.leases = OrderedDict()

@@ -4,8 +4,8 @@ In each queue the messages that are visible again come first, then new ones. An 
 repeats the attempt that locked it (ref:features#3.4). A search reads a queue before it changes anything there, so it can be repeated after
 `NotInMemory`.
 
-A consumer that keeps up has nothing to get from most queues, and its `Cursor`s show that without a lookup. The kernel takes its new
-messages from the newest writes of the log. `_read` does the same for all cases.
+`Search.run` has two fast paths for a consumer that keeps up. Its `Cursor`s show without a lookup that a queue has nothing new. And the
+kernel takes new messages from the newest writes of the log. `_read` is the general path, which serves all cases.
 """
 
 from __future__ import annotations
@@ -33,53 +33,68 @@ from .progress import Lease, Place, Progress
 from .service import Pops
 
 LEASES_MAX = 1_000_000
-"""Of all groups together. At this limit, a pop gets only messages that are visible again."""
+"""The most leases of all groups together. At this limit, a pop gets only messages that are visible again."""
 MISSES_MAX = 8
-"""Reads in one step of which the filter accepts nothing. One read scans a limited number of messages."""
+"""The most reads in one step of which the filter accepts nothing. One read scans a limited number of messages."""
 YOUNG_BYTES = 4 << 30
 """As for pulls: a group begins at 0 in a queue whose first message is less than this behind the log's end."""
 _FRONT = struct.Struct(">I16xq")
+"""A record's size and its queue offset."""
 
 
 class Taken(msgspec.Struct, gc=False):
-    """The messages from one queue. Those that come again are first, and `before` has the number of their earlier deliveries."""
+    """The messages that a search has found in one queue.
+
+    Those that come again are first in `offsets`. `before` has the number of earlier deliveries for each of them.
+    """
 
     progress: Progress
     offsets: list[int]
     before: list[int]
     end: int = 0
-    """Where the reading of new messages has ended."""
+    """The queue offset at which the reading of new messages has ended."""
 
     def is_near(self, offset: int) -> bool:
+        """Whether this offset may be in the same answer as the first one. A batch of acks has a bit for each offset in between."""
         return not self.offsets or abs(offset - self.offsets[0]) <= SPREAD_MAX
 
 
 class Search:
+    """Collects the messages for one request, within one step. After `run`, the attributes have the result.
+
+    If the terms have an invisible time, the search also lends the messages. Otherwise it only looks.
+    """
+
     def __init__(self, pops: Pops, terms: Terms) -> None:
         self.taken: list[Taken] = []
         self.records: list[Buffer] = []
         self.count = self.size = 0
         self.rest = 0
-        """Messages that are left for other pops."""
+        """The number of messages that are left for other pops."""
         self.unfinished = False
         """The step ended before all queues were read. The next search continues."""
         self.pop_ms = pops.now_ms()
+        """The pop time in the handles of these messages."""
         self._pops = pops
         self._store = pops.store
         self._terms = terms
         self._misses = 0.0
+        """The filter's work so far, in the unit of `MISSES_MAX`."""
         self._decoded_max = pops.store.unpacker.decoded + DECODED_A_STEP
+        """The value of the unpacker's counter above which this step has decoded enough."""
 
     def run(self, name: str, cursors: list[Cursor], holder: int) -> None:
-        """Read the queues in this order. If none gives a message, the error of a queue is raised.
+        """Read the queues in this order, and lend the messages if this is a pop. If no queue gives a message, the error of one is raised.
 
-        `name` is the `topic@group` of all cursors that are filled in."""
+        `name` is the `topic@group` of all cursors that are filled in. `holder` is the holder of the leases (`clients.holders`), or 0.
+        """
         pops = self._pops
         terms = self._terms
         log = self._store.log
         failure: Exception | None = None
         if terms.attempt:
             cursors = self._repeated_first(cursors)
+        # An empty `stored` turns both fast paths off: only `_read` handles a repeated attempt or a pending reset.
         stored: dict[int, int] = {} if terms.attempt or name in pops.offsets.resets else pops.offsets.table.get(name) or {}
         recent = log.blocks.recent if terms.filter is None and not terms.orderly and pops.table.leased < LEASES_MAX else None
         for cursor in cursors:
@@ -88,6 +103,7 @@ class Search:
             place = cursor.place
             if progress is None or index is None or progress.dropped:
                 progress = None
+            # No message is visible again, and nobody else has moved the group's offset. So only new messages matter.
             elif not progress.due and stored.get(place.queue_id) == progress.committed:
                 if not (behind := index.max_offset - progress.next):
                     continue
@@ -111,6 +127,7 @@ class Search:
             except (CorruptRecord, *UNUSABLE) as error:
                 failure = error
             except (NotInMemory, WouldBlock, DiskFull, RemoteProtocolError):
+                # With messages from earlier queues, answer with those at once.
                 if not self.count:
                     raise
                 break
@@ -124,22 +141,27 @@ class Search:
             raise failure
 
     def _repeated_first(self, cursors: list[Cursor]) -> list[Cursor]:
+        """The cursors, with those queues first in which this attempt has leases already."""
         return sorted(cursors, key=lambda cursor: not self._repeated(self._pops.table.get(cursor.place)))
 
     def _repeated(self, progress: Progress | None) -> list[int]:
+        """The offsets that an earlier orderly pop with the same attempt id has got, and that are still invisible."""
         terms = self._terms
         return progress.of_attempt(terms.attempt, terms.count - self.count) if progress is not None and terms.attempt else []
 
     @property
     def _full(self) -> bool:
+        """Whether the answer has reached its count or its size, or has a message and this step has decoded enough."""
         count = self.count
         terms = self._terms
         return count >= terms.count or self.size >= terms.size or (count > 0 and self._store.unpacker.decoded > self._decoded_max)
 
     def _read(self, place: Place, queue: Queue) -> None:
+        """Take from one queue the messages that come again, and then new ones. `_lend` gives them their leases later."""
         pops = self._pops
         terms = self._terms
         end = queue.index.max_offset
+        # The group has finished this queue. Do not create a `Progress` only to find that out.
         if place not in pops.table and pops.offsets.query(*place) == end and not pops.offsets.reset_pending(*place):
             return
         progress = pops.progress(place, queue) or self._begin(place, queue)
@@ -157,13 +179,18 @@ class Search:
         if locked or len(progress.leases) >= terms.leases_max or pops.table.leased >= LEASES_MAX:
             return
         self.rest += due + end - progress.next
+        # An orderly pop gets no new messages while earlier ones are left that must come again.
         if progress.next < end and not self._full and found.is_near(progress.next) and not (terms.orderly and due):
             self._read_new(found, end)
 
     def _begin(self, place: Place, queue: Queue) -> Progress | None:
-        """From the end means: with the last message, or with the first one since the group subscribed.
+        """Choose where a group without an offset starts in this queue, and return its `Progress`. Only a pop commits that start.
 
-        None if the start may be below the first message of a slave."""
+        It starts at the first message if the request asks for that, or if the queue is young (`YOUNG_BYTES`). Otherwise it starts at the
+        last message, or at the first one since the group subscribed if that is earlier.
+
+        Returns None if the start may be below the first message of a slave.
+        """
         pops = self._pops
         store = self._store
         index = queue.index
@@ -180,6 +207,10 @@ class Search:
         return Progress(place, start) if self._terms.invisible_ms is None else pops.begin(place, queue, start)
 
     def _read_again(self, found: Taken, offset: int, *, counts: bool) -> None:
+        """Take a message that has a lease, with its retry count raised. If the message has expired, finish it.
+
+        `counts` is False for the repetition of an orderly attempt, which is no further delivery.
+        """
         progress = found.progress
         if (record := record_at(self._store, progress.place.topic, progress.place.queue_id, offset)) is None:
             self._pops.finish(progress, (offset,))
@@ -192,6 +223,7 @@ class Search:
         found.before.append(before)
 
     def _read_new(self, found: Taken, end: int) -> None:
+        """Read from `progress.next` on, until a read gives messages, the queue ends at `end`, or the filter has used up the step."""
         progress = found.progress
         terms = self._terms
         _, topic, queue_id = progress.place
@@ -210,11 +242,13 @@ class Search:
             at = pull.next_offset
             if pull.count:
                 offsets = list(range(at - pull.count, at) if terms.filter is None else _offsets_in(pull.slices))
+                # With a filter, the offsets come from the records. Unless they ascend within the range that was read, one is damaged.
                 if len(offsets) != pull.count or not all(map(lt, [start - 1, *offsets], [*offsets, at])):
                     raise Unreadable(f"queue {queue_id} of {topic} has a damaged record from offset {start} on: run `trmq store check`")
                 self._add(found, offsets, pull.slices, pull.size)
                 continue
             self._misses += 1
+            # The filter has rejected all these messages. A pop finishes them, so that no later one reads them again.
             if terms.invisible_ms is not None:
                 progress.next = at
                 self._pops.moved(progress)
@@ -229,6 +263,10 @@ class Search:
         self.size += size
 
     def _lend(self, invisible_ms: int, holder: int) -> None:
+        """Give each message that was taken a lease, and write the leases to the journal.
+
+        The spans are deferred only for a holder's pop that is not orderly, has only new messages, and finishes none.
+        """
         pops = self._pops
         pop_ms = self.pop_ms
         now = pops.batcher.now()
@@ -261,6 +299,7 @@ class Search:
             pops.note(spans)
 
     def _lend_again(self, found: Taken, first: Lease, now: float) -> list[Span]:
+        """Lend the messages that come again, and return their spans. Each gets the lease `first` with its own count of deliveries."""
         pops = self._pops
         progress = found.progress
         spans = []
@@ -274,6 +313,7 @@ class Search:
 
 
 def _offsets_in(slices: Sequence[memoryview]) -> Iterator[int]:
+    """The queue offsets of the records in these slices."""
     for view in slices:
         at = 0
         while at + _FRONT.size <= len(view):

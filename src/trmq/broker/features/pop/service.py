@@ -1,5 +1,8 @@
 """`Pops`: the `Progress` of all groups on a master, and the tasks that end invisible times, write dead letters and take snapshots.
 
+A `Progress` is the pop state of one group in one queue: its leases, and the next offset to lend. The handlers of pops and acks change it
+through `Pops`. The changes go to the journal (`journal`). A *snapshot* writes all leases there again, so that a reader can begin with it.
+
 The consumer offsets stay the authority. If anyone else moves or removes a group's offset (a reset, a tool, a pull consumer, a deletion),
 its `Progress` begins anew from there, and its handles become stale. A commit that moves the offset forward, as from a slave, only finishes
 the messages below it. `progress` checks that at each use.
@@ -59,30 +62,35 @@ LOADING_S = 2.0
 HAND_BACK_S = 2.0
 """A slave finds its returned master within a second, and then hands its commits back. An earlier pop would repeat all the slave's work."""
 
-# A snapshot follows a change after this time or after so many records. Both grow with the number of leases.
 SNAPSHOT_S = 10.0
+"""A snapshot follows a change after this time. Each lease adds a millisecond."""
 SNAPSHOT_RECORDS = 20_000
-
-
-# Deferred spans get a record of their own after this time, or when they are so many.
+"""A snapshot comes sooner after so many records of the journal. Each lease and each `Progress` adds one."""
 DEFERRED_S = 0.05
+"""Deferred spans get a record of their own after this time."""
 DEFERRED_SPANS_MAX = 32
+"""So many deferred spans get a record at once."""
 
 BLOCKED_SPANS_MAX = 256
 """When so many spans wait for a blocked log, requests wait too."""
 BEGINNINGS_A_RECORD = 32
+"""The most spans in one record when a group is moved back in many queues."""
 EXPIRED_A_STEP = 1_000
 SLAVE_IDS = 1 << 30
-"""A broker id has 64 bits, and a `revive_qid` 32."""
+"""A slave's handles have its broker id modulo this, because a broker id has 64 bits, and a `revive_qid` only 32."""
+
+# The limits of one step that writes dead letters.
 DEAD_LETTERS_A_STEP = 32
 DEAD_LETTER_BYTES = 256 << 10
 
 
 class Pops(Feature):
-    """Requests call `check` first.
+    """The feature of pop consumption: keeps the leases of all groups, and keeps the journal and the consumer offsets in line with them.
 
-    Requests and the three tasks all change leases, and each change must move the offset, the count of leases
-    and the next deadline in the same step.
+    Requests call `check` first.
+
+    Requests and the tasks all change leases. Each change must move the consumer offset, the count of leases and the next deadline in the
+    same step. The methods of `table` do the last two, and `moved` does the first.
     """
 
     properties = frozenset({FOR_POPS})
@@ -116,19 +124,26 @@ class Pops(Feature):
         self.resends = Resends(broker, partial(self.settle, []), self.wake, self.note)
         self.stranded = StrandedRetries(broker, self, self.resends)
         self._serving = False
+        """The journal has been read, and requests are served."""
         self._loaded = trio.Event()
         self._loading_until = 0.0
+        """Until this Trio time a request waits for the journal. Later it is refused."""
         self._lowered: set[Place] | None = None
         """While the journal is read: the queues in which a consumer has lowered its group's offset."""
         self._only_in_journal: dict[Place, int] = {}
         """The queues that are not in `table`, but that a start would find in the journal. Each has the journal's end at its last span."""
         self._spent: deque[tuple[Progress, int, Lease]] = deque()
+        """The messages without attempts left that wait to become dead letters, each with its offset and its last lease."""
         self._inherited_ms = 0
         """The store time at which the log ended when the journal was read."""
         self._snapshot_at = 0
+        """When the journal reaches this queue offset, a snapshot is urgent."""
         self._dying = Signal()
+        """Wakes `_write_dead_letters`."""
         self._changed = Signal()
+        """Asks for a snapshot, after the usual pause."""
         self._urgent = Signal()
+        """Ends that pause."""
         self.hand_back_until = -math.inf
         """Pops that are not orderly wait for this time."""
         self.lender = 0
@@ -146,14 +161,20 @@ class Pops(Feature):
         return self.lender > 0
 
     def check_master(self, what: str) -> None:
-        """Raises `NeedsMaster` on a slave."""
+        """Raises `NeedsMaster` on a slave. `what` names the kind of request in the error, in the plural."""
         if self.broker.is_slave:
             remark = f"this broker is a slave, and {what} wait for the master of {self.broker.config.broker_name}: ask that one"
             raise NeedsMaster(remark, ResponseCode.NO_PERMISSION)
 
     def check(self) -> None:
-        """Raises `WouldBlock` or `RemoteProtocolError` unless the leases are known, and the log does not pause."""
-        if self.broker.is_slave and not (self.stands_in and self._lacks_master()):  # the master has returned since the request came
+        """Make sure that a request may use the leases now.
+
+        Raises `WouldBlock` while the log is paused, while too many spans wait for a blocked log, and for up to `LOADING_S` while the
+        journal is read. Raises `RemoteProtocolError` if the leases are unknown after that, and `NeedsMaster` on a slave that does not stand
+        in.
+        """
+        # This slave does not stand in, or its master has returned since the request came.
+        if self.broker.is_slave and not (self.stands_in and self._lacks_master()):
             self.check_master("pops")
         if self.store.paused is not None:
             raise WouldBlock(self.store.paused)
@@ -167,6 +188,7 @@ class Pops(Feature):
         raise RemoteProtocolError("this broker does not know now which messages are popped: try again", ResponseCode.SYSTEM_BUSY)
 
     def _check_blocked(self) -> None:
+        """If `BLOCKED_SPANS_MAX` spans wait for a blocked log, try to write them. Raises `WouldBlock` if it is still blocked."""
         journal = self.journal
         if len(journal.deferred) >= BLOCKED_SPANS_MAX:
             self.note([])
@@ -174,11 +196,15 @@ class Pops(Feature):
                 raise WouldBlock(journal.blocked)
 
     def check_offsets(self) -> None:
-        """Raises like `check` while a journal is read. It may raise a group's offset, and so undo a move."""
+        """Make sure that a request may move a consumer offset now. Raises like `check` while a journal is read.
+
+        The reading may raise a group's offset, and would so undo the move.
+        """
         if self._lowered is not None and self.journal.end:
             self.check()
 
     async def offsets_known(self) -> None:
+        """Wait for the journal as long as a request may, and then call `check_offsets`."""
         await self._wait_for_journal()
         self.check_offsets()
 
@@ -187,7 +213,7 @@ class Pops(Feature):
             await self._loaded.wait()
 
     def is_unmoved(self, known: Progress, queue: Queue) -> bool:
-        """Whether it is of this queue, and nobody else has moved its group's offset."""
+        """Whether `known` is still valid: it belongs to this queue, no reset is pending, and nobody else has moved the group's offset."""
         offsets = self.offsets
         queue_id = queue.queue_id
         if known.number != queue.number or (offsets.resets and queue_id in offsets.resets.get(known.name, ())):
@@ -195,7 +221,7 @@ class Pops(Feature):
         return (stored := offsets.table.get(known.name)) is not None and stored.get(queue_id) == known.committed
 
     def locate(self, cursor: Cursor) -> Cursor:
-        """Fill in the cursor, if the group has a `Progress` in its queue. It is valid until that or a queue is dropped."""
+        """Fill in the cursor, if the group has a `Progress` in its queue. It is valid until that `Progress` or a queue is dropped."""
         known = self.table.get(cursor.place)
         queue = self.store.opened_queue(cursor.place[1:])
         if known is not None and queue is not None and known.number == queue.number:
@@ -204,7 +230,7 @@ class Pops(Feature):
         return cursor
 
     def unchanged(self, place: tuple[str, str, int]) -> Progress | None:
-        """What `progress` would return, if that is known without the queue."""
+        """A fast path of `progress` that does not look up the queue. None means that the caller must ask `progress`."""
         offsets = self.offsets
         known = self.table.get(place)  # type: ignore[call-overload]  # an equal tuple is much cheaper than a `Place`
         if known is None or known.found_at != self.store.queues_dropped or known.name in offsets.resets:
@@ -212,8 +238,13 @@ class Pops(Feature):
         return known if (stored := offsets.table.get(known.name)) is not None and stored.get(place[2]) == known.committed else None
 
     def progress(self, place: Place, queue: Queue) -> Progress | None:
-        """None if the group has no offset in the queue. Raises `WouldBlock` or `DiskFull` if the journal cannot record that it was
-        moved."""
+        """Return the group's pop state in this queue, after bringing it in line with the consumer offset.
+
+        Others can move that offset: a reset, a tool, a pull consumer. A commit that moves it forward finishes the messages below it. Any
+        other move drops all leases, and starts again from there.
+
+        Returns None if the group has no offset in the queue. Raises `WouldBlock` or `DiskFull` if the journal cannot record the new start.
+        """
         offsets = self.offsets
         known = self.table.get(place)
         if known is not None and self.is_unmoved(known, queue):
@@ -226,12 +257,15 @@ class Pops(Feature):
             return None
         if known is None and not reset and stored <= queue.next_offset:
             return self.begin(place, queue, stored)
+        # Somebody else has committed a later offset, for example a slave that stood in. The leases above it stay valid.
         if known is not None and not reset and known.number == queue.number and known.committed < stored <= queue.index.max_offset:
             self.note([Span(place, 0, stored)])
             known.next = max(known.next, stored)
             known.committed = stored
             self.finish(known, list(takewhile(stored.__gt__, known.leases)))
             return known
+        # The group was reset or moved back, the queue is a new one, or the offset is beyond its end. The journal comes first, so that
+        # nothing has changed if it raises.
         start = min(stored, queue.index.max_offset)
         if not self.broker.is_slave:
             self.journal.append([self._beginning(place, start)])
@@ -242,13 +276,17 @@ class Pops(Feature):
         return self._add(Progress(place, start, queue.number))
 
     def begin(self, place: Place, queue: Queue, start: int) -> Progress:
-        """Start the `Progress` of a group that has none in this queue."""
+        """Commit `start` as the group's offset, and create the `Progress` of a group that has none in this queue.
+
+        Raises `RemoteProtocolError` if the commit is refused.
+        """
         if not self.offsets.commit(*place, start):
             raise RemoteProtocolError("there is no room for more consumer offsets: delete unused groups", ResponseCode.SYSTEM_BUSY)
         self.note([self._beginning(place, start)])
         return self._add(Progress(place, start, queue.number))
 
     def _beginning(self, place: Place, start: int) -> Span:
+        """The span that says that the group begins anew at `start`, without leases."""
         rewound_ms = self.offsets.rewound.get(f"{place.topic}@{place.group}", 0)
         return Span(place, start, start, anew=True, rewound_ms=rewound_ms)
 
@@ -256,6 +294,7 @@ class Pops(Feature):
         return self.retries.times_max(group)
 
     def finish(self, progress: Progress, offsets: Iterable[int]) -> None:
+        """End the leases of these offsets, and advance the consumer offset. This writes nothing to the journal."""
         self.table.finish(progress, offsets)
         self.moved(progress)
 
@@ -265,7 +304,10 @@ class Pops(Feature):
             self.finish(progress, list(takewhile(min_offset.__gt__, progress.leases)))
 
     def moved(self, progress: Progress) -> None:
-        """Call this after each change."""
+        """Commit the lowest unfinished offset as the group's offset, and ask for a snapshot. Call this after each change of `progress`.
+
+        If somebody else has moved the group's offset meanwhile, that offset stays.
+        """
         if (floor := progress.floor) != progress.committed:
             offsets = self.offsets
             group, topic, queue_id = progress.place
@@ -279,7 +321,10 @@ class Pops(Feature):
             self._urgent.set()
 
     def note(self, spans: list[Span]) -> None:
-        """Write a record for which no answer waits."""
+        """Write these spans to the journal, as a record for which no answer waits. A slave writes nothing.
+
+        If the log is blocked, `run` writes them later. After other failures they count as a gap.
+        """
         if self.broker.is_slave:
             return
         if self.journal.note(spans) is not None:
@@ -297,7 +342,7 @@ class Pops(Feature):
             self.note([])
 
     def stop_deferring(self) -> None:
-        """This master is about to leave, and the next one shall know all leases."""
+        """Write the deferred spans, and defer no more. This master is about to leave, and the next one shall know all leases."""
         self.defers = False
         self._write_deferred()
 
@@ -338,6 +383,7 @@ class Pops(Feature):
         self.holds.arrived(asked_topic(place.topic, place.group), place.queue_id, 0)
 
     def put_hook(self, request: PutRequest) -> PutRequest | None:
+        """Redirect a message with `FOR_POPS`, such as a resent dead letter, from a group's retry topic to the queue that its pops read."""
         if FOR_POPS not in request.properties or request.again or not request.topic.startswith(RETRY_PREFIX):
             return None
         self.check()
@@ -376,10 +422,17 @@ class Pops(Feature):
                 self._urgent.set()
 
     def _drop_former_progress(self, group: str, topic: str, queue_id: int) -> None:
-        """A group gets its first offset. If a deleted group had its name, it must not skip the messages that that one has acked."""
+        """Drop the `Progress` of a place at which a group gets its first offset.
+
+        It can be left from a deleted group with the same name. The new group must not skip the messages that the deleted one has acked.
+        """
         self.table.drop(Place(group, topic, queue_id))
 
     def _is_void(self, span: Span, phy: int) -> bool:
+        """Whether a span from log offset `phy` must not be written any more.
+
+        That is so if its group or topic was deleted since, or if a reset is pending and the span does not state that reset.
+        """
         place = span.place
         if self.deleted.covers(GROUP + place.group, phy) or self.deleted.covers(place.topic, phy):
             return True
@@ -393,7 +446,10 @@ class Pops(Feature):
         return progress
 
     def _current(self, progress: Progress) -> bool:
-        """Whether a task may still use `progress`. Raises `WouldBlock`, or one of `UNWRITABLE`."""
+        """Whether a task may still use `progress`. Like `Pops.progress`, this drops or replaces one that is stale.
+
+        Raises `WouldBlock`, or one of `UNWRITABLE`.
+        """
         place = progress.place
         if self.table.get(place) is not progress:
             return False
@@ -405,6 +461,7 @@ class Pops(Feature):
     # --- the tasks
 
     async def run(self) -> None:
+        """Read the journal, start the master's tasks, and then write the deferred spans whenever they have waited `DEFERRED_S`."""
         self._hold_requests()
         self.defers = not self.broker.config.elects
         if self._slave_may_have_served:
@@ -425,18 +482,23 @@ class Pops(Feature):
             self._forget()
 
     def begin_as_slave(self, lacks_master: Callable[[], bool]) -> None:
-        """Requests wait from now on. Call `load` and `expire` next, and `end_as_slave` in any case."""
+        """Begin to stand in for the master. `lacks_master` says whether the master is still away.
+
+        Requests wait from now on. Call `load` and `expire` next, and `end_as_slave` in any case.
+        """
         self.lender = OF_A_SLAVE + self.broker.config.broker_id % SLAVE_IDS
         self._lacks_master = lacks_master
         self._hold_requests()
 
     def end_as_slave(self) -> None:
+        """Stop standing in: drop all leases, and wake the requests that wait for the journal."""
         self.lender = 0
         self.stood_in_at = trio.current_time()
         self._forget()
         self._loaded.set()
 
     def _hold_requests(self) -> None:
+        """Prepare for `load`. Requests wait for it, for `LOADING_S` at most."""
         self.journal = Journal(self.store, self.topic, self.now_ms, self._is_void)
         self.decisions = Decisions()
         self._loaded = trio.Event()
@@ -464,8 +526,11 @@ class Pops(Feature):
         return not self.broker.config.elects and self.broker.group_file.known.slaves > 0
 
     def _keeps(self, lent: InFlight) -> bool:
-        """Whether a kept lease of the journal goes on. A slave that stood in may have got its ack or its nack, unless it is orderly. Its
-        holder has then dropped the message, which would wait for hours."""
+        """Whether a kept lease of the journal (see `clients.holders`) stays a kept one.
+
+        It does not if the journal may lack its ack or its nack: the log may have lost its end, or a slave that stood in may have got it. A
+        slave gets none for an orderly lease. The holder has then dropped the message, and a kept lease would hide it for hours.
+        """
         return not (self.broker.holders.log_may_lack_acks or (self._slave_may_have_served and lent.attempt is None))
 
     async def load(self) -> None:
@@ -482,8 +547,10 @@ class Pops(Feature):
             if self.broker.is_slave and not self._lacks_master():  # the master is back, and its offsets may be newer than the journal
                 break
             queue = self.store.find_queue(place.topic, place.queue_id)
+            # A pop has carried out the reset, but the saved offsets may still have it as pending.
             if place in replay.popped_after_rewind and not self.broker.is_slave:
                 self.offsets.take_reset(*place)  # it would refuse the commit below
+            # A consumer has moved the group back while the journal was read. That move is newer than the journal's state.
             if place in lowered and (offset := self.offsets.query(*place)) is not None:
                 self.note([self._beginning(place, offset)])
             elif queue is not None and progress.next <= queue.next_offset and self.offsets.commit(*place, progress.floor):
@@ -493,7 +560,7 @@ class Pops(Feature):
             if place not in self.table:  # for example, a reset is pending
                 self._only_in_journal[place] = self.journal.end
             await trio.lowlevel.checkpoint()
-        if replay.dropped_kept:  # else a second restart would read them as kept again
+        if replay.dropped_kept:  # without a snapshot, a second restart would read those leases as kept again
             self._urgent.set()
         self.broker.holders.inherit(trio.current_time(), replay.holders)
         self._serving = True
@@ -501,7 +568,10 @@ class Pops(Feature):
         self._loaded.set()
 
     async def expire(self) -> None:
-        """Never returns. On a slave, a message without attempts left stays as it is."""
+        """End invisible times when they are over, and wake the held pops. Never returns.
+
+        A message without attempts left goes to `_write_dead_letters`. On a slave it stays as it is.
+        """
         while True:
             progress = await self.table.next_due()
             group = progress.place.group
@@ -515,7 +585,11 @@ class Pops(Feature):
                 self.wake(progress.place)
 
     async def _write_dead_letters(self) -> None:
-        """A message is finished only when its dead letter is visible. Otherwise the consumer offset could outlive the dead letter."""
+        """Turn the messages in `_spent` into dead letters, some in each step. Never returns.
+
+        A message is finished only when its dead letter is visible. Otherwise a fault could keep the consumer offset and lose the dead
+        letter.
+        """
         while True:
             if self._spent:
                 self._dying.set()
@@ -534,6 +608,7 @@ class Pops(Feature):
                 wait = partial(wait_for_disk, error)
             except (CorruptRecord, MessageIllegal, *UNUSABLE) as error:
                 self._postpone(*self._spent.popleft(), error)
+            # The disk was full, so these dead letters are not stored. Write them again later.
             if written and not await self._finish_dead_letters(written):
                 self._spent.extend(written)
                 wait = partial(trio.sleep, SPACE_RETRY_S)
@@ -541,6 +616,10 @@ class Pops(Feature):
                 await wait()
 
     def _append_dead_letter(self, progress: Progress, offset: int, lease: Lease) -> None:
+        """Append a copy of the message to the group's dead-letter topic.
+
+        It appends nothing if the lease has changed or ended, if the message has expired, or if an earlier master has stored the copy.
+        """
         if not self._current(progress) or progress.leases.get(offset) is not lease:
             return
         group, topic, queue_id = progress.place
@@ -559,11 +638,14 @@ class Pops(Feature):
         request = PutRequest.copy_of(message, dlq_topic(group), 0, origin, reconsume_times=message.reconsume_times + lease.counted)
         try:
             self.put(request)
-        except MessageIllegal:  # the properties have no room for two more
+        except MessageIllegal:  # the properties have no room for those that were added
             self.put(msgspec.structs.replace(request, properties=own))
 
     def _has_dead_letter(self, topic: str, message: StoredMessage, properties: dict[str, str], lease: Lease) -> bool:
-        """Whether an earlier master stored it, and died before the journal said so. False proves nothing. Raises `WouldBlock`."""
+        """Whether an earlier master has stored this dead letter, and died before the journal said so. Raises `WouldBlock`.
+
+        It makes only one step of a search in the key index, so False proves nothing.
+        """
         if lease.pop_ms > self._inherited_ms or UNIQ_KEY not in properties:
             return False
         search = self.store.search(
@@ -578,7 +660,7 @@ class Pops(Feature):
         return False
 
     async def _finish_dead_letters(self, written: list[tuple[Progress, int, Lease]]) -> bool:
-        """Returns False if the disk was full."""
+        """Commit the appended dead letters, wait until they are visible, and finish their messages. Returns False if the disk was full."""
         try:
             await self.settle([Span(one.place, at, at + 1) for one, at, lease in written if self._holds(one, at, lease)])
         except DiskFull:
@@ -590,15 +672,18 @@ class Pops(Feature):
         return True
 
     def _holds(self, progress: Progress, offset: int, lease: Lease) -> bool:
+        """Whether `progress` is still in the table, and the offset still has this very lease."""
         return self.table.get(progress.place) is progress and progress.leases.get(offset) is lease
 
     def _postpone(self, progress: Progress, offset: int, lease: Lease, error: Exception) -> None:
+        """Log that a dead letter has failed, and extend the lease by `UNUSABLE_PAUSE_S`. When it ends, the dead letter is tried again."""
         group, topic, queue_id = progress.place
         logger.error("message %d in queue %d of %s cannot become a dead letter of %s now: %s", offset, queue_id, topic, group, error)
         if self._holds(progress, offset, lease):
             self.table.lend(progress, (offset,), msgspec.structs.replace(lease, until=trio.current_time() + UNUSABLE_PAUSE_S))
 
     async def _take_snapshots(self) -> None:
+        """Take a snapshot some time after each change, and move the offset of `READER` to its start. Never returns."""
         while True:
             await self._changed.wait()
             with trio.move_on_after(SNAPSHOT_S + self.table.leased / 1000):
@@ -616,7 +701,8 @@ class Pops(Feature):
                 await trio.sleep(SPACE_RETRY_S)
                 self._changed.set()
                 continue
-            if journal.gaps:  # `start` may be wrong
+            # Records are missing, so `start` may be wrong. Readers keep the former start until another snapshot is complete.
+            if journal.gaps:
                 self._changed.set()
             else:
                 self.offsets.commit(READER, self.topic, QUEUE_ID, start)
@@ -624,7 +710,10 @@ class Pops(Feature):
             journal.gaps -= gaps
 
     async def _snapshot(self) -> None:
-        """State all leases again. Forget a queue without leases if it was not used since the last snapshot, which has its offset."""
+        """Write all leases to the journal again, in steps.
+
+        A `Progress` without leases is dropped if it was not used since the last snapshot, which has its offset.
+        """
         for number, progress in enumerate(list(self.table.values()), 1):
             if not number % 64:
                 await self._commit()
@@ -638,15 +727,18 @@ class Pops(Feature):
             if queue is not None:
                 self.finish_below(progress, queue.min_offset)
             progress.used = False
+            # Ask for one more snapshot, which drops this `Progress` if it stays unused.
             if not progress.leases:
                 self._changed.set()
             for part, one in enumerate(restated(progress, trio.current_time), 1):
+                # The `Progress` was dropped or moved back during a commit. Its other spans would state what is no longer true.
                 if self.table.get(progress.place) is not progress or progress.committed == MOVED_BACK:
                     break
                 self.journal.append([one])
                 if not part % 16:
                     await self._commit()
-        self.decisions = Decisions()  # their consumers may be gone, and their cursors keep dropped leases in memory
+        # Forget the decisions. Their consumers may be gone, and their cursors keep dropped leases in memory.
+        self.decisions = Decisions()
         await self._commit()
         self.journal.notice_refusals()
 

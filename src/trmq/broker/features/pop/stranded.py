@@ -1,8 +1,9 @@
 """`StrandedRetries`: brings a group's retries to the retry topic that its present members read.
 
-A consumer that pulls reads only the group's own retry topic, and a gRPC consumer only those of its pops (`retries`). So a group that
-changes its kind of client would never get what waits in the other. After each heartbeat, the master copies such messages over. The group's
-offset passes a message only when its copy is visible, so a crash can repeat a message, but not lose it.
+A consumer that pulls reads only the group's *own* retry topic, `%RETRY%GROUP`. A gRPC consumer reads only the retry topics of its pops,
+such as `%RETRY%GROUP+TOPIC` (see `retries`). So a group that changes its kind of client would never get the retries that wait for the
+other kind. After each heartbeat, the master copies such messages over. The group's offset passes a message only when its copy is visible,
+so a crash can repeat a message, but not lose it.
 
 A retry that no member can get becomes a dead letter. For example, orderly pops read no retries.
 """
@@ -65,21 +66,28 @@ class Readers:
     orderly: bool = False
     """Whether the last pop was orderly."""
     pop_since: float | None = None
-    """The first pop of that kind after the last heartbeat of a client in `of_own`."""
+    """The Trio time of the first pop of that kind after the last heartbeat of a client in `of_own`. None if none has come."""
 
 
 class StrandedRetries:
+    """Learns from heartbeats and pops which retry topics a group reads, and moves the retries out of the others.
+
+    Only a master calls `run`, which does the moving.
+    """
+
     def __init__(self, broker: BrokerServices, pops: PopState, resends: Resends) -> None:
         self._broker = broker
         self._pops = pops
         self._resends = resends
         self._readers: dict[str, Readers] = {}
         self._master_since: float | None = None
+        """The Trio time at which `run` began."""
         self._waiting: dict[str, None] = {}
+        """The groups that `run` looks at next."""
         self._came = Signal()
 
     def heard(self, group: str, client_id: str, *, reads_own: bool) -> None:
-        """A member's heartbeat is registered."""
+        """Note a member's heartbeat, after it is registered. `reads_own` says whether it subscribes to the group's own retry topic."""
         readers = self._readers_of(group)
         online = self._broker.clients.consumers[group]
         if reads_own:
@@ -87,11 +95,13 @@ class StrandedRetries:
             readers.pop_since = None
         else:
             readers.of_own.discard(client_id)
-        if len(readers.of_own) > 2 * len(online.members):  # not at each heartbeat, because a group may be large
+        # Remove the clients that have left. Not at each heartbeat, because a group may be large.
+        if len(readers.of_own) > 2 * len(online.members):
             readers.of_own.intersection_update(online.client_ids)
         self._look_at(group)
 
     def popped(self, group: str, *, orderly: bool) -> None:
+        """Note a pop of the group. The first one after a heartbeat with `reads_own`, or the first at all, has `run` look at the group."""
         readers = self._readers.get(group) or self._readers_of(group)
         if readers.pop_since is None:
             self._look_at(group)
@@ -100,16 +110,17 @@ class StrandedRetries:
             readers.pop_since = trio.current_time()
 
     def forget(self, group: str) -> None:
-        """The group is deleted."""
+        """Drop what is known of a group that was deleted."""
         self._readers.pop(group, None)
         self._waiting.pop(group, None)
 
     def _readers_of(self, group: str) -> Readers:
+        """The group's entry, which is created if it is missing. A new entry may remove those of groups that are gone."""
         if (readers := self._readers.get(group)) is None:
             groups = self._broker.groups.table
             if len(self._readers) > 2 * len(groups):  # unused auto-created groups vanish without a deletion
                 self._readers = {name: one for name, one in self._readers.items() if name in groups}
-                self._waiting = {name: None for name in self._waiting if name in groups}  # no task of a slave empties it
+                self._waiting = {name: None for name in self._waiting if name in groups}  # on a slave, no task empties it
             readers = self._readers[group] = Readers()
         return readers
 
@@ -118,7 +129,7 @@ class StrandedRetries:
         self._came.set()
 
     async def run(self) -> None:
-        """Never returns. The queues take turns, one message each."""
+        """Move the stranded retries of the groups that `_look_at` names. Never returns. The queues take turns, one message each."""
         self._master_since = trio.current_time()
         while True:
             await self._came.wait()
@@ -145,12 +156,17 @@ class StrandedRetries:
         if only_pops:
             yield retries.own_queues(group)
         pulls = reads_own and online.is_push
+        # Neither a consumer that pulls nor an orderly pop reads the retry topics of pops.
         if pulls or (readers.orderly and (only_pops or reads_own)):
             for topic in list(online.subscriptions):
+                # Apache's older name `%RETRY%GROUP_TOPIC` may be the own retry topic of another group. Leave that alone.
                 yield [place for place in retries.pop_queues(group, topic) if not retries.is_own_topic(place.topic)]
 
     def _only_pops(self, group: str) -> bool:
-        """Whether the group pops, and no member reads its own retry topic. A new master does not know all members yet."""
+        """Whether the group pops, and no member reads the group's own retry topic.
+
+        It is False during a new master's first `GRACE_S`, because that master does not know all members yet.
+        """
         online = self._broker.clients.consumers.get(group)
         readers = self._readers.get(group)
         if online is None or readers is None or readers.pop_since is None or retry_topic(group) in online.subscriptions:
@@ -160,7 +176,10 @@ class StrandedRetries:
         return not readers.of_own and _is_past_grace(self._master_since)
 
     async def _move_next(self, place: Place) -> None:
-        """Raises `WouldBlock`, `DiskFull`, and what `run` catches."""
+        """Copy the group's next retry out of this queue, move its offset past it, and have `run` look at the group again.
+
+        Raises `WouldBlock`, `DiskFull`, and what `run` catches.
+        """
         store = self._broker.store
         offsets = self._broker.offsets
         pops = self._pops
@@ -178,12 +197,16 @@ class StrandedRetries:
             if not self._copy(place, decode_record(record)):
                 return
             await pops.settle([])
+        # During the wait, the topic may have been deleted or the group moved. A commit would undo that.
         is_unmoved = store.opened_queue(place[1:]) is queue and offsets.query(*place) == committed
         if is_unmoved and offsets.commit(*place, offset + 1):
             self._look_at(place.group)
 
     def _copy(self, place: Place, message: StoredMessage) -> bool:
-        """Append a copy, unless the message's topic was purged or deleted since. Returns False if the message has to stay for now."""
+        """Append a copy of a retry where the members read it, or a dead letter if none can get it.
+
+        It appends nothing if the message's topic was purged or deleted since. Returns False if the message has to stay for now.
+        """
         broker = self._broker
         group = place.group
         own = retry_topic(place.group)
@@ -194,7 +217,7 @@ class StrandedRetries:
         only_pops = self._only_pops(group)
         pops_read_it = only_pops and self._pops_read(group, origin)
         has_reader = not only_pops if place.topic == own else pops_read_it
-        if has_reader:  # the members have changed while this task gave way
+        if has_reader:  # the members have changed while this task waited
             return False
         if only_pops and not pops_read_it:
             if not _is_past_grace(self._readers[group].pop_since):  # a member that starts may not have named all its topics yet
@@ -215,6 +238,7 @@ class StrandedRetries:
         return is_here and not self._readers[group].orderly and not self._broker.clients.has_left(group, origin)
 
     def _bury(self, group: str, message: StoredMessage, origin: str, reason: str) -> None:
+        """Append the message to the group's dead-letter topic, with its original topic and the reason if there is room for them."""
         broker = self._broker
         topic = dlq_topic(group)
         properties = broker.put_hooks.without(message.properties)
@@ -227,4 +251,5 @@ class StrandedRetries:
 
 
 def _is_past_grace(since: float | None) -> bool:
+    """Whether each living member has had the time for a heartbeat since this Trio time. False for None."""
     return since is not None and trio.current_time() >= since + GRACE_S
