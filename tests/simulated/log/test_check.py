@@ -229,3 +229,20 @@ def test_expired_segments_are_no_damage(store):
     report = store.check()
     assert report.ok, report.findings
     assert report.facts["min_phy"] == SEGMENT
+
+
+def test_a_log_whose_last_segment_is_full_ends_with_that_segment():
+    store = Builder()
+    end = store.send() + store.end
+    store.segment(0).write_at(end, (SEGMENT - end).to_bytes(4, "big") + MAGIC_BLANK.to_bytes(4, "big"))
+    assert store.write_back().check().facts["max_phy"] == SEGMENT
+
+
+def test_many_queues_that_are_behind_after_a_kill_count_as_no_errors():
+    store = Builder()
+    for queue_id in range(25):
+        store.send(queue_id=queue_id, dispatch=False)
+    store.disk.open("abort")
+    report = store.check()
+    assert report.hidden
+    assert (report.ok, report.facts["errors"]) == (True, 0)

@@ -77,7 +77,7 @@ def check_store(
     queues.finish(log.max_phy)
     index.finish(log.min_phy, log.max_phy)
     check_checkpoint(disk, report, last_ms)
-    facts["errors"] = sum(finding.severity == "error" for finding in report.findings) + sum(report.hidden.values())
+    facts["errors"] = report.error_count
     return report
 
 
@@ -138,8 +138,9 @@ class LogCheck:
                 count += 1
                 yield item
             file.close()
-            if position < 0:
-                continue  # the segment is complete
+            if position < 0:  # the segment is complete
+                self.max_phy = base + self.size
+                continue
             self.max_phy = base + position
             if self._judge_end(number, position):
                 break

@@ -45,6 +45,11 @@ class CheckReport:
     def ok(self) -> bool:
         return not any(finding.severity == "error" for finding in self.findings)
 
+    @property
+    def error_count(self) -> int:
+        """The number of errors, with the hidden ones."""
+        return sum(count for (severity, _), count in self._seen.items() if severity == "error")
+
     def add(self, severity: Severity, kind: str, file: str, offset: int | None, message: str, remedy: str = "") -> None:
         self._seen[severity, kind] += 1
         if self._seen[severity, kind] > FINDINGS_PER_KIND_MAX:
