@@ -136,9 +136,12 @@ class RoleHandlers(NamedTuple):
 
 
 class BrokerState:
-    """The tables live as long as the process. `attach` adds the open store, and `begin_round` the parts that one role uses.
+    """The parts of one broker: its tables, its store and its services. This is the one place that connects them to each other.
 
-    It is the one place that connects the tables and services to each other.
+    The parts have three lifetimes. The constructor makes those that live as long as the process, such as the tables. `attach` adds the open
+    store and the features. `begin_round` adds the parts that one role uses.
+
+    Many callbacks here are lambdas, because the part that they read is made later, or is replaced later.
     """
 
     remoting: RemotingClient
@@ -151,7 +154,10 @@ class BrokerState:
     """For tasks that end with the round."""
 
     def __init__(self, host: Host, config: BrokerConfig, origins: Mapping[str, str] | None = None, *, zone: str = "") -> None:
-        """`origins` says where each key of `config` comes from (`Loaded.origins`), as far as that is known. `zone` is ROCKETMQ_ZONE."""
+        """Make the parts that need no open store. Raises `ConfigError` if the settings of the role or of access control are invalid.
+
+        `origins` says where each key of `config` comes from (`Loaded.origins`), as far as that is known. `zone` is ROCKETMQ_ZONE.
+        """
         if (problem := config.role_problem or config.access_problem) is not None:
             raise ConfigError(problem)
         self.host = server_host(host, config, config.ha_trusted_ips)
@@ -169,6 +175,7 @@ class BrokerState:
         if (problem := self.updates.config_at_start.role_problem) is not None:
             raise ConfigError(f"{problem}. {ROLE_FROM_UPDATE}")
         self.config = config = self.updates.config_at_start.resolved(host.name, host.local_ip())
+        """The configuration in effect: `configured` with the updates by admin commands."""
         self.address: Address = (config.bind_address, config.listen_port)
         """Where the broker listens; with port 0 the real one is known once it runs."""
         self.own_ip = fixed_ip(config.broker_ip1) or self.host.local_ip()
@@ -189,6 +196,7 @@ class BrokerState:
         self._make_message_fields(config)
 
     def _make_tables(self, config: BrokerConfig) -> None:
+        """Make the tables and register their files. They are loaded and copied in the order in which they are added here."""
         self.metadata = Metadata(self.host.disk, lambda: self.store_service.flush())
         self.tables = Tables(self.metadata)
         self.tables.add(self.updates)
@@ -225,8 +233,10 @@ class BrokerState:
         self.housekeeping = ClientHousekeeping(self.clients, self.groups, self.offsets, self.holds.holds, self.notices)
         self.send_origins = Origins()
         self.offset_writer = OffsetWriter(self.offsets, self.metadata, lambda: self.config.flush_consumer_offset_interval / 1000)
-        self.long_work = trio.Lock()  # held by jobs that read or write large data in steps
-        self.searches = trio.CapacityLimiter(4)  # limits the queries by key that take more than one step
+        self.long_work = trio.Lock()
+        """Held by jobs that read or write large data in steps."""
+        self.searches = trio.CapacityLimiter(4)
+        """Limits the queries by key that take more than one step."""
         self.locks = QueueLocks()
         self.routes = Routes()
         self.stats = BrokerStats(self.host.wall_ms, config.broker_cluster_name, self.clients.consumers)
@@ -235,6 +245,7 @@ class BrokerState:
         self.batcher = WriteBatcher(self._commit, lambda batch: self.acks.pending.add(batch), self.refuse)
 
     def _make_message_fields(self, config: BrokerConfig) -> None:
+        """Prepare the values that this broker adds to each message and to each answer to a send."""
         self.send_ok = send_ok_for(config.region_id, config.trace_on)
         self.own_properties = {
             MSG_REGION: config.region_id,
@@ -248,13 +259,17 @@ class BrokerState:
         self._unique_keys = UniqueKeys(self.own_ip, self.host.process_id, self.host.random.getrandbits(32))
 
     def attach(self, service: StoreService) -> None:
-        """Use a store that was just opened. It is opened a second time only to repair it."""
+        """Make the features and the other parts that need the store, which was just opened.
+
+        A store is opened a second time only to repair it.
+        """
         self.store_service: StoreService = service
         self.store: Store = service.store
         self._now_ms = self.store.now_ms = service.clock.now_ms
         self.last_stop: str = service.report.how
         """How the previous round ended, in the words of recovery."""
         self.phy_at_start = self.store.max_phy
+        """The log's end when the store was opened. A truncation may lower it."""
         self.lost_tail.damaged_at = None
         self.forced_tails.load()
         self.use_store_host(self.store.config.store_host)
@@ -270,7 +285,10 @@ class BrokerState:
         self._connect_retention(service.cleaner)
 
     def _add_features(self, features: Features) -> None:
-        """The first put hook that takes a message decides: a delay begins at the commit, and a delay level wins over a timer."""
+        """Make the features. Their order matters, because the first put hook that takes a message decides what becomes of it.
+
+        So the delay of a transactional message begins at its commit, and a delay level wins over a timer.
+        """
         self.clock_keeper = features.add(partial(ClockKeeper, lambda: self.public_address, self._clock_changed))
         self.transactions = features.add(Transactions)
         self.delay = features.add(DelayService)
@@ -280,6 +298,7 @@ class BrokerState:
         self.compaction = features.add(Compaction)
 
     def _connect_retention(self, cleaner: Cleaner) -> None:
+        """Make the parts that decide which messages are kept, and give the store's `cleaner` its policy."""
         features = self.features
         waiting = {one.waiting: one.needed_from for one in features if one.waiting}
         self.group_file = GroupFile(self.store)
@@ -304,6 +323,7 @@ class BrokerState:
         self.changes.hide(name, end)
 
     async def _deletions_shared(self) -> None:
+        """Commit the changes of the tables. Then wait, for a limited time, until disk and slaves have the table of deletions."""
         await self.changes.commit()
         await self.changes.shared(deletion.PATH)
 
@@ -318,12 +338,13 @@ class BrokerState:
         self.replication = Replication(self.config, self.store, self.holds, lambda: self.acks.pending.replicated(), rule)
         self.changes = Changes(self.tables, self.deleted, self.metadata)
         self.clean_as_slave: Callable[[], Awaitable[None]] | None = None
-        """A slave removes unused topics with this, since only its master knows which they are."""
+        """A slave removes unused topics with this function, because only its master knows which topics are unused."""
         self.first_copies = FirstCopies(self.store, lambda task: self.nursery.start_soon(task), self.config.client_send_timeout_s)
         self.start_times: StartTimes = StartTimes(self, self.compaction.offset_by_time)
         self.registration.begin_round(self.config)
         self.clock_keeper.begin_round(self.replication)
-        if self.is_slave or self.config.elects or self.group_file.known.slaves:  # a master in a group reads them from its log
+        # Another broker of the group may grant queue locks. So the locks in memory are dropped: a master reads the valid ones from its log.
+        if self.is_slave or self.config.elects or self.group_file.known.slaves:
             self.locks = QueueLocks()
         service = self.store_service
         holders = rule or self.replication.replicas
@@ -349,20 +370,25 @@ class BrokerState:
         return DeletionCopy(self.store, self.offsets, self.deleted, self.metadata, self.holds, self.stats, self.retention.hide)
 
     def master_parts(self) -> MasterParts:
-        """What the `changes` of a master need in this round."""
+        """Return the parts that a master's `changes` need in this round."""
         return MasterParts(
             lambda: self.config, self.store_service, self.batcher, self.replication, self.tables, self.deleted, self.metadata, self.locks
         )
 
     def use_handlers(self, handlers: RoleHandlers) -> None:
-        """Answer the next requests as `Role.handlers` says. The parts are attributes, because each request reads one."""
+        """Serve the next requests with these handlers, which come from `Role.handlers`.
+
+        The two fields are copied into attributes, because each request reads one of them.
+        """
         self.handlers = handlers.by_code
         self.accepts_sends = handlers.accepts_sends
 
     def _stamp(self) -> Stamp:
+        """Build the kernel's `Stamp`: what this broker adds to each message and answer, and its size limits."""
         config = self.store.config
         own = self.own_properties
         fields = [(name.encode(), own[name].encode(), msgspec.json.encode(own[name])[1:-1]) for name in (TRACE_ON, MSG_REGION)]
+        # The kernel does not copy a timer or a half message into its own topic if it has one of these properties.
         rare = (self.put_hooks.alone - {TRAN_MSG, *TIMERS}) | {name for feature in self.features for name in feature.private_properties}
         return kernel.native.Stamp(
             config.store_host,
@@ -449,7 +475,7 @@ class BrokerState:
         return self.put_as_it_is(self.put_hooks.apply(draft))
 
     def put_as_it_is(self, draft: PutRequest) -> Put:
-        """`put` for a message that has passed the put hooks."""
+        """Append a message without calling the put hooks, and count it in the statistics. It is for a message that has passed them."""
         stored = encode_properties(draft.properties)
         if len(stored) > PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the message's properties have {len(stored)} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")
@@ -468,7 +494,9 @@ class BrokerState:
             prepared_offset=draft.prepared_offset,
             again=draft.again,
         )
-        if draft.again and LOST_SECTOR in stored:  # only Apache's broker accepts such a message
+        # A message that is stored again has a long run of zeros in its properties; only Apache's broker accepts such a message. After a
+        # crash, recovery could take the zeros for a lost sector.
+        if draft.again and LOST_SECTOR in stored:
             self.store_service.durability.looks_torn_below = put.phy_offset + put.size
         self.stats.put(draft.topic, inner_count(draft.sys_flag, put.queue_offset, stored) or 1, put.size)
         if draft.topic.startswith(DLQ_PREFIX):
@@ -477,12 +505,13 @@ class BrokerState:
         return put
 
     def put_encoded(self, message: Encoded) -> Put:
+        """Append a message whose fields are encoded already, and count it in the statistics. No put hook is called."""
         put = self.store.append(*astuple(message))
         self.stats.put(message.topic, 1, put.size)
         return put
 
     async def commit(self) -> None:
-        """Write all appended records. Raises `DiskFull`: then none is stored."""
+        """Write all appended records. Raises `DiskFull`; then none of them is stored."""
         await self.batcher.commit()
 
     async def note_role(self, *, demoted: bool = False, changed: bool = False, stands_back: bool = False) -> None:
@@ -493,18 +522,26 @@ class BrokerState:
     # --- callbacks of the store, the tables and the services
 
     def _group_made(self, group: str) -> None:
-        """Its consumers have no offsets of the topics that were deleted before. A replayed record of a group says nothing about its age."""
+        """Note the log's end at the creation of a group, if the table of deletions has entries and this broker serves as the master.
+
+        The check of offsets then knows that the group's consumers have no offsets from a topic that was deleted earlier. Nothing is noted
+        for a group that had been deleted itself, nor when a group's record is replayed: that says nothing about the group's age.
+        """
         is_made_again = deletion.GROUP + group in self.deleted.table
         if self.deleted.table and not is_made_again and not self.is_slave and self.rounds.serving:
             self.divergences.note_made(deletion.GROUP + group, self.store.max_phy)
 
     def _topic_made(self, topic: str) -> None:
-        """It has no emptied queue that this store could lack."""
+        """Note the log's end at the creation of a topic, if this master may lack queues whose messages had all expired.
+
+        The check of offsets then knows that the topic is too new to have such a queue.
+        """
         if any(one.lacks_only_queues for one in self.divergences.known) and not self.is_slave and self.rounds.serving:
             self.divergences.note_made(topic, self.store.max_phy)
 
     def _commit(self) -> int:
-        """Commit the appended records, and serve the pulls that waited for them."""
+        """Write the appended records, serve the pulls that waited for them, and return the log's end. Raises `DiskFull`."""
+        # `serve_at_once` follows, so the arrivals need not wake the task that serves the holds.
         self.holds.quiet = True
         try:
             end = self.store.commit()
@@ -522,7 +559,7 @@ class BrokerState:
         return end
 
     def refuse(self, batch: PendingBatch, error: DiskFull) -> list[bytes]:
-        """The error answers for a batch that was not stored."""
+        """Report and count a batch that a full disk has refused. Returns the error answers for its requests that want an answer."""
         self.disk_full.refused(error)
         code = ResponseCode.SERVICE_NOT_AVAILABLE
         remark = f"service not available now, nothing was stored: {error}"
@@ -530,9 +567,12 @@ class BrokerState:
         return [encode_response(one.request, code, remark=remark) for one in batch.singly() if one.answer is not None]
 
     def _arrived(self, topic: str, queue_id: int, max_offset: int) -> None:
-        """Messages reached a queue (called once per queue and commit, from the middle of it)."""
+        """Tell the holds and the features that messages have reached a queue.
+
+        The store calls this once for each queue and commit, in the middle of the commit.
+        """
         self.holds.arrived(topic, queue_id, max_offset)
-        if self.lite.index.unsettled:  # its records are in ordinary topics
+        if self.lite.index.unsettled:  # the messages of lite topics are stored in ordinary topics
             self.lite.dispatched()
         if topic in self.system_queues:
             self.system_queues[topic](queue_id, max_offset)
@@ -542,12 +582,16 @@ class BrokerState:
         self.delay.worker.clock_changed()
 
     def _updates_changed(self, values: dict[str, Any]) -> None:
+        """Have the updates by admin commands saved, and apply their `values` to the configuration."""
         self.metadata.mark(updates.PATH)
         if (config := attrs.evolve(self.config, **values)) != self.config:
             self.reconfigure(config)
 
     def _topics_changed(self, names: Iterable[str]) -> None:
-        if self.topics.had_mappings:  # before the topics: without its mapping, a new static topic would be an ordinary one
+        """Have the topic table saved, and the changed topics registered at the name servers."""
+        # The mappings are marked first, so they are written first. After a crash, a new static topic without its mapping would be an
+        # ordinary one.
+        if self.topics.had_mappings:
             self.metadata.mark(mappings.PATH)
             self.routes.forget(self.topics.mappings.keys() & names)
         self.metadata.mark(topics.PATH)
@@ -555,5 +599,9 @@ class BrokerState:
         self.on_topics()
 
     def _keeps_group(self, group: str) -> bool:
-        """While the log takes no records, each removed name would wait in memory for its own."""
+        """Whether this automatic group must not be removed to make room for a new one.
+
+        A group with consumers stays. All groups stay while too many changes wait for the log, because each removal would add one more entry
+        that waits in memory for its record.
+        """
         return group in self.clients.consumers or self.changes.is_overrun

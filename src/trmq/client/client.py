@@ -108,15 +108,18 @@ class Client:
         self._handlers: dict[Consumer, trio.CancelScope] = {}
         """The cancel scope of the handlers, for each consumer that `serve` opened."""
         self._opening: dict[Consumer, trio.CancelScope] = {}
+        """The cancel scope of each consumer that is still opening. `stop` cancels it."""
         self._popping: dict[SimpleConsumer, tuple[trio.CancelScope, trio.Event]] = {}
-        """Each with the scope of its opening, and an event that is set when it has closed."""
+        """The consumers that pop. Each has the cancel scope of its opening, and an event that is set when it has closed."""
         self._opened = Broadcast()
         self._left = self._stopping = False
+        """`_left` says that the `connect` block is ending, and `_stopping` that `stop` was called."""
         instance.feature(ConsumerRequests)
         self._producer_class = within(instance.namespace, producer_class)
         self._trace = MessageTrace(instance, trace_topic) if trace_topic else None
         self._topics_producer: Producer | None = None
         self._at_end = AsyncExitStack()
+        """Closes the producer of the typed topics when the `connect` block ends."""
         self._outboxes: dict[Outbox, None] = {}
         self.admin = within(instance.namespace, Admin)(instance)
 
@@ -190,7 +193,9 @@ class Client:
             sender.on_stored = partial(self._trace.sent, group)
         producers = self._instance.producers
         producers[group] = producers.get(group, 0) + 1
-        if self._instance.table.routes:  # the answers tell where a send may be repeated. A first route brings its own heartbeat
+        # The answers to a heartbeat tell at which brokers a send may be repeated. Without a route there is no broker to ask, and the first
+        # route causes a heartbeat anyway.
+        if self._instance.table.routes:
             self._instance.heartbeats.send_soon()
         outbox = Outbox(sender, limits)
         self._outboxes[outbox] = None
@@ -210,6 +215,10 @@ class Client:
         outbox.raise_unseen()
 
     async def _close_producer(self, sender: Sender, outbox: Outbox) -> None:
+        """Send the buffer, wait for the sends in flight, and unregister each group that no other producer of this client uses.
+
+        All of that shares one `drain_timeout`, and also runs after a cancellation.
+        """
         producers = self._instance.producers
         leave_by = trio.current_time() + self._drain_timeout
         with trio.CancelScope(deadline=leave_by, shield=True):
@@ -254,6 +263,7 @@ class Client:
         return Topic(name, Codec(kind, codec, converter), self, self._instance, self._producer_of_topics)
 
     async def _producer_of_topics(self) -> Producer:
+        """Return the producer that all typed topics share. The first call opens it. Raises `ConnectionLost` if the client is closed."""
         if self._topics_producer is None or self._instance.remoting.closed:
             self._topics_producer = await self._at_end.enter_async_context(self.producer())  # this never waits, and opens no scope
         return self._topics_producer
@@ -332,6 +342,8 @@ class Client:
         sender = Sender(instance, INNER_PRODUCER_GROUP, create_topics=False)
         files = LocalOffsets(instance.host, group, topics=[one.topic for one in options.subscriptions]) if broadcasting else None
         offsets: Offsets = files or BrokerOffsets(instance, group)
+        # These end in reverse order: the pulls are cancelled, the consumer closes, the offset file is written, and the other tasks are
+        # cancelled.
         async with open_scope() as work, files or nullcontext(), AsyncExitStack() as after_pulls, open_scope() as pulls:
             consumer = Consumer(sender, options, offsets, STRATEGIES[strategy], pulls, work)
             if self._trace is not None:
@@ -347,7 +359,7 @@ class Client:
                 consumer.stop()
 
     async def _open(self, consumer: Consumer) -> None:
-        """Open the consumer. After `stop` it waits for no cluster, and its loop ends at once."""
+        """Open the consumer. After `stop`, this does not wait for the cluster, and a loop over the consumer ends at once."""
         try:
             with trio.CancelScope() as self._opening[consumer]:
                 if not self._stopping:
@@ -360,6 +372,7 @@ class Client:
         self._opened.notify_all()
 
     async def _close(self, consumer: Consumer) -> None:
+        """Close the consumer within its `drain_timeout`, also after a cancellation. Then wake the tasks that wait for its end."""
         if consumer.opened:
             with trio.move_on_after(consumer.options.drain_timeout, shield=True):
                 await consumer.close()
@@ -508,6 +521,7 @@ class Client:
 
     @asynccontextmanager
     async def _popping_with(self, consumer: SimpleConsumer) -> AsyncIterator[None]:
+        """Open a consumer that pops, for the time of the block. Closing it takes at most `drain_timeout`, also after a cancellation."""
         async with open_scope() as nursery:
             opening = trio.CancelScope()
             self._popping[consumer] = opening, (left := trio.Event())
@@ -594,9 +608,12 @@ class Client:
         return self._stopping
 
     async def end_consumers(self) -> None:
-        """Stop the consumers that other tasks still use when `connect` ends. They get no new messages, finish the current ones, and commit.
-        Slow `serve` handlers are cancelled while the connections are open; otherwise their queues would stay locked. An application's own
-        loop cannot be cancelled from here, so this method hands over its queues. Then it sends what open producers have buffered."""
+        """Stop the consumers that other tasks still use when `connect` ends. Then send what open producers have buffered.
+
+        The consumers get no new messages, finish the current ones, and commit. Slow `serve` handlers are cancelled while the connections
+        are still open; otherwise their queues would stay locked. An application's own loop cannot be cancelled from here, so this method
+        commits and unlocks its queues. Each of these waits has its own time limit.
+        """
         self._left = True
         self._stop_popping()
         for consumer in self._consumers:
@@ -616,6 +633,7 @@ class Client:
                 await outbox.sent()
 
     async def _until_left(self, consumers: list[Consumer]) -> None:
+        """Wait until these consumers have closed, but at most for the longest `drain_timeout`. A cancellation does not end the wait."""
         longest = max([self._drain_timeout, *(consumer.options.drain_timeout for consumer in consumers)])
         with trio.move_on_after(longest, shield=True):
             for left in [self._consumers[consumer] for consumer in consumers]:
@@ -686,6 +704,10 @@ async def connect(
 async def _serve_instance(
     scope: trio.CancelScope, make: Callable[[trio.Nursery], Instance], opened: trio.MemorySendChannel[Instance]
 ) -> None:
+    """Make the `Instance`, send it to `opened`, and run its tasks until `scope` is cancelled.
+
+    `connect` gives a shielded scope, so the connections outlast a cancellation of the program.
+    """
     with scope:
         async with trio.open_nursery() as nursery:
             instance = make(nursery)

@@ -1,8 +1,8 @@
-"""Subscription groups: how a consumer group may consume. Persisted as Apache's config/subscriptionGroup.json.
+"""The broker's table of consumer groups (Apache's subscription groups) and their settings. Saved as Apache's config/subscriptionGroup.json.
 
 An unknown group is created with defaults at its first heartbeat or pull, unless autoCreateSubscriptionGroup is off. At
 autoCreateSubscriptionGroupMax such *automatic* groups, the oldest one without consumers is removed. That loses nothing: its next request
-creates it again, and it goes on where it was. `upkeep.leftovers` clears up behind it.
+creates it again, and it continues at its offsets. `upkeep.leftovers` cleans up after a removed group.
 
 A group is automatic if it has the default settings, and no operator has *declared* it. Slaves learn both, so the limit outlasts a failover.
 
@@ -46,7 +46,10 @@ class _ShortGroupEntry(Entry, tag="group", frozen=True):
 
 
 class GroupEntry(Entry, tag="group", frozen=True):
-    """A group that the limit has removed has no `config`, but may have an `idle_since`."""
+    """One group, as a record of the log stores it. `config` is None if the table does not have the group.
+
+    A group that the limit has removed has no `config`, but may have an `idle_since`.
+    """
 
     config: SubscriptionGroupConfig | None
     declared: bool = False
@@ -62,6 +65,7 @@ class GroupEntry(Entry, tag="group", frozen=True):
         if self.config is None:
             table.delete(self.name)
         elif self.config != table.get(self.name) or (self.declared and self.name not in table.declared):
+            # A record never makes a declared group automatic again: a master of an earlier release does not write `declared`.
             table.update(self.config, declared=self.declared or self.name in table.declared)
         table.note_idle(self.name, self.idle_since)
 
@@ -98,14 +102,20 @@ class GroupTable(Table):
         in_use: Callable[[str], bool] = lambda group: False,
     ) -> None:
         self.auto_create = auto_create
-        self._made: dict[str, None] = {}  # auto-created groups, the longest unused first
+        self._made: dict[str, None] = {}
+        """The groups that have the default settings and are not declared, the longest unused first. `_made_max` limits their number."""
         self._made_max = made_max
         self._in_use = in_use
+        """Says whether a group must not be removed now."""
         self._all_in_use = False
+        """The last search found no group to remove. So the next one checks only `LOOKS_MAX` groups."""
         self.declared: dict[str, bool] = {}
-        """The groups that have the default settings, and are not automatic. A master of an earlier release cannot take that back."""
+        """The groups that have the default settings, but are not automatic. A master of an earlier release cannot undo a declaration."""
         self.idle_since: dict[str, tuple[int, int]] = {}
-        """With idleGroupExpirySec: the log offset and the time (ms) at which a master first found each group unused. Any use ends that."""
+        """With idleGroupExpirySec: the log offset and the time (ms) at which a master first found each group unused.
+
+        Any use of the group removes its entry.
+        """
         self.on_removed: Callable[[str], None] = lambda group: None
         self.on_made: Callable[[str], None] = lambda group: None
         self._now_ms = now_ms
@@ -114,6 +124,7 @@ class GroupTable(Table):
         self.on_attributes: Callable[[str], None] = lambda group: None
         """The attributes of this group may have changed."""
         self.forbidden: dict[str, dict[str, int]] = {}
+        """Group -> topic -> the bits of what an administrator has forbidden. See `READ_BIT`."""
         self.table: dict[str, SubscriptionGroupConfig] = {}
         for name in BROKER_GROUPS:
             self.table[name] = SubscriptionGroupConfig(group_name=name)
@@ -122,7 +133,10 @@ class GroupTable(Table):
         return self.table.get(group)
 
     def find(self, group: str) -> SubscriptionGroupConfig | None:
-        """The group, created with defaults if that is allowed and there is room; None if it neither exists nor may be created."""
+        """Return the group's settings for a client's request, and note that the group is in use.
+
+        An unknown group is created with the default settings. Returns None if that is not allowed, or if there is no room.
+        """
         if self.idle_since:
             self.note_idle(group, None)
         found = self.table.get(group)
@@ -141,11 +155,11 @@ class GroupTable(Table):
         return len(self._made) >= self._made_max
 
     def is_automatic(self, group: str) -> bool:
-        """Whether the group has an entry that its next request would restore."""
+        """Whether the group can be removed without a loss, because its next request would create the same entry again."""
         return group in self._made and group not in self.forbidden and self._may_auto_create(group)
 
     def note_idle(self, group: str, since: tuple[int, int] | None) -> None:
-        """None: the group is in use, or nothing is left of it."""
+        """Set the group's entry in `idle_since`. None removes the entry: the group is in use, or nothing is left of it."""
         if since == self.idle_since.get(group):
             return
         if since is None:
@@ -161,6 +175,7 @@ class GroupTable(Table):
         """Whether one more group may be auto-created. At the limit, this removes an old unused group."""
         if not self.is_at_limit:
             return True
+        # The oldest groups that must stay go to the end of the order, so that the next search does not begin with them again.
         passed = list(takewhile(self._must_stay, islice(self._made, LOOKS_MAX if self._all_in_use else None)))
         for group in passed:
             self._made[group] = self._made.pop(group)  # move it to the end
@@ -171,6 +186,7 @@ class GroupTable(Table):
         return self._in_use(group) or not self.is_automatic(group)
 
     def update(self, config: SubscriptionGroupConfig, *, declared: bool = True) -> None:
+        """Create or replace a group. A group with the default settings becomes automatic, unless it is `declared`."""
         name = config.group_name
         if name not in self.table:
             self.on_made(name)
@@ -185,6 +201,7 @@ class GroupTable(Table):
         self._next(name)
 
     def delete(self, group: str) -> bool:
+        """Remove a group, with the bans on its reading. Returns whether the group existed."""
         known = self.table.pop(group, None) is not None
         forbidden = self.forbidden.pop(group, {})
         self._made.pop(group, None)
@@ -192,7 +209,8 @@ class GroupTable(Table):
         if known:
             self._next(group, forbidden)
             self.on_removed(group)
-        else:  # no committed record may have an earlier deletion
+        else:
+            # The group may be gone by an earlier deletion whose record was never committed. So this deletion gets a record too.
             self.on_change(GroupEntry, group)
         return known
 
@@ -216,8 +234,12 @@ class GroupTable(Table):
                 self.on_attributes(name)
 
     def replace(self, text: bytes) -> Steps[None]:
-        """The table changes in one step. This drops the groups that only the slave auto-created."""
+        """Make a slave's table equal to its master's. This drops the groups that only the slave has created automatically.
+
+        The text is decoded in steps, but the table changes in one step.
+        """
         found = yield from decode_table(text, SubscriptionGroupWrapper)
+        # A master of an earlier release sends no declarations. So the slave keeps its own.
         kept = {name: True for name in self.declared if name in found.subscription_group_table}
         found.trmq_declared = kept | (found.trmq_declared or {})
         made = yield from _automatic_in(found)
@@ -233,6 +255,7 @@ class GroupTable(Table):
             self.on_removed(name)
 
     def _take(self, found: SubscriptionGroupWrapper, made: dict[str, None]) -> None:
+        """Take all but the groups' settings from a decoded table. `made` has its automatic groups."""
         self.forbidden = dict(found.forbidden_table)
         self.version = found.data_version
         self.declared = found.trmq_declared or {}
@@ -255,6 +278,10 @@ class GroupTable(Table):
         return SubscriptionGroupWrapper(self.version, self.table, self.forbidden, self.declared or UNSET, self.idle_since or UNSET)
 
     def _next(self, group: str, forbidden: Collection[str] = ()) -> None:
+        """Announce a change of `group`: raise the version, and have the change saved and written into the log.
+
+        `forbidden` names the topics whose `ForbiddenEntry` has changed too.
+        """
         self.version = next_version(self.version, self._now_ms())
         self._changed()
         self.on_attributes(group)
@@ -264,6 +291,7 @@ class GroupTable(Table):
 
 
 def _automatic_in(found: SubscriptionGroupWrapper) -> Steps[dict[str, None]]:
+    """Find the automatic groups of a decoded table, in steps."""
     made = dict[str, None]()
     declared = found.trmq_declared or {}
     pace = Pace()

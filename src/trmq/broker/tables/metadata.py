@@ -30,7 +30,9 @@ logger = logging.getLogger("trmq.broker")
 
 FULL_DISK_PAUSE_S = 5.0
 SAVED_S = 2.0
+"""The longest wait of `saved`."""
 CONFIRMED_S = 15.0
+"""The longest wait of `confirmed`."""
 
 
 class Supplement(Protocol):
@@ -44,7 +46,11 @@ class Supplement(Protocol):
 
 
 class Metadata:
-    """Writes the registered tables to their files. `flush_log` makes the whole log durable."""
+    """Writes the registered tables to their files. `flush_log` makes the whole log durable.
+
+    The owner of a table calls `mark` after a change, and `run` writes the marked tables. The marks are numbered, so that a caller can wait
+    until all changes up to its own are durable.
+    """
 
     def __init__(self, disk: Disk, flush_log: Callable[[], Awaitable[object]]) -> None:
         self._disk = disk
@@ -52,18 +58,22 @@ class Metadata:
         self._encoders: dict[str, Callable[[], Iterable[bytes]]] = {}
         self._supplements: dict[str, Supplement] = {}
         self._as_encoded: set[str] = set()
-        """The tables whose last encoding is durable. Only they can have a supplement."""
+        """The tables whose last encoding is durable. Only for these may a supplement be written instead of the table."""
         self._dirty: dict[str, None] = {}
+        """The tables to write, in the order in which they were marked."""
         self._marked = Signal()
         self._writing = trio.Lock()
         self._marks = 0
         self._last_mark: dict[str, int] = {}
+        """The number of each table's latest mark."""
         self._saved = Watermark()
         """The number of marks whose changes are durable."""
         self.full = False
         """The last write failed on a full disk, so marked changes are in memory only."""
         self._after: set[str] = set()
+        """The files that were registered with `after_all`."""
         self._unused: set[str] = set()
+        """The optional files that were never marked. They are not written."""
         self.whole: set[str] = set()
         """The files that this process has found valid or has written. They need no `.bak`."""
         self.on_mark: Callable[[str], None] | None = None
@@ -104,7 +114,10 @@ class Metadata:
             self.on_mark(path)
 
     def is_marked(self, path: str) -> bool:
-        """Just after a `write`: whether this table needs another one, whatever became of the other tables."""
+        """Whether this table waits for a write.
+
+        After a `write` that raised `DiskFull`, this tells whether this table was one that failed.
+        """
         return path in self._dirty
 
     def is_saved(self, path: str) -> bool:
@@ -181,10 +194,12 @@ class Metadata:
             logger.warning("stopped without saving the last changes of a table in config/: %s", error)
 
     async def _write_table(self, path: str, *, everything: bool) -> None:
+        """Write the table's supplement if that is enough, and otherwise the whole table. `everything` forces the whole table."""
         supplement = self._supplements.get(path)
         if supplement is not None and not everything and path in self._as_encoded and supplement.suffices():
             await self._write(supplement.path, supplement.encode)
             return
+        # If this write fails, the file is older than the encoding to which the next supplement would refer.
         self._as_encoded.discard(path)
         await self._write(path, lambda: self._encoders[path]())
         self._as_encoded.add(path)
@@ -202,6 +217,7 @@ class Metadata:
         self.whole.add(path)
 
     async def _replace(self, path: str, encode: Callable[[], Iterable[bytes]]) -> None:
+        """Encode a file in steps, flush the log, and then put the new file in place. The former file becomes the `.bak`."""
         await self._disk.ready()
         fresh = Replacement(self._disk, path, backup=True)
         try:

@@ -57,7 +57,7 @@ HAS_CHANGES_BELOW = "hasChangesBelow"
 QUEUES_MAX = 1_000_000
 """The most offsets (one per group and queue) that clients may add after the start. At the limit, existing offsets still change."""
 COUNTED_EVERY = 1_000
-"""Requests that are refused before the offsets are counted again. A count visits all keys, which is too slow for each request."""
+"""A full table counts its offsets again after this many refusals. A count visits all keys, which is too slow for each request."""
 BEGAN_MAX = 1_000_000
 """The most start times (one per topic and group) that are kept. Beyond that, consumers choose their own start."""
 TOLD_MAX = 10
@@ -67,13 +67,17 @@ PULLED_MAX = 100_000
 
 
 class Chosen(NamedTuple):
-    """The part of an `OffsetEntry` whose offset did not come from a consumer's progress."""
+    """Stands for a queue id in a change, if the offset did not come from a consumer's progress. Its `OffsetEntry` gets `is_chosen`."""
 
     queue_id: int
 
 
 class OffsetEntry(Entry, tag="offset", frozen=True):
-    """`name` is `topic@group`. With `reset`, no consumer has pulled from the offset since an operator set it."""
+    """A group's offset in one queue, as a record of the log stores it. `name` is `topic@group`.
+
+    `offset` is None if the group has none there. With `reset`, no consumer has pulled from the offset since an operator set it.
+    `provisional_ms` and `rewound_ms` are the values in `OffsetTable.provisional` and `OffsetTable.rewound`. For `is_chosen`, see `Chosen`.
+    """
 
     queue_id: int
     offset: int | None
@@ -109,9 +113,12 @@ class OffsetEntry(Entry, tag="offset", frozen=True):
         table.changed(self.name, is_forward and is_plain, from_log=True)
 
     def _is_behind_owed_commit(self, table: OffsetTable) -> bool:
-        """A manual master has returned, and goes on from its old offset. The group has got further at this slave meanwhile.
+        """Whether this slave ignores the entry, because it owes its master a higher commit.
 
-        Under elections each record counts, because the masters of earlier releases mark no choice."""
+        That happens when the master of a manual group returns and goes on from its old offset, while the group has got further at this
+        slave. A reset, a chosen offset and a removal are never ignored. Under elections each record counts, because the masters of earlier
+        releases do not mark a chosen offset.
+        """
         if table.elects or self.is_chosen or self.reset or self.offset is None:
             return False
         return self.offset < table.owed.get(self.name, {}).get(self.queue_id, 0)
@@ -135,13 +142,17 @@ class BeganEntry(Entry, tag="began", frozen=True):
 
 
 class Uncompared(NamedTuple):
-    """The offsets of all other keys are within their queues, as long as `QueueIndexSet.removed` has this value."""
+    """The keys whose offsets must still be compared with the ends of their queues.
+
+    The offsets of all other keys are within their queues, as long as `QueueIndexSet.removed` equals `removed_queues`.
+    """
 
     keys: set[str]
     removed_queues: int
 
 
 def _put(table: dict[str, dict[int, int]], key: str, queue_id: int, offset: int | None) -> None:
+    """Set the value of one queue. None removes the value, and also the key if it has no other queue."""
     if offset is not None:
         table.setdefault(key, {})[queue_id] = offset
     elif (queues := table.get(key)) is not None:
@@ -179,7 +190,7 @@ class OffsetTable(Table):
         self.on_first: Callable[[str, str, int], None] = lambda group, topic, queue_id: None
         """Called when a commit or a clone gives a group its first offset in a queue."""
         self._lowered: dict[str, set[int]] = {}
-        """The keys and queue ids that `end_with` has changed, and that this broker has not written into the log."""
+        """The keys and queue ids that `end_with` has lowered, and that this broker has not written into the log."""
         self._soon = soon
         """Called when something changed that should not wait for the next regular write."""
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
@@ -187,7 +198,7 @@ class OffsetTable(Table):
         """The committed offsets."""
         self._pulled: dict[str, dict[int, int]] = {}
         self.catch_up: Callable[[], None] | None = None
-        """Set while the kernel has answered pulls that `_pulled` lacks. It adds them."""
+        """Adds the pulls that the kernel has answered to `_pulled`. None if `_pulled` lacks none."""
         self.unconfirmed: dict[tuple[str, int], int] = {}
         """(`topic@group`, queue id) -> the offset of a seek back that too few brokers have saved yet. A client that repeats the commit
         must wait too, although the table has the offset. Otherwise it would hear of a success that a promotion can undo."""
@@ -217,7 +228,10 @@ class OffsetTable(Table):
         self.rewound: dict[str, int] = {}
         """When (ms) groups were last reset or moved back. A slave that learns of a later time drops the commits that it owes."""
         self.chosen_at: dict[str, int] = {}
-        """On a master: where its log ended at the last choice of an offset. A slave that has not read beyond that may hand nothing back."""
+        """On a master: where its log ended when an offset of the key was last chosen.
+
+        A slave that has not read the log beyond that may hand back no commit for the key.
+        """
         self.log_end: int | None = None
         """The log end that a slave's offsets were valid for, until `loading` has compared them with the queues."""
         self.touched: set[str] = set()
@@ -227,11 +241,16 @@ class OffsetTable(Table):
         self.supplement = OffsetChanges(self, now_ms)
 
     def changed(self, key: str, forward: bool = False, *, from_log: bool = False) -> None:
-        """Have the entries of this key saved. `forward` says that existing offsets have grown, and nothing else has changed."""
+        """Have the entries of this key saved: in the supplement if that is safe, and otherwise with the whole table.
+
+        `forward` says that existing offsets have grown, and nothing else has changed. `from_log` says that the change comes from a record.
+        """
         self.touched.add(key)
         if self.uncompared is not None:
             self.uncompared.keys.add(key)
-        is_replayed = self.elects and (from_log or self.slave_commits is None)  # a manual master does not replay its own records
+        # Under elections, a restart applies the change from the log again, so the whole table need not be written at once. The master of a
+        # manual group does not replay its own records.
+        is_replayed = self.elects and (from_log or self.slave_commits is None)
         if self.supplement.in_use and (forward or is_replayed):
             self.supplement.note(key, is_jump=not forward)
         else:
@@ -270,7 +289,10 @@ class OffsetTable(Table):
         return True
 
     def note_choice(self, key: str, queue_id: int, log_end: int, *, is_rewind: bool) -> None:
-        """A seek or a tool has set this offset. It gets a record even if it is unchanged, which cancels a commit that a slave owes."""
+        """Note that a seek or a tool has set this offset, when the log ended at `log_end`.
+
+        The offset gets a record even if it is unchanged, because that record cancels a commit that a slave owes.
+        """
         if is_rewind:
             self.note_rewind(key)
         if self._watcher is not None:
@@ -294,6 +316,7 @@ class OffsetTable(Table):
                 yield
 
     def follow_rewind(self, key: str, ms: int) -> None:
+        """Take the time of a rewind from the master. If the rewind is new to this slave, drop the commits that it owes for the key."""
         if ms > self.rewound.get(key, 0):
             self.rewound[key] = ms
             self.changed(key)
@@ -326,6 +349,7 @@ class OffsetTable(Table):
             self.note_provisional(f"{topic}@{group}", queue_id, since_ms)
 
     def note_provisional(self, key: str, queue_id: int, since_ms: int) -> None:
+        """Mark the start in this queue as provisional, unless it is marked already. `since_ms` is the time that gave the start."""
         if queue_id not in (queues := self.provisional.setdefault(key, {})):
             queues[queue_id] = since_ms
             self._moved(key, (queue_id,))
@@ -365,19 +389,25 @@ class OffsetTable(Table):
         return True
 
     def forget(self, key: str, *, as_new: bool) -> None:
-        """Remove a group's offsets in a topic. Unless it shall return `as_new`, it gets the start time 0, and so begins each queue with the
-        first message."""
+        """Remove a group's offsets in a topic, and all else that the table has for the key.
+
+        With `as_new`, the group counts as a new one when it returns. Otherwise it gets the start time 0, and so begins each queue with the
+        first message.
+        """
         queue_ids = list(self.table.get(key, ()))
-        self.dirty |= as_new and any(self.table.get(key, {}).values())  # its topic may be removed next, and begin at 0 again
+        # The topic may be removed next, and begin at offset 0 again. So the table's file must not keep higher offsets.
+        self.dirty |= as_new and any(self.table.get(key, {}).values())
         for table in self._tables():
             table.pop(key, None)
         if not as_new:
             self.began[key] = 0
         self._room += len(queue_ids)
         self._moved(key, queue_ids)
-        self.on_change(BeganEntry, key)  # the log gets the latest change first, so no slave has neither offsets nor a time
+        # The log gets the latest change first. So a slave learns the start time before it loses the offsets, and never lacks both.
+        self.on_change(BeganEntry, key)
 
     def become_slave(self) -> SlaveCommits:
+        """Begin to track the commits that this slave owes, and drop what only a master needs. A second call changes nothing."""
         if self.slave_commits is None:
             self.slave_commits = SlaveCommits(self.owed, self.changed)
             self.unconfirmed = {}
@@ -394,6 +424,7 @@ class OffsetTable(Table):
             self.follow_resets({})
 
     def become_master(self) -> None:
+        """Drop the state that only a slave needs. The committed offsets stay."""
         self.slave_commits = None
         self.supplement.log_end = None
         self.master_offsets = {}
@@ -404,15 +435,19 @@ class OffsetTable(Table):
             self.dirty = True
 
     def _moved(self, key: str, queue_ids: Iterable[int]) -> None:
+        """Have a change of these queues saved as one that is no plain step forward, and have it written into the log."""
         self.changed(key)
         self.on_change(OffsetEntry, key, queue_ids)
 
     def end_with(self, end_of: Callable[[str, int], int | None], at_least: Offsets, only: Iterable[str] | None = None) -> Steps[int]:
-        """Lower each offset to at most `end_of(topic, queue_id)`, which returns None for an unknown end. Works in steps, and returns how
-        many offsets were lowered. `at_least` has ends by topic and queue id: for an offset up to these, `end_of` is not called. Of the
-        committed offsets, `only` names the keys to compare.
+        """Lower each offset that is beyond the end of its queue, in steps. Returns how many offsets were lowered.
 
-        A power cut or a truncation has shortened the log. An offset beyond a queue's end would skip the next messages stored there."""
+        A power cut or a truncation has shortened the log. An offset beyond a queue's end would skip the next messages stored there. This
+        concerns committed offsets, pending resets and owed commits.
+
+        `end_of(topic, queue_id)` returns the end, or None if that is unknown. `at_least` has lower bounds of the ends, by topic and queue
+        id: for an offset up to these, `end_of` is not called. `only` limits the committed offsets that are compared to these keys.
+        """
         lowered = 0
         pace = Pace()
         committed = self.table if only is None else {key: self.table[key] for key in only if key in self.table}
@@ -445,6 +480,7 @@ class OffsetTable(Table):
         return self._pulled
 
     def commit_pull(self, key: str, queue_id: int, offset: int) -> None:
+        """Note the next offset of an answer to a pull, for statistics. At `PULLED_MAX` keys, a new key replaces the oldest."""
         if self.catch_up is not None:  # the kernel's older offset would replace this one
             self.catch_up()
         queues = self._pulled.get(key)
@@ -517,8 +553,11 @@ class OffsetTable(Table):
         return queue_id in self.resets.get(f"{topic}@{group}", ())
 
     def tell_reset(self, group: str, topic: str, queue_id: int, at: int | None, *, only_once: bool = False) -> int | None:
-        """The reset offset for a consumer that pulls from `at`, or None if the reset is now complete. `at` is None for a pull that is older
-        than the reset. `only_once` is for an application that chooses its offsets: as at Apache, one answer completes the reset."""
+        """Return the offset of the pending reset for a consumer that pulls from `at`, and count that announcement.
+
+        Returns None if this pull completes the reset. `at` is None for a pull that is older than the reset. `only_once` is for an
+        application that chooses its offsets: as at Apache, one answer completes the reset. The queue must have a pending reset.
+        """
         key = f"{topic}@{group}"
         offset = self.resets[key][queue_id]
         if only_once and at is not None:
@@ -534,7 +573,10 @@ class OffsetTable(Table):
         return offset
 
     def end_told_reset(self, group: str, topic: str, queue_id: int) -> None:
-        """Let a newer choice of an offset replace a reset that was announced. Its consumer may have stopped before it followed."""
+        """End the queue's pending reset if it was announced, so that a newer choice of an offset can replace it.
+
+        The consumer that was told of the reset may have stopped before it followed.
+        """
         if self._resets_told.get(f"{topic}@{group}", {}).get(queue_id):
             self.take_reset(group, topic, queue_id)
 
@@ -568,7 +610,7 @@ class OffsetTable(Table):
         return sorted(key.removeprefix(mark) for key in keys)
 
     def chosen(self, choice: Choice) -> Steps[list[str]]:
-        """The keys that `choice` selects. It gets `LOOKS_A_STEP` at a time."""
+        """Return the keys that `choice` selects, in steps. `choice` gets `LOOKS_A_STEP` keys at a time."""
         keys = list(self.table)
         found = []
         for first in range(0, len(keys), LOOKS_A_STEP):
@@ -596,7 +638,10 @@ class OffsetTable(Table):
         return not queues
 
     def removal(self, choice: Choice) -> Steps[Callable[[], None]]:
-        """Search in steps, without changes. The returned function removes all chosen keys in one step, including those added since."""
+        """Prepare the removal of the keys that `choice` selects. This searches in steps, and changes nothing.
+
+        The returned function removes all selected keys in one step, also those that were added after the search.
+        """
         choices = []
         for table in self._tables():
             quick = yield from prepared(choice, table)
@@ -604,7 +649,10 @@ class OffsetTable(Table):
         return lambda: self._remove(choices)
 
     def removals(self, names: Container[str]) -> Callable[[str], Steps[Callable[[], None]]]:
-        """`removal` for each of several topics, or of several groups (as for `of_any`). They share one search."""
+        """Return a function that prepares the `removal` of one of these names. All its calls share one search.
+
+        A name is a topic, or `@` plus a group.
+        """
         searches = [KeysByName(names) for _ in self._tables()]
 
         def removal(name: str) -> Steps[Callable[[], None]]:
@@ -678,7 +726,7 @@ class OffsetTable(Table):
             if self.unwritten:
                 count = len(part)
                 part = {key: part[key] for key in part if self.unwritten.isdisjoint((key[: key.rfind("@")], key[key.rfind("@") :]))}
-                # If the deletion fails, only the whole table brings them back.
+                # If the deletion fails, the keys that are left out must return to the file. Only a write of the whole table does that.
                 self.dirty |= self.supplement.in_use and len(part) < count
             if part:
                 yield part
@@ -697,6 +745,7 @@ class OffsetTable(Table):
         return self.table, self.pulled, self.resets, self._resets_told, self.owed, merged, self.master_offsets, *times
 
     def _remove(self, choices: Sequence[Callable[[dict[str, Any]], list[str]]]) -> None:
+        """Remove the selected keys. `choices` has one function for each dictionary of `_tables`."""
         for table, chosen in zip(self._tables(), choices, strict=True):
             for key in chosen(table):
                 del table[key]

@@ -5,9 +5,10 @@ autoCreateTopicEnable. Retry and dead-letter topics are created on first use. At
 unknown topic, but an operator can still create topics. Each change gets a new DataVersion. It is sent to the name servers at once, because
 clients ask for the route of a new topic immediately.
 
-A large table is not written again for each change. `trmq/topic-changes.json` has the changes since: of n topics, about the square root of
-n. That makes the cost of a change lowest. They apply only to the table with the same serial number. Each write of the table raises it, and
-other brokers leave it out. A clean stop writes the whole table, so Apache's broker finds every topic.
+A large table is not written again for each change. `trmq/topic-changes.json` has the topics that have changed since the table was
+written. With n topics, it holds up to about the square root of n, which makes the average cost of a change lowest. The changes apply only
+to the table with the same serial number. Each write of the table raises that number, and other brokers leave it out of the file. A clean
+stop writes the whole table, so Apache's broker finds every topic.
 
 Source: ref:protocol#7, ref:name-server#2; `TopicConfigManager`.
 """
@@ -60,7 +61,7 @@ from .table import WHOLE, Entry, Key, Table
 PATH = "config/topics.json"
 CHANGES_PATH = "trmq/topic-changes.json"
 SMALL_TABLE = 200
-"""A table of so many topics costs no more than its fsync."""
+"""A table of up to so many topics is always written whole, because encoding it costs no more than its fsync."""
 REGISTERED_KEYS = "broker_permission", "announce_writable", "auto_create_topic_enable"
 """A change of these settings changes the registration."""
 
@@ -77,6 +78,8 @@ class Copied(Body):
 
 
 class _Table(Body):
+    """The content of the table's file."""
+
     data_version: DataVersion = DataVersion()
     topic_config_table: dict[str, TopicConfig] = msgspec.field(default_factory=dict)
     trmq_copied: Copied | msgspec.UnsetType = msgspec.UNSET
@@ -85,6 +88,8 @@ class _Table(Body):
 
 
 class _Changes(Body):
+    """The content of the file with the changes. `serial` is that of the table to which they apply."""
+
     serial: int
     version: DataVersion
     changed: dict[str, TopicConfig]
@@ -93,6 +98,8 @@ class _Changes(Body):
 
 
 class TopicEntry(Entry, tag="topic", frozen=True):
+    """One topic, as a record of the log stores it. `config` is None for a deleted topic. Only a static topic has a `mapping`."""
+
     config: TopicConfig | None
     mapping: QueueMapping | None = None
 
@@ -109,6 +116,7 @@ class TopicEntry(Entry, tag="topic", frozen=True):
 
 
 def queues(name: str, count: int, perm: int = READ | WRITE, sys_flag: int = 0) -> TopicConfig:
+    """Make the configuration of a topic with `count` queues for reading and for writing."""
     return TopicConfig(topic_name=name, read_queue_nums=count, write_queue_nums=count, perm=perm, topic_sys_flag=sys_flag)
 
 
@@ -155,7 +163,7 @@ class TopicTable(Table):
     def __init__(
         self, config: BrokerConfig, now_ms: Callable[[], int], changed: Callable[[Iterable[str]], None], clock_ms: Callable[[], int]
     ) -> None:
-        """`now_ms` is the date, and `clock_ms` is monotonic."""
+        """Make a table with the system topics. `now_ms` gives the date, and `clock_ms` is monotonic."""
         self._config = config
         self._now_ms = now_ms
         self._changed = changed
@@ -167,17 +175,21 @@ class TopicTable(Table):
         self.table: dict[str, TopicConfig] = {}
         self.copied: Copied | None = None
         self.mappings: dict[str, QueueMapping] = {}
-        """Those of the static topics. A mapping is copied and deleted with its topic's entry, and shares the table's version."""
+        """The queue mappings of the static topics. Each is copied and deleted with its topic's entry, and shares the table's version."""
         self.had_mappings = False
-        """Only then is their file written."""
+        """Whether the table has had a mapping since it was loaded. Only then is the file of mappings written."""
         self.old_routes = OldRoutes(config, clock_ms)
         self.with_retention: dict[str, None] = {}
-        """Each topic that has an attribute of retention. `TopicRetention` removes the others, and need not search the table."""
+        """The topics that have, or have had, an attribute of retention.
+
+        So `TopicRetention` need not search the table. It removes the topics that have lost the attribute.
+        """
         self.system: frozenset[str] = frozenset()
+        """The names of the system topics."""
         self.touched: set[str] = set()
         """The topics that have changed since `TopicFile` last emptied this set."""
         self.is_withheld = bool(config.await_users_of) and config.authentication_enabled
-        """The name servers get no topic that applications use, until `announce`."""
+        """While this is true, the name servers get no topic that applications use. `announce` ends that."""
         self._add_system_topics()
 
     def was_remapped(self, topic: str) -> bool:
@@ -230,11 +242,15 @@ class TopicTable(Table):
         return known
 
     def adopt(self, topic: str, queue_count: int) -> TopicConfig | None:
-        """Add an entry, with at least `queue_count` queues, for a topic that has messages. Otherwise this broker and its slaves would lose
-        the topic. Returns None for an invalid name, and for the topic of snapshots, which no client may read.
+        """Create a topic that has messages in the store, but no entry. Otherwise this broker and its slaves would lose the topic.
 
-        Under a controller it gets no further queues. An Apache broker may be elected again before it has copied this entry, and its own
-        entry would hide their messages."""
+        Returns the entry; an existing one stays as it is. Returns None for an invalid name, and for the topic of snapshots, which no client
+        may read.
+
+        The topic gets `queue_count` queues, or defaultTopicQueueNums if that is more. A retry or dead-letter topic gets exactly
+        `queue_count`, and so does any topic under a controller. There, an Apache broker may be elected again before it has copied this
+        entry, and its own entry would hide the messages of further queues.
+        """
         if topic not in self.table and (check_topic(topic) is not None or topic == COMPACTED_TOPIC):
             return None
         if self.copied is not None and topic not in self.table:
@@ -255,10 +271,12 @@ class TopicTable(Table):
         self._entries_changed((config.topic_name,))
 
     def delete(self, topic: str) -> bool:
+        """Remove a topic's entry and its mapping, but not its messages. Returns whether the topic existed."""
         self.mappings.pop(topic, None)
         self.old_routes.note_topic(topic, self.table.get(topic), None)
         if self.table.pop(topic, None) is None:
-            self.on_change(TopicEntry, topic)  # no committed record may have an earlier deletion
+            # The topic may be gone by an earlier deletion whose record was never committed. So this deletion gets a record too.
+            self.on_change(TopicEntry, topic)
             return False
         self._entries_changed((topic,))
         return True
@@ -282,6 +300,7 @@ class TopicTable(Table):
         self._next(list(self.table))
 
     def announce(self) -> None:
+        """End `is_withheld`, and have all topics registered at the name servers."""
         self.is_withheld = False
         self._changed(list(self.table))
 
@@ -321,7 +340,11 @@ class TopicTable(Table):
         self.copied = copied
 
     def load_mappings(self, data: bytes | None) -> None:
-        """Load their file after the table's. A crash may have come between the two writes, so each topic gets the queues of its mapping."""
+        """Load the file of mappings. Call this after the table is loaded.
+
+        A crash may have come between the writes of the two files. So a static topic that is missing, or has too few queues, gets the queues
+        of its mapping.
+        """
         self.mappings = {} if data is None else decode_body(data, MappingFile).topic_queue_mapping_info_map
         self.had_mappings = bool(self.mappings)
         for name, mapping in self.mappings.items():
@@ -367,6 +390,7 @@ class TopicTable(Table):
         return body_pieces(MappingFile(self.version, dict(self.mappings)), quoted_keys=True)
 
     def _add_system_topics(self) -> None:
+        """Add the system topics that the table lacks. Existing entries stay as they are."""
         topics = system_topics(self._config)
         self.system = frozenset(topic.topic_name for topic in topics)
         for config in topics:
@@ -377,37 +401,39 @@ class TopicTable(Table):
             self.with_retention[name] = None
 
     def _entries_changed(self, names: Collection[str]) -> None:
+        """Do as `_next`, and also have these topics written into the log."""
         self._next(names)
         for name in names:
             self.on_change(TopicEntry, name)
 
     def _next(self, touched: Collection[str]) -> None:
+        """Raise the version after a change, and have the `touched` topics saved and registered."""
         self.version = next_version(self.version, self._now_ms())
         self.touched.update(touched)
         self._changed(touched)
 
 
 class TopicFile:
-    """The `Supplement` of the table's file."""
+    """Loads and encodes the table's two files: the whole table, and the changes since. It is the table's `Supplement`."""
 
     path = CHANGES_PATH
 
     def __init__(self, topics: TopicTable) -> None:
         self._topics = topics
         self._serial = 0
-        """The highest number that either file may have."""
+        """The highest serial number that either file may have."""
         self._numbered = False
-        """The table that this process encoded last has that number."""
+        """Whether the table that this process encoded last has `_serial` in it. A small table has no number, and so no file of changes."""
 
     def load_table(self, data: bytes | None) -> None:
-        """Raises `RemoteProtocolError` if the text is invalid."""
+        """Load the file of the whole table. Raises `RemoteProtocolError` if the text is invalid."""
         if data is not None:
             found = decode_body(data, _Table)
             self._topics.take(found.topic_config_table, found.data_version, found.trmq_copied or None)
             self._serial = found.trmq_serial or 0
 
     def load(self, data: bytes | None) -> None:
-        """Load the changes, after `load_table`."""
+        """Load the changes, after `load_table`. Changes with another serial number belong to another table, and are ignored."""
         if data is not None:
             found = decode_body(data, _Changes)
             if found.serial == self._serial:
@@ -415,6 +441,7 @@ class TopicFile:
             self._serial = max(self._serial, found.serial)
 
     def encode_table(self) -> Iterator[bytes]:
+        """Encode the whole table, and begin a new set of changes. A large table gets a new serial number."""
         topics = self._topics
         topics.touched.clear()
         self._serial += 1
@@ -423,9 +450,11 @@ class TopicFile:
         return body_pieces(_Table(topics.version, topics.table, topics.copied or msgspec.UNSET, serial))
 
     def suffices(self) -> bool:
+        """Whether to write only the changes. They must be few: of n topics, at most the square root of 2n."""
         return self._numbered and len(self._topics.touched) ** 2 <= 2 * len(self._topics.table)
 
     def encode(self) -> Iterator[bytes]:
+        """Encode all changes since `encode_table`."""
         topics = self._topics
         changed = {name: topics.table[name] for name in topics.touched if name in topics}
         deleted = sorted(topics.touched - changed.keys())

@@ -38,13 +38,15 @@ logger = logging.getLogger("trmq.client")
 
 T = TypeVar("T")
 CHANGE_S = 25.0
-"""A broker answers a change when its disk and its slaves have it."""
+"""The timeout of a change. It is long, because a broker answers only when its disk and its slaves have the change."""
 
 
 @attrs.frozen(order=True)
 class User:
-    """A Super user may do everything. `send_rate` is its limit in messages a second, or 0. `has_two_passwords` is true while an old
-    and a new password overlap."""
+    """A user of the brokers. A Super user may do everything.
+
+    `send_rate` is its limit in messages a second, or 0. `has_two_passwords` is true while an old and a new password overlap.
+    """
 
     name: str
     is_super: bool
@@ -66,7 +68,9 @@ class Permission:
 
 
 class Access:
-    """Each broker has its own users. A change goes to all brokers, or to those of `cluster`, and raises `RemoteRefused` if one refuses it.
+    """Manages the users of the brokers, and their permissions. This is `client.admin.access`.
+
+    Each broker has its own users. A change goes to all brokers, or to those of `cluster`, and raises `RemoteRefused` if one refuses it.
     It raises `ConfigError` and changes nothing if a broker group has no master. Only `revoke`, `deny`, `delete_user`, `drop_old_password`
     and disabling a user take effect at the other groups first: repeat them when the group is back.
 
@@ -95,10 +99,11 @@ class Access:
         self._instance = instance
         self._all_brokers = brokers
         self._one_group = one_group
+        """`brokers` gives the members of a single broker group, and only those are asked. See `by_broker_group`."""
         self._groups = BrokerGroups(instance)
 
     async def create_user(self, name: str, password: str, *, is_super: bool = False, cluster: str | None = None) -> None:
-        """A new user may do nothing until `allow` says so, unless it is a Super user."""
+        """Create a user. It may do nothing until `allow` says so, unless it is a Super user."""
         await self._change(cluster, RequestCode.AUTH_CREATE_USER, {"username": name}, UserInfo(password, None, _type(is_super), name))
 
     async def update_user(
@@ -164,7 +169,7 @@ class Access:
     async def deny(
         self, user: str, resource: str, *actions: str, source_ips: Sequence[str] = (), default: bool = False, cluster: str | None = None
     ) -> None:
-        """Like `allow`. It makes an exception to an entry with a shorter prefix."""
+        """Deny `actions` on `resource`, as an exception to an entry with a shorter prefix. The arguments are those of `allow`."""
         await self._put(cluster, user, _entry(resource, actions, "Deny", source_ips), default)
 
     async def revoke(self, user: str, resource: str | None = None, *, default: bool = False, cluster: str | None = None) -> None:
@@ -193,17 +198,22 @@ class Access:
         return sorted(entries)
 
     async def _user_at(self, members: GroupAddresses, name: str) -> UserInfo:
+        """Read a user from the master of one broker group. The result is empty if the answer has no user."""
         ask = partial(self._instance.ask, code=RequestCode.AUTH_GET_USER, fields={"username": name})
         answer = await self._groups.at_master(members[MASTER], ask)
         return decode_body(answer.body, UserInfo) if answer.body else UserInfo()
 
     async def _put(self, cluster: str | None, user: str, entry: PolicyEntryInfo, default: bool) -> None:
+        """Add or replace one entry of the user's policy."""
         subject = SUBJECT_PREFIX + user
         body = AclInfo([PolicyInfo([entry], _policy_type(default))], subject)
         await self._change(cluster, RequestCode.AUTH_UPDATE_ACL, {"subject": subject}, body, withdraws=entry.decision == "Deny")
 
     async def _members(self, cluster: str | None, *, changes: bool) -> dict[str, GroupAddresses]:
-        """The brokers of each group. For a change, also the groups that are down."""
+        """Return the brokers of each broker group. Raises `ConfigError` if there is no group.
+
+        With `changes`, the groups that are down are included, without addresses.
+        """
         groups: dict[str, GroupAddresses] = {}
         if self._one_group:
             for one in await self._all_brokers():
@@ -223,7 +233,11 @@ class Access:
     async def _change(
         self, cluster: str | None, code: int, fields: Mapping[str, str], body: Body | None = None, *, withdraws: bool = False
     ) -> dict[str, GroupAddresses]:
-        """Returns the groups that have the change. One that `withdraws` a right is urgent, so no group keeps it from the others."""
+        """Send a change to every broker group, and return the groups. Raises `ConfigError` if one has no master.
+
+        Usually, nothing is sent while a master is missing, and the first failure ends the call. A change that `withdraws` a right is
+        urgent. It goes to all running masters in parallel, and an error is raised only afterwards.
+        """
         groups = await self._members(cluster, changes=True)
 
         async def change(name: str) -> None:
@@ -243,7 +257,10 @@ class Access:
         return groups
 
     async def _change_group(self, name: str, members: GroupAddresses, code: int, fields: Mapping[str, str], body: bytes) -> None:
-        """A trmq slave copies the users of its master. Apache's slaves need the request too."""
+        """Send a change to the master of one broker group, and then to its slaves if they need it.
+
+        A trmq master says with `REPLICATED` that its slaves copy the users. Apache's slaves need the request themselves.
+        """
         ask = partial(self._instance.ask, code=code, fields=fields, body=body, timeout=CHANGE_S)
         for member, address in sorted(members.items()):
             try:
@@ -258,6 +275,7 @@ class Access:
                 return
 
     async def _read(self, cluster: str | None, code: int, fields: Mapping[str, str], kind: type[list[T]]) -> list[T]:
+        """Ask every running master for a list, and join the lists. Raises `ConfigError` if a running broker group has no master."""
         groups = await self._members(cluster, changes=False)
         _require_masters(groups)
         bodies = [(await self._instance.ask(members[MASTER], code, fields)).body for members in groups.values()]
@@ -279,6 +297,7 @@ async def by_broker_group(access: Access, cluster: str | None, only: str | None)
 
 
 def _require_masters(groups: Mapping[str, GroupAddresses], outcome: str = "") -> None:
+    """Raise `ConfigError` if one of the groups has no master. The error's text begins with `outcome`."""
     problems = []
     for name, members in groups.items():
         if not members:
@@ -305,13 +324,14 @@ def _policy_type(default: bool) -> str:
 
 
 def _check_resource(resource: str) -> None:
-    """Apache's broker takes a resource that it cannot read for all resources of the user."""
+    """Raise `ConfigError` for a malformed resource. Apache's broker would take it to mean all resources of the user."""
     kind, _, name = resource.partition(":")
     if resource != "*" and not (name and kind in KINDS):
         raise ConfigError(f"resource={resource!r}: write it as Topic:NAME, Group:PREFIX*, Cluster:* or *")
 
 
 def _entry(resource: str, actions: Sequence[str], decision: str, source_ips: Sequence[str]) -> PolicyEntryInfo:
+    """Make a policy entry. Raises `ConfigError` if the resource or the actions are invalid."""
     _check_resource(resource)
     if not actions or not {action.capitalize() for action in actions} <= set(ACTIONS):
         raise ConfigError(f"actions={actions!r}: give some of {', '.join(ACTIONS)}")

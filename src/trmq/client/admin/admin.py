@@ -83,13 +83,13 @@ NEW_GROUP = {
 }
 SETTINGS = (*NEW_GROUP, "attributes", "groupName", "groupRetryPolicy", "subscriptionDataSet")
 TYPES_OF_5 = "LITE", "PRIORITY"
-"""The values of message.type that change what a broker does. Every topic of Apache 4.9 serves as any of the others."""
+"""The values of message.type that need RocketMQ 5, because they change what a broker does. Apache 4.9 serves all other types alike."""
 TRACES_MAX = 64
 """The most messages that a broker returns for one key."""
 
 
 class Admin:
-    """`client.admin`."""
+    """Queries and changes the cluster's topics, groups, brokers, messages and offsets. This is `client.admin`."""
 
     def __init__(self, instance: Instance) -> None:
         self.access = Access(instance, self.cluster)
@@ -100,6 +100,7 @@ class Admin:
         self._groups = BrokerGroups(instance)
         self.inquiries = Inquiries(self._groups, self.route, self._broker_groups)
         self._lacking: dict[str, list[str]] = {}
+        """Topic -> the broker groups that its last `topic_stats` lacked. This keeps the warning from being repeated."""
 
     # --- the cluster and its brokers
 
@@ -163,7 +164,7 @@ class Admin:
         return _some(found if brokers else await self._groups.running(cluster), cluster)
 
     async def _all_groups(self, cluster: str | None = None) -> dict[str, GroupAddresses]:
-        """Also the broker groups that are down. Raises `ConfigError` when there is none (of that cluster)."""
+        """The broker groups for a change, including those that are down. Raises `ConfigError` when there is none (of that cluster)."""
         return _some(await self._groups.to_change(cluster), cluster)
 
     async def _every_master(self, cluster: str | None = None, route: TopicRoute | None = None) -> dict[str, str]:
@@ -173,8 +174,12 @@ class Admin:
         return {name: members[MASTER] for name, members in groups.items() if MASTER in members}
 
     async def _masters_to_set(self, cluster: str | None, what: str, only_declares: Callable[[str], Awaitable[bool]]) -> list[str]:
-        """A change needs every master. But an application must also start during an outage. So it gets only a warning if its call
-        `only_declares` at each running master: it gives just a name, or the values that the master has already."""
+        """Return the masters at which to create or change a topic or a group. `what` names it in the warning.
+
+        A change needs every master, so a missing one raises `ConnectionLost`. But an application that declares its topics must also start
+        during an outage. So if `only_declares` is true for each running master, this logs a warning and returns those masters. A call only
+        declares if it gives just a name, or the values that the master has already.
+        """
         groups = await self._all_groups(cluster)
         found, missing = self._groups.masters(groups)
         if missing:
@@ -221,7 +226,10 @@ class Admin:
         return await self._instance.route(topic)
 
     async def _route_to_change(self, topic: str, cluster: str | None = None) -> TopicRoute:
-        """Raises `ConnectionLost` instead of `RouteNotFound` if the topic may be in a broker group that is down."""
+        """Fetch the route of a topic that is to be changed.
+
+        Raises `ConnectionLost` instead of `RouteNotFound` if the topic may be in a broker group that is down.
+        """
         try:
             return await self.route(topic)
         except RouteNotFound:
@@ -229,7 +237,7 @@ class Admin:
             raise
 
     async def _check_absent(self, topic: str, cluster: str | None = None) -> None:
-        """For a topic without a route. Raises `ConnectionLost` if a broker group that is down may have it."""
+        """Raise `ConnectionLost` if this topic, which has no route, may be in a broker group that is down."""
         await self._every_master(cluster, no_route(topic))
 
     async def topic_stats(self, topic: str) -> list[QueueStats]:
@@ -243,6 +251,7 @@ class Admin:
         return await self._queue_stats(topic, route.brokers)
 
     async def _queue_stats(self, topic: str, groups: Mapping[str, GroupAddresses]) -> list[QueueStats]:
+        """Ask these broker groups for the offsets of the topic's queues. A group that lacks the topic is left out."""
         found = []
         answers = await self._groups.ask(
             groups, RequestCode.GET_TOPIC_STATS_INFO, {"topic": topic}, nothing=(ResponseCode.TOPIC_NOT_EXIST,)
@@ -288,6 +297,7 @@ class Admin:
         _require(check_topic(topic))
         if (queues is not None and queues < 1) or perm not in (None, *range(8)):
             raise ConfigError(f"queues={queues}, perm={perm}: queues must be at least 1 and perm one of 2 (write), 4 (read), 6 (both)")
+        # The topic's present queue count (0 for a new topic), and the number of messages that the new count would hide.
         before, messages = (0, 0) if shrink and queues else await self.hidden(topic, read_queues or queues, cluster=cluster, broker=broker)
         if messages and not shrink:
             problem = f"topic {topic} has {before} queues on a broker; with {read_queues or queues} consumers would not see {messages:,}"
@@ -302,14 +312,15 @@ class Admin:
         only_declares = partial(self._topic_has, topic, wanted if has_settings or not keeps_queues else {})
         given: dict[str, Any] = {name: value for name, value in wanted.items() if value is not None}
         changes = {f"+{name}": value for name, value in (attributes or {}).items()}
-        # a master that lacked the topic -> itself or its successor
         perms = []
+        # For each master that lacked the topic: its address -> that of the broker that took the change, which differs after a hand-over.
         new_at = dict[str, str]()
         masters = [broker] if broker else await self._masters_to_set(cluster, f"topic {topic}", only_declares)
         if any(name != "message.type" or value in TYPES_OF_5 for name, value in (attributes or {}).items()):
             await self._instance.feature(Abilities).require(Need.SETTINGS, masters)
 
         async def write(first: str, address: str) -> TopicConfig:
+            """Create or change the topic at `address`, which is the master `first` or its successor."""
             if (known := await self._topic_config(address, topic)) is None or first in new_at:
                 new_at[first] = address
             config = replace(known or TopicConfig(topic, before or NEW_TOPIC_QUEUES, before or NEW_TOPIC_QUEUES), **given)
@@ -320,12 +331,15 @@ class Admin:
             config = await (write(address, address) if broker else self._groups.at_master(address, partial(write, address)))
             perms.append(config.perm)
         may_be_elsewhere = len(new_at) < len(perms) or broker or cluster
+        # The topic may have come to a further broker group. Stopped consumer groups would show no lag there, unless it is told of them.
         if new_at and may_be_elsewhere:
             await introduce_groups(self._instance, self._groups, topic, list(new_at.values()))
+        # Only a writable topic (bit 2) shows its queues in the route for producers.
         if any(each & 2 for each in perms):
             await self._until_known(topic, config.write_queue_nums)
 
     async def _topic_has(self, topic: str, wanted: Mapping[str, Any], address: str) -> bool:
+        """Whether the topic at this broker has the `wanted` values already. A value of None is not compared."""
         if not wanted:
             return True
         known = await self._topic_config(address, topic)
@@ -482,15 +496,17 @@ class Admin:
             await self._groups.at_master(address, write)
 
     async def _group_config(self, address: str, group: str) -> dict[str, Any]:
-        """Empty if the group is new at this broker."""
+        """Return the group's settings at this broker. They are empty if the group is new there."""
         answer = await self._instance.ask(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, {ONLY_GROUP: group})
         return dict((fastjson.loads(answer.body).get("subscriptionGroupTable") or {}).get(group, {}))
 
     async def _group_has(self, group: str, settings: Mapping[str, Any], address: str) -> bool:
+        """Whether the group at this broker has these `settings` already, so that writing them would change nothing."""
         known = await self._group_config(address, group)
         changes = settings.get("attributes") or {}
+        # The attributes are given as changes: `+name` sets one, and `-name` removes one.
         wanted = {**settings, "attributes": {name[1:]: value if name.startswith("+") else None for name, value in changes.items()}}
-        if policy := settings.get("groupRetryPolicy"):  # one without a list removes the stored list
+        if policy := settings.get("groupRetryPolicy"):  # a policy without a list of delays removes the stored list
             wanted["groupRetryPolicy"] = {"customizedRetryPolicy": None, **policy}
         return _includes(known, wanted)
 
@@ -504,6 +520,7 @@ class Admin:
         for address in masters:
             fields = {"groupName": group, "cleanOffset": "true" if clean_offsets else "false"}
             await self._instance.ask(address, RequestCode.DELETE_SUBSCRIPTIONGROUP, fields, timeout=5.0)
+        # Pops have a retry topic for each topic of the group: `%RETRY%GROUP+TOPIC`.
         of_pops = [topic for topic in await self.topics() if topic.startswith(f"{RETRY_PREFIX}{group}+")]
         for topic in (RETRY_PREFIX + group, DLQ_PREFIX + group, *of_pops):
             try:
@@ -538,7 +555,7 @@ class Admin:
         return [found[name] for name in sorted(found)]
 
     async def _connections(self, group: str, brokers: Collection[BrokerInfo] = ()) -> list[dict[str, Any]]:
-        """What each broker group at which the group is online says of its members."""
+        """Ask each broker group for the members of a consumer group. A broker group at which it is offline is left out."""
         answers = await self._groups.ask(
             await self._broker_groups(brokers=brokers),
             RequestCode.GET_CONSUMER_CONNECTION_LIST,
@@ -585,7 +602,7 @@ class Admin:
         return sorted(found, key=lambda progress: progress.queue)
 
     async def _group_states(self, brokers: Collection[BrokerInfo] = ()) -> dict[str, GroupStates]:
-        """For each broker group, what asks it about consumer groups. `trmq.survey.groups` puts the answers together."""
+        """Return a `GroupStates` for each broker group, to ask it about consumer groups. `trmq.survey.groups` joins the answers."""
         return {name: GroupStates(self._groups, name, members) for name, members in (await self._broker_groups(brokers=brokers)).items()}
 
     async def dead_letters(self, group: str, *, brokers: Collection[BrokerInfo] = ()) -> int:
@@ -600,7 +617,11 @@ class Admin:
             return 0
 
     async def _dead_letter_queues(self, group: str) -> list[QueueStats]:
-        """A broker creates the topic with the first dead letter, and registers it afterwards. So a missing route does not prove much."""
+        """Return the offsets of the queues of the group's dead-letter topic, or [] if there is no such topic.
+
+        A broker creates the topic with the first dead letter, and registers it afterwards. So if there is no route, this asks the brokers,
+        and waits for the route if one of them answers for the topic.
+        """
         topic = DLQ_PREFIX + group
         with suppress(RouteNotFound):
             return await self.topic_stats(topic)
@@ -695,6 +716,7 @@ class Admin:
         await self._set_of_group(group, PAUSED_UNTIL, None, cluster)
 
     async def _set_of_group(self, group: str, name: str, value: int | None, cluster: str | None) -> list[str]:
+        """Set an attribute of a consumer group at each broker group, and return their names. None removes the attribute."""
         return await limits.set_of_group(self._instance, await self._all_groups(cluster), group, name, value)
 
     async def limit_topic(self, topic: str, rate: int | None, *, cluster: str | None = None) -> list[str]:
@@ -744,13 +766,14 @@ class Admin:
         return await message_at(self._instance, queue, offset, await self.topic_stats(queue.topic))
 
     async def _search(self, offset_message_id: str, brokers: Collection[BrokerInfo]) -> Received | None:
-        """The message with exactly this id. The broker at the id's address is asked first, and then all others."""
+        """Find the message with exactly this id, or return None. The broker at the id's address is asked first, and then all others."""
         (ip, port), phy_offset = stored = decode_message_id(offset_message_id)
         names = {info.address: info.broker_name for info in brokers}
         found = list[Received]()
 
         async def ask(address: str) -> None:
             message = await self._message_at(address, names[address], phy_offset)
+            # Another broker may have a different message at the same log offset.
             if decode_message_id(message.offset_message_id) == stored:
                 found.append(message)
                 search.cancel()
@@ -761,6 +784,7 @@ class Admin:
         return found[0] if found else None
 
     async def _message_at(self, address: str, broker_name: str, phy_offset: int) -> Received:
+        """Read the message at a log offset of one broker. Raises `MessageIllegal` if the answer has none."""
         answer = await self._instance.ask(address, RequestCode.VIEW_MESSAGE_BY_ID, {"offset": str(phy_offset)}, timeout=QUERY_TIMEOUT)
         found = decode_received(answer.body, broker_name, Received)
         if not found:
@@ -816,6 +840,7 @@ class Admin:
         return DeadLetters(self._instance, self, group, selection)
 
     async def _way_for_pops(self, group: str, letter: DeadLetter, origin: str) -> bool:
+        """Whether the group only pops, so that a resent dead letter must go to its retry topic for pops. See `needs_way_for_pops`."""
         return await needs_way_for_pops(self._groups, await self.route(origin), group, await self.group(group) or {}, letter)
 
     async def messages_by_key(
@@ -867,6 +892,7 @@ def _require(problem: str | None) -> None:
 
 
 def _some(groups: Mapping[str, GroupAddresses], cluster: str | None) -> dict[str, GroupAddresses]:
+    """Return the broker groups, or raise `ConfigError` if there is none."""
     if not groups:
         raise ConfigError(f"no broker is registered{f' in cluster {cluster!r}' if cluster else ''}")
     return dict(groups)
@@ -881,7 +907,7 @@ def _includes(known: Any, wanted: Any) -> bool:
 
 
 def _check_settings(settings: Mapping[str, Any]) -> None:
-    """A broker drops a field that it does not know."""
+    """Raise `ConfigError` for an unknown setting of a group. A broker would silently drop it."""
     folded = {name.lower(): name for name in (*SETTINGS, "retry_delays", "cluster")}
     for name in settings:
         if name not in SETTINGS:
@@ -891,6 +917,7 @@ def _check_settings(settings: Mapping[str, Any]) -> None:
 
 
 def _ordinary(route: TopicRoute) -> TopicRoute:
+    """Return the route, or raise `ConfigError` if it is that of a static topic."""
     if route.leaders:
         raise ConfigError(f"{route.topic} is a static topic, and brokers reset only physical queues: let the group's consumers seek")
     return route

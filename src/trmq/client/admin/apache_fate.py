@@ -1,6 +1,7 @@
-"""`ApacheFate`: what Apache's requests show of a message's fate at one broker group. It also serves trmq's earlier releases.
+"""`ApacheFate`: finds out what has become of a message (its *fate*) at one broker group, with Apache's requests alone.
 
-They show offsets, subscriptions and the key index, but no lease of a pop, and not whether a transaction is open.
+It is for brokers that lack TRMQ_GET_MESSAGE_FATE: Apache's, and trmq's earlier releases.
+Apache's requests show offsets, subscriptions and the key index, but no lease of a pop, and not whether a transaction is open.
 Source: `DefaultMQAdminExtImpl#messageTrackDetail`.
 """
 
@@ -48,7 +49,7 @@ COPIES_MAX = 64
 
 
 class ApacheFate:
-    """One inquiry. `key` is the message's UNIQ_KEY."""
+    """One inquiry about one message, at the broker group `name`. `key` is the message's UNIQ_KEY."""
 
     def __init__(self, groups: BrokerGroups, name: str, route: TopicRoute, key: str | None) -> None:
         self._groups = groups
@@ -61,11 +62,13 @@ class ApacheFate:
         self._levels_ms: tuple[int, ...] = ()
 
     async def run(self, place: tuple[MessageQueue, int] | None, message: Received | None) -> MessageFate:
-        """The arguments are those of `Inquiries.fate`."""
+        """Find the message, and how far each consumer group of its topic has got with it. The arguments are those of `Inquiries.fate`."""
         fate = self._fate
         topic = self._topic
         known = await self._json(RequestCode.QUERY_TOPIC_CONSUME_BY_WHO, {"topic": topic})
         fate.groups = sorted(name for name in known.get("groupList") or () if not is_system_group(name))
+        # The caller knows no record in the message's own topic at this broker group. A timer or a half message may have arrived there
+        # since.
         if place is None or place[0].broker_name != self._name or place[0].topic != topic:
             message = await self._original(message if place and place[0].broker_name == self._name else None, search=place is None)
             place = None if message is None else (message.queue, message.offset)
@@ -74,6 +77,7 @@ class ApacheFate:
             first = await self._first(place[0])
             fate.ahead = max(0, place[1] - first)
             fate.expired = place[1] < first
+        # Copies in topics that all groups share are fetched once: resent dead letters, and retries that wait for their time.
         shared = await self._copies(topic, lambda one: DEAD_LETTER_ID in one.properties)
         for system_topic in SCHEDULE_TOPIC, TIMER_TOPIC:
             shared += await self._copies(system_topic, lambda one: one.properties.get(REAL_TOPIC, "").startswith(RETRY_PREFIX))
@@ -89,6 +93,7 @@ class ApacheFate:
     # --- requests
 
     async def _body(self, code: int, fields: Mapping[str, str], *nothing: int) -> bytes:
+        """Send a request to the broker group, and return the answer's body. A refusal with a code in `nothing` gives an empty body."""
         answers = await self._groups.ask(self._brokers, code, fields, timeout=QUERY_TIMEOUT, nothing=nothing)
         return bytes(answers[self._name].body) if answers else b""
 
@@ -97,11 +102,15 @@ class ApacheFate:
         return found
 
     async def _first(self, queue: MessageQueue) -> int:
+        """Return the offset of the oldest message that the queue still has."""
         fields = {"topic": queue.topic, "queueId": str(queue.queue_id)}
         return int((await self._groups.ask(self._brokers, RequestCode.GET_MIN_OFFSET, fields))[self._name].ext["offset"])
 
     async def _copies(self, topic: str, wanted: Callable[[Received], bool] = lambda one: True) -> list[Received]:
-        """The message's records in a topic, oldest first."""
+        """Find the message's `wanted` records in a topic by the key index, oldest first.
+
+        If the user may not read the topic, this notes that in the fate and returns [].
+        """
         if not self._key:
             return []
         try:
@@ -117,6 +126,10 @@ class ApacheFate:
         return sorted(filter(wanted, own), key=lambda one: one.phy_offset)
 
     async def _due_ms(self, message: Received) -> int:
+        """Return the time at which a timer, or a message with a delay level, is due.
+
+        The broker's delay levels are read once. If the user may not read its configuration, the default levels count.
+        """
         properties = message.properties
         if message.queue.topic == TIMER_TOPIC:
             return _number(properties.get(TIMER_DELIVER_MS)) or _number(properties.get(TIMER_OUT_MS))
@@ -130,7 +143,11 @@ class ApacheFate:
     # --- the message
 
     async def _original(self, waiting: Received | None, *, search: bool) -> Received | None:
-        """The message in its own topic. Notes the detour of a `waiting` one that has not arrived there."""
+        """Find the message's newest record in its own topic, leaving out resent dead letters. Returns None if there is none.
+
+        `waiting` is the message's record in a system topic. Then only a later record with the same born time counts. If there is none, the
+        fate gets a `Detour`. Without `waiting`, nothing is looked up unless `search` is set.
+        """
         if waiting is None and not search:
             return None
         found = await self._copies(self._topic, lambda one: DEAD_LETTER_ID not in one.properties)
@@ -140,6 +157,7 @@ class ApacheFate:
         return found[-1] if found else None
 
     async def _detour(self, message: Received) -> Detour:
+        """Say why a timer or a half message is not in its own topic: it waits, was recalled, was discarded, or is not committed."""
         if message.queue.topic in (SCHEDULE_TOPIC, TIMER_TOPIC):
             recalls = await self._copies(TIMER_TOPIC, lambda one: TIMER_DEL_UNIQKEY in one.properties)
             is_recalled = any(one.properties.get(TIMER_OUT_MS) == message.properties.get(TIMER_OUT_MS) for one in recalls)
@@ -154,6 +172,11 @@ class ApacheFate:
     async def _standings(
         self, group: str, place: tuple[MessageQueue, int] | None, first: int, message: Received | None, shared: list[Received]
     ) -> list[Standing]:
+        """Return the group's `Standing` for the original message, and one for its newest later copy, as far as these exist.
+
+        A copy is a retry, a dead letter or a resent dead letter. `first` is the lowest offset of the original's queue. `shared` has the
+        copies in the topics that all groups share.
+        """
         members = await self._json(RequestCode.GET_CONSUMER_CONNECTION_LIST, {"consumerGroup": group}, ResponseCode.CONSUMER_NOT_ONLINE)
         if members.get("messageModel") == "BROADCASTING" or self._is_static:
             return [Standing(group, "unknown", doubt="static" if self._is_static else "broadcasting")]
@@ -170,6 +193,11 @@ class ApacheFate:
     async def _standing(
         self, group: str, members: Json, queue: MessageQueue, offset: int, first: int, message: Received | None
     ) -> Standing:
+        """Judge how far the group has got with the record at `offset` of `queue`. `members` answers GET_CONSUMER_CONNECTION_LIST.
+
+        The record itself may decide: it is a waiting retry or a dead letter, or the group's filter rejects it. Otherwise the group's
+        offsets decide.
+        """
         subscription = (members.get("subscriptionTable") or {}).get(self._topic)
         one = Standing(group, "unknown", online=bool(members.get("connectionSet")))
         one.pops = members.get("consumeType") == "CONSUME_POP" or is_of_grpc(group, members)
@@ -203,10 +231,12 @@ class ApacheFate:
 
 
 def _number(text: str | None) -> int:
+    """Parse a property's decimal number. A missing or invalid one gives 0."""
     return int(text) if text and text.isascii() and text.isdigit() else 0
 
 
 def _rejects(subscription: Json, message: Received) -> bool:
+    """Whether the subscription's filter (tags or SQL92) rejects the message. An expression that cannot be parsed rejects nothing."""
     expression = subscription.get("subString")
     if (subscription.get("expressionType") or TAG) == TAG:
         return (tags := split_tags(expression)) is not None and message.tag not in tags

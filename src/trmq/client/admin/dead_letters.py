@@ -2,7 +2,7 @@
 
 A dead letter stays in its topic until retention deletes it. The copy that `resend` makes keeps the UNIQ_KEY, and names the dead letter in
 the property DEAD_LETTER_ID. So the key index, or else `ResentCopies`, tells whether a dead letter was resent, and an interrupted run can be
-repeated. A dead letter that a drain has moved goes by the name of its `Original`, so the two count as one.
+repeated. A dead letter that a drain has moved is known by the id of its `Original`, so the two count as one.
 
 The copy goes to the group's retry topic, because other groups have handled the message. If the group only pops, the broker moves the copy
 on (`pop_resend`). Neither works for a group that consumes in order, or for a `LiteConsumer`.
@@ -44,31 +44,43 @@ PAGE = 32
 LOCK_AGAIN_S = 1.0
 NOT_INDEXED = "an earlier resend is unknown: the broker has no key index (messageIndexEnable), and refuses to read a topic that may have it"
 UNREADABLE = ResponseCode.NO_PERMISSION, ResponseCode.INVALID_PARAMETER
-"""The second is for a queue beyond `readQueueNums`, so the queues with high ids are read last."""
+"""The codes with which a broker refuses to read a queue.
+
+INVALID_PARAMETER is for a queue beyond `readQueueNums`. So the queues with high ids are read last.
+"""
 NOT_RESENT = frozenset(
     {names.DELAY, names.REAL_TOPIC, names.REAL_QID, names.TRAN_MSG, names.POP_CK, names.WAIT, names.DEAD_LETTER_REASON}
     | {names.RETRY_TOPIC, names.RECONSUME_TIME, names.MAX_RECONSUME_TIMES, names.MOVED_FROM, names.DEAD_LETTER_ORIGINAL}
     | names.TIMER_PROPERTIES
 )
-"""The properties that describe the former way of a message. They would delay the copy, or make it a dead letter at once."""
+"""The properties that a copy does not get. They are from earlier deliveries, and would delay the copy or make it a dead letter at once."""
 
 
 class Original(NamedTuple):
-    """The offset message id of a dead letter before any drain. `resent_to` is the topic that had its copy at the last move, if any did."""
+    """Identifies a dead letter, also after a drain has moved it to another broker group.
+
+    `id` is its offset message id before any drain. `resent_to` is the topic that had its resent copy at the last move, or "".
+    """
 
     id: str
     resent_to: str = ""
 
     @classmethod
     def of(cls, properties: Mapping[str, str], born_ms: int, own_id: str) -> Original:
-        """Another tool may send a moved dead letter again with all its properties. If that message dies, its born time tells it apart."""
+        """Read the `Original` from a dead letter's properties. A dead letter that was never moved is its own original, with `own_id`.
+
+        Another tool may send a moved dead letter again with all its properties. If that message becomes a dead letter too, its born time
+        differs from that in the property, and the property is ignored.
+        """
         born, *rest = properties.get(names.DEAD_LETTER_ORIGINAL, "").split(":", 2)
         return cls(*rest) if rest and born == str(born_ms) else cls(own_id)
 
     def encode(self, born_ms: int) -> str:
+        """Return the value of the property DEAD_LETTER_ORIGINAL, which `of` reads."""
         return f"{born_ms}:{self.id}:{self.resent_to}"
 
     def is_resent_as(self, message: Received | StoredMessage) -> bool:
+        """Whether `message` is a resent copy of this dead letter."""
         return message.properties.get(names.DEAD_LETTER_ID) == self.id
 
 
@@ -80,7 +92,10 @@ class _EarlierCopy(NamedTuple):
 
 
 def resend_topics(group: str, origin: str) -> dict[str, str]:
-    """The topics that may have the copy of a dead letter. Each has a topic whose route leads there, as it may have no route yet."""
+    """Return the topics that may have the resent copy of a dead letter. Each maps to the topic whose route names the brokers to ask.
+
+    The retry topic for pops may have no route yet, so it uses the route of the group's retry topic.
+    """
     retries = RETRY_PREFIX + group
     return {retries: retries, real_topic(origin, group, RETRY_V2): retries, origin: origin}
 
@@ -106,7 +121,7 @@ class DeadLetter(Received):
 
 
 class Outcome(StrEnum):
-    """`UNKNOWN`: the copy may be stored. Repeat the call; it finds a stored copy."""
+    """The result of a resend. After `UNKNOWN`, the copy may be stored: repeat the call, which finds a stored copy."""
 
     RESENT = "resent"
     WOULD_RESEND = "would resend"
@@ -135,6 +150,7 @@ class Selection:
     offsets: Mapping[MessageQueue, range] | None
 
     def part_of(self, stats: QueueStats) -> range:
+        """Return the offsets to read in this queue: the wanted ones that the queue still has."""
         wanted = range(stats.max_offset) if self.offsets is None else self.offsets.get(stats.queue, range(0))
         return range(max(wanted.start, stats.min_offset), min(wanted.stop, stats.max_offset))
 
@@ -185,11 +201,12 @@ class DeadLetters:
         self._selection = selection
         self._sender = Sender(instance, INNER_PRODUCER_GROUP, retries=0, create_topics=False)  # a second try could store a second copy
         self._unread: deque[tuple[MessageQueue, int, int]] | None = None
-        """Queue, next offset and end."""
+        """For each queue that is not read to its end: the queue, the next offset and the end. None before the first step."""
         self._page: deque[DeadLetter] = deque()
         self._damaged: list[tuple[MessageQueue, int]] = []
         self._copies = ResentCopies(instance)
         self._retry_topic_works = False
+        """A check has shown that the group gets the messages of its retry topic."""
         self._for_pops: set[tuple[str, str]] = set()
         """The topics that the group is known to pop, each with a broker group."""
         self._done: dict[tuple[str, bool], tuple[str, Resent]] = {}
@@ -217,15 +234,20 @@ class DeadLetters:
         raise StopAsyncIteration
 
     async def _read(self, queue: MessageQueue, offset: int, page_end: int, end: int) -> int:
-        """Fill the page, and return the next offset."""
+        """Add the selected dead letters from `offset` up to `page_end` to the page, and note damaged ones. Returns the next offset.
+
+        `end` is where the reading of this queue ends.
+        """
         try:
             letters = await read_at(self._instance, queue, DeadLetter, offset, page_end - offset)
         except RemoteRefused as error:
             if error.code != ResponseCode.PULL_OFFSET_MOVED:
                 raise
             first = await self._instance.ask_queue_offset(queue, RequestCode.GET_MIN_OFFSET, **plain_pull(queue, offset, 1))
-            return first if first > offset else end  # retention, or the topic's deletion
-        if not letters and page_end > offset + 1:  # the damage may be in the next record
+            # Retention has deleted these messages: go on at the first that is left. Or else the topic was deleted: skip the queue.
+            return first if first > offset else end
+        # The answer had no intact record. Perhaps only a later record is damaged, so read the first one alone.
+        if not letters and page_end > offset + 1:
             return await self._read(queue, offset, offset + 1, end)
         following = letters[-1].offset + 1 if letters else page_end
         intact = {letter.offset for letter in letters}
@@ -241,7 +263,9 @@ class DeadLetters:
         """
         key = _original(letter).id, dry_run
         done_id, done = self._done.get(key, ("", None))
-        if done and done_id != letter.offset_message_id:  # while a drained broker group runs, the list has a dead letter and its copy
+        # While a drained broker group still runs, the iteration gives a dead letter twice: there, and where the drain has moved it. Only
+        # the first is resent.
+        if done and done_id != letter.offset_message_id:
             return done if done.outcome is Outcome.UNKNOWN else Resent(Outcome.ALREADY_RESENT, done.topic)
         resent = await self._resend(letter, to_origin=to_origin, again=again, dry_run=dry_run)
         if resent.outcome in (Outcome.RESENT, Outcome.WOULD_RESEND, Outcome.UNKNOWN):
@@ -249,6 +273,7 @@ class DeadLetters:
         return resent
 
     async def _resend(self, letter: DeadLetter, *, to_origin: bool, again: bool, dry_run: bool) -> Resent:
+        """Look for an earlier copy, choose the topic and the queue, and send the copy. A failure is returned, not raised."""
         if letter.origin_topic is None:
             return Resent(Outcome.FAILED, None, f"it has no property {names.RETRY_TOPIC}, so its original topic is unknown")
         topic = letter.origin_topic if to_origin else RETRY_PREFIX + self._group
@@ -258,7 +283,8 @@ class DeadLetters:
                 return Resent(Outcome.ALREADY_RESENT, earlier.topic)
             for_pops = not to_origin and await self._is_for_pops(letter, letter.origin_topic)
             copy = _copy(letter, letter.origin_topic, topic, self._instance.new_key() if again else None, for_pops=for_pops)
-            if for_pops and await self._is_drained(letter):  # the sign of the resend would be retired with that broker group
+            # The copy is the only evidence of the resend, and it would be lost when that broker group is retired.
+            if for_pops and await self._is_drained(letter):
                 problem = f"{letter.queue.broker_name} is being drained, or has no master"
                 return Resent(Outcome.FAILED, None, f"{problem}: resend the copy in another broker group, or wait for the master")
             if for_pops:
@@ -274,9 +300,11 @@ class DeadLetters:
             return _failure(topic, error)
 
     async def _send_once(self, letter: DeadLetter, origin: str, copy: Message, topic: str, queue: MessageQueue | None) -> Resent:
-        """Two runs could both find no copy. So each takes a queue lock, whose queue id is the dead letter's offset, and searches again.
+        """Send the copy under a lock, unless another run has sent one meanwhile.
 
-        After an unknown outcome or a cancellation, the copy may still reach the key index. Then the lock stays until it expires."""
+        Two runs could both find no copy. So each takes a queue lock, whose queue id is the dead letter's offset, and searches again. After
+        an unknown outcome or a cancellation, the copy may still reach the key index. Then the lock stays until it expires.
+        """
         place = WireQueue(letter.queue.broker_name, letter.offset % (1 << 31), letter.queue.topic)
         lock = encode_body(LockBatchRequestBody(READER_GROUP, self._instance.new_key(), [place]))
         locked_at = await self._lock(letter.queue, lock)
@@ -292,9 +320,10 @@ class DeadLetters:
         return resent
 
     async def _lock(self, home: MessageQueue, lock: bytes) -> str | None:
-        """The master that has granted the lock. This waits until another run's lock ends.
+        """Take the lock at the master of `home`, and return that master's address. This waits until another run's lock ends.
 
-        None if there is no lock to get, as when the master is down or the user lacks the right. The resend then goes on without it."""
+        Returns None if there is no lock to get, as when the master is down or the user lacks the right. The resend then goes on without it.
+        """
         with suppress(TrmqError), trio.move_on_after(QUEUE_LOCK_MS / 1000 + 2 * LOCK_AGAIN_S):
             await self._instance.refresh(home.topic)
             while (master := self._instance.master(home.topic, home.broker_name)) is not None:
@@ -305,6 +334,7 @@ class DeadLetters:
         return None
 
     async def _earlier_copy(self, letter: DeadLetter, origin: str) -> _EarlierCopy:
+        """Search for a copy that an earlier resend of this dead letter has stored."""
         if (original := _original(letter)).resent_to:
             return _EarlierCopy(original.resent_to)
         for topic, route_of in resend_topics(self._group, origin).items():
@@ -317,6 +347,7 @@ class DeadLetters:
         except RouteNotFound:
             return _EarlierCopy()
         indexed = await KeyQuery(letter.message_id, UNCUT, unique=True).run(self._admin._groups, route)
+        # The key index does not even have the dead letter itself. So the searches above prove nothing.
         if not indexed and letter.properties.get(names.UNIQ_KEY):
             return await self._copy_without_index(letter, origin)
         # The copy may be gone with a drained broker group. But the drain has left a second dead letter, which names the copy's topic.
@@ -326,6 +357,7 @@ class DeadLetters:
         return _EarlierCopy()
 
     async def _copy_without_index(self, letter: DeadLetter, origin: str) -> _EarlierCopy:
+        """Search for an earlier copy by reading the topics that may have it. If a broker refuses that, the result has a `doubt`."""
         doubt = ""
         for topic, route_of in resend_topics(self._group, origin).items():
             try:
@@ -343,25 +375,34 @@ class DeadLetters:
         return _EarlierCopy(doubt=doubt)
 
     async def _is_drained(self, letter: DeadLetter) -> bool:
+        """Whether the dead-letter topic has writable queues, but none in this dead letter's broker group."""
         homes = {queue.broker_name for queue in (await self._instance.route(letter.queue.topic)).publish}
         return bool(homes) and letter.queue.broker_name not in homes
 
     async def _queue_beside(self, letter: DeadLetter, topic: str) -> MessageQueue | None:
-        """The copy is the only sign of the resend. In another broker group, it could be retired before the dead letter."""
+        """Choose a queue of `topic` in the dead letter's own broker group. None leaves the choice to the sender.
+
+        The copy is the only evidence of the resend. Another broker group could be retired with the copy, while the dead letter stays.
+        """
+        # In its original topic, the message's sharding key or lite topic must choose the queue.
         if letter.origin_topic == topic and (letter.lite_topic or letter.sharding_key):
             return None
         queues = [queue for queue in (await self._instance.route(topic)).publish if queue.broker_name == letter.queue.broker_name]
         return queues[letter.offset % len(queues)] if queues else None
 
     async def _is_for_pops(self, letter: DeadLetter, origin: str) -> bool:
-        """Raises `ConfigError` if the group pops, but cannot get a copy."""
+        """Whether the group only pops `origin`, so that the copy must go to its retry topic for pops.
+
+        Raises `ConfigError` if the group pops, but cannot get a copy.
+        """
         if (place := (origin, letter.queue.broker_name)) not in self._for_pops and not self._retry_topic_works:
-            with suppress(RouteNotFound):  # the retry topic may still serve for a deleted topic
+            with suppress(RouteNotFound):  # `origin` was deleted, but the group may still read its retry topic
                 if await self._admin._way_for_pops(self._group, letter, origin):
                     self._for_pops.add(place)
         return place in self._for_pops
 
     async def _obstacle(self, topic: str) -> str | None:
+        """Say why a copy that is sent to `topic` would not reach the group, or return None."""
         if topic == RETRY_PREFIX + self._group and not self._retry_topic_works:
             if (obstacle := await self._admin._retry_obstacle(self._group)) is not None:
                 return obstacle
@@ -369,6 +410,7 @@ class DeadLetters:
         return None if (await self._instance.route(topic)).publish else f"topic {topic} has no writable queue now"
 
     async def _send(self, copy: Message, topic: str, queue: MessageQueue | None) -> Resent:
+        """Send the copy. A copy for a retry topic is read back, because the broker may have made it a dead letter at once."""
         sent = await self._sender.send(copy, queue=queue)
         if sent.status in (SendStatus.FLUSH_DISK_TIMEOUT, SendStatus.FLUSH_SLAVE_TIMEOUT):
             return Resent(Outcome.UNKNOWN, topic, f"the copy is stored, but may still be lost: {sent.status.name}")
@@ -387,7 +429,10 @@ def _failure(topic: str, error: TrmqError) -> Resent:
 
 
 def _copy(letter: DeadLetter, origin: str, topic: str, again_key: str | None, *, for_pops: bool) -> Message:
-    """`again_key` makes the copy differ from earlier ones, or a window for duplicates would drop it. Raises `MessageIllegal`."""
+    """Make the message that resends a dead letter to `topic`. Raises `MessageIllegal` if its properties are too large.
+
+    `again_key` makes the copy differ from earlier ones. Otherwise a broker's window for duplicates would drop it.
+    """
     properties = {name: value for name, value in letter.properties.items() if name not in NOT_RESENT}
     properties |= {names.UNIQ_KEY: letter.message_id, names.DEAD_LETTER_ID: _original(letter).id, names.WAIT: "true"}
     if again_key is not None:

@@ -28,7 +28,9 @@ R = TypeVar("R")
 
 @attrs.frozen
 class ControllerReport:
-    """`nodes` maps each node's address to "leader", "follower" or "no answer". `error` tells why `groups` could not be read.
+    """The state of a controller's nodes, and what the controller knows of some broker groups.
+
+    `nodes` maps each node's address to "leader", "follower" or "no answer". `error` tells why `groups` could not be read.
 
     `is_hidden`: no node answers a client that uses the proxy. That does not show that they are down.
     """
@@ -42,13 +44,13 @@ class ControllerReport:
 
 
 def controller_addresses(config: Mapping[str, str]) -> tuple[str, ...]:
-    """The controller of the broker with this configuration. Empty if it has none."""
+    """Return the addresses of the controller in a broker's configuration. Empty if the broker has no controller."""
     text = config.get("controllerAddr", "") if config.get("enableControllerMode") == "true" else ""
     return tuple(text.replace(";", " ").split())
 
 
 def _is_standby(config: Mapping[str, str]) -> bool:
-    """A running broker tells the present voters as its dLegerPeers."""
+    """Whether a running broker with this configuration is a standby. Such a broker reports the present voters as its dLegerPeers."""
     return bool(config.get("standbyPeers")) and f";{config['dLegerSelfId']}-" not in f";{config['dLegerPeers']}"
 
 
@@ -57,7 +59,10 @@ def _not_forwarded(addresses: Sequence[str]) -> str:
 
 
 class Elections:
-    """`config_of` reads the configuration of the broker at an address."""
+    """Shows and steers the elections of masters, under Raft or a controller. This is `client.admin.elections`.
+
+    `config_of` reads the configuration of the broker at an address.
+    """
 
     def __init__(self, instance: Instance, config_of: Callable[[str], Awaitable[dict[str, str]]]) -> None:
         self._instance = instance
@@ -185,6 +190,7 @@ class Elections:
         told = await self._nodes(addresses)
         if not told and self._instance.proxied.has_proxy:
             return ControllerReport({}, error=_not_forwarded(addresses), is_hidden=True)
+        # The leader lists all nodes as `id:host:port;...`. The caller may have named only some of them.
         listed = [one for node in told.values() if node.is_leader for one in re.findall(r"(?:^|;)[^;:]+:([^;]+:\d+)", node.peers or "")]
         told |= await self._nodes([address for address in listed if address not in addresses])
         nodes = dict.fromkeys(listed or addresses, "no answer")
@@ -199,6 +205,7 @@ class Elections:
         return ControllerReport(nodes, infos, open_nodes=tuple(filter(self._is_open, told)))
 
     def _is_open(self, address: str) -> bool:
+        """Whether this client signs its requests to the node at `address`, and the node does not check users."""
         conn = self._instance.remoting.connected(address)
         return conn is not None and conn.signer is not None and not conn.states[Dialled].checks_users
 
@@ -222,7 +229,7 @@ class Elections:
         await self._at_controller(addresses, lambda controller: controller.ask(RequestCode.CLEAN_BROKER_DATA, fields))
 
     async def _nodes(self, addresses: Sequence[str]) -> dict[str, GetControllerMetadataResponse]:
-        """The answers of the nodes that answer."""
+        """Ask these nodes of a controller for their metadata, in parallel. A node that fails is left out."""
 
         async def ask(address: str) -> GetControllerMetadataResponse:
             answer = await self._instance.ask(address, RequestCode.CONTROLLER_GET_METADATA_INFO, timeout=ASK_S)
@@ -232,18 +239,26 @@ class Elections:
         return told
 
     async def _at_controller(self, addresses: Sequence[str], work: Callable[[ControllerClient], Awaitable[R]]) -> R:
+        """Call `work` with a client of the controller at these addresses. The client's tasks end with the call.
+
+        Raises `ConnectionLost` if this client uses the proxy and reaches no node.
+        """
         if self._instance.proxied.has_proxy and not await self._nodes(addresses):
             raise ConnectionLost(_not_forwarded(addresses), definite=True)
         async with open_scope() as nursery:
             return await work(ControllerClient(self._instance.host, nursery, addresses, lambda: None, self._instance.remoting.credentials))
 
     async def _confirm_choice(self, address: str, slave_config: Mapping[str, str]) -> None:
-        """Wait until this broker is the master, and tell it that an operator wants that. The spread of masters would begin 6 s later."""
+        """Wait until this broker is the master, and then tell it that an operator has chosen it.
+
+        Otherwise the spread of masters would begin 6 s later. The notice is a transfer to the broker's own id.
+        """
         await until_role(self._instance, address, "SYNC_MASTER", 0)
         if int(slave_config.get("masterSpreadNumber", "0")) > 0:
             await self._instance.ask(address, RequestCode.TRMQ_TRANSFER_MASTER, {"brokerId": slave_config["brokerId"]}, timeout=CHANGE_S)
 
     async def _slave(self, address: str) -> dict[str, str]:
+        """Return the configuration of a slave. Raises `ConfigError` if the broker is the master, or if its group has no elections."""
         config = await self._config_of(address)
         if "true" not in (config.get("enableControllerMode"), config.get("enableDLegerCommitLog")):
             raise ConfigError(f"no election chooses the master of the broker at {address}: an operator promotes it (trmq ha promote)")

@@ -1,6 +1,8 @@
 """Sends the messages that a forced switch has lost from the tail files of the former voters to the master.
 
-The tails are read twice: to choose the records (`wire.lost_messages`), and to send them. They count until the master has acknowledged all.
+The tails are read twice: to choose the records (`wire.lost_messages`), and to send them. A tail counts as open until the master has
+acknowledged all records. Then it is *settled*.
+
 Nothing is sent or given up while a broker is missing: one tail may have a timer whose recall is only in another.
 """
 
@@ -40,9 +42,9 @@ class Report:
     present: int = 0
     """The master had these messages already."""
     given_up: int = 0
-    """Those of the broker that had most."""
+    """The number of messages that were given up, at the broker that had the most."""
     refused: Counter[str] = attrs.Factory(Counter)
-    """Messages by reason."""
+    """The number of messages that were not stored, by reason."""
     problems: list[str] = attrs.Factory(list)
     """Missing brokers, and damaged files."""
 
@@ -52,20 +54,27 @@ class Report:
 
 
 class Source(NamedTuple):
+    """One tail file, and the address of the broker that has it."""
+
     address: str
     tail: ForcedTail
 
     @property
     def positions(self) -> range:
+        """The position of each piece in which the tail is read."""
         return range(0, self.tail.end - self.tail.start, PIECE_BYTES)
 
 
 async def resend(
     admin: Admin, group: str, *, without: Collection[str] = (), dry_run: bool = False, progress: Callable[[str], None] = lambda text: None
 ) -> Report:
-    """`without` has the ids of the brokers that are gone for good.
+    """Send the lost messages in the tails of the broker group `group` to its master, and then settle the tails.
 
-    Raises a `TrmqError` if a broker fails meanwhile. Nothing is lost then, and the call can be repeated."""
+    No tail is settled in a dry run, or if a message was refused. A damaged tail stays open. `without` has the ids of the brokers that are
+    gone for good.
+
+    Raises a `TrmqError` if a broker fails meanwhile. Nothing is lost then, and the call can be repeated.
+    """
     report = Report()
     instance = admin._instance
     master = next((one.address for one in await admin.cluster(own_addresses=True) if (one.broker_name, one.broker_id) == (group, 0)), None)
@@ -85,7 +94,7 @@ async def resend(
 
 
 async def give_up(admin: Admin, group: str, *, without: Collection[str] = (), dry_run: bool = False) -> Report:
-    """Let the tails count no longer, and send nothing. The files stay."""
+    """Settle the tails of the broker group `group` without sending their messages. The files stay."""
     report = Report()
     counts = Counter[str]()
     sources = await _sources(admin, group, without, report)
@@ -98,13 +107,17 @@ async def give_up(admin: Admin, group: str, *, without: Collection[str] = (), dr
 
 
 async def _sources(admin: Admin, group: str, without: Collection[str], report: Report) -> list[Source]:
-    """In log order. Of the tails with one start, the longest is first. Empty while a broker is missing."""
+    """Ask the group's brokers for their tails. While a broker is missing, this adds a problem to `report` and returns [].
+
+    The tails are in log order. Of the tails with the same start, the longest is first.
+    """
     addresses = {one.address for one in await admin.cluster(own_addresses=True, with_standbys=True) if one.broker_name == group}
     if admin._instance.proxied.has_proxy:
         raise ConfigError(f"the former voters are standbys, and the proxy leads to none: {FROM_INSIDE}")
     if not addresses:
         raise ConfigError(f"no broker of a group {group} is registered: `trmq ha status` shows the groups")
-    states = (await admin.sites.states(group))[group]  # first, because a broker saves its tail before it rejoins
+    # The states are read before the tails. A broker saves its tail before it rejoins, so one that has rejoined lists its tail below.
+    states = (await admin.sites.states(group))[group]
     sources = list[Source]()
     silent = list[str]()
     for address in sorted(addresses.union(states)):
@@ -136,12 +149,17 @@ def _missing(states: Collection[SiteState]) -> set[str]:
 
 
 async def _settle(instance: Instance, sources: list[Source], *, given_up: bool) -> None:
-    """The longest is last. If an interruption left only a shorter one, the next run could see a timer without its recall."""
+    """Tell the brokers that these tails are resent, or `given_up`.
+
+    The longest is settled last. If an interruption left only a shorter one, the next run could see a timer without its recall.
+    """
     for address, tail in sorted(sources, key=lambda source: source.tail.end):
         await instance.ask(address, RequestCode.TRMQ_SETTLE_TAIL, {"name": tail.name, "givenUp": str(given_up).lower()}, timeout=ANSWER_S)
 
 
 class _Entry(NamedTuple):
+    """A record that waits to be sent, with the queue count of its topic. `is_message` is false for the recall of a timer."""
+
     record: bytes
     queue_count: int
     is_message: bool
@@ -149,6 +167,11 @@ class _Entry(NamedTuple):
 
 @attrs.define
 class _Run:
+    """One run of `resend`. It scans all tails first, and then sends the chosen records in *pages*: one page in each request.
+
+    The records are numbered through all tails, in the order of the scan.
+    """
+
     instance: Instance
     master: str
     body_bytes_max: int
@@ -162,11 +185,12 @@ class _Run:
     tail_start: int = 0
 
     async def _read(self, source: Source, reader: TailReader, position: int) -> Iterator[tuple[bytes, StoredMessage]]:
+        """Fetch one piece of a tail. Returns the records that it completes, each as bytes and decoded."""
         fields = {"name": source.tail.name, "position": str(position)}
         return reader.feed(bytes((await self.instance.ask(source.address, RequestCode.TRMQ_READ_TAIL, fields, timeout=ANSWER_S)).body))
 
     async def scan(self, source: Source) -> range:
-        """Returns the numbers of its intact records."""
+        """Give each record of a tail to `lost`, and return the numbers of these records. Damage ends the scan, and is reported."""
         reader = TailReader()
         first = self.lost.taken
         self.lost.begin_tail()
@@ -184,7 +208,10 @@ class _Run:
         return range(first, self.lost.taken)
 
     async def send(self, source: Source, number: int, wanted: set[int]) -> None:
-        """`number` is that of its first record. The reading ends at the last wanted one, and so before any damage."""
+        """Read a tail again, and send the records whose numbers are `wanted`. `number` is that of the tail's first record.
+
+        The reading ends at the last wanted record, and so before any damage. This empties `wanted`.
+        """
         reader = TailReader()
         positions = iter(source.positions)
         self.tail_start = source.tail.start
@@ -200,6 +227,7 @@ class _Run:
             await self._send_page()
 
     async def _add(self, record: bytes, message: StoredMessage) -> None:
+        """Add a record to the page, after sending the page if it is full. A record that fits into no request counts as refused."""
         queue = destination(message)
         assert queue is not None
         if len(record) > self.body_bytes_max:
@@ -211,7 +239,10 @@ class _Run:
         self.page_bytes += len(record)
 
     async def _send_page(self) -> None:
-        """One request at a time keeps the order."""
+        """Send the page to the master, and count its verdicts. Records that get no verdict stay in the page.
+
+        Only one request is in flight at a time, which keeps the order.
+        """
         report = self.report
         body = b"".join(one.record for one in self.page)
         fields = {"queueCounts": ",".join(str(one.queue_count) for one in self.page), "dryRun": str(self.dry_run).lower()}

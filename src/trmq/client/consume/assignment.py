@@ -42,12 +42,17 @@ logger = logging.getLogger("trmq.client")
 LOCKS_LOST_TOGETHER = 5.0
 """Locks of one broker that are lost within this many seconds share a warning."""
 LATE_COMMIT_TRIES = round(3 * LEASE / AGAIN)
-"""They outlast the lock of another member that is blocked too. A time would also pass while a handler of this member blocks."""
+"""How often a late commit is tried. The tries outlast the lock of another member that is blocked too.
+
+This is a count and not a time limit, because time would also pass while a handler of this member blocks the event loop.
+"""
 LAST_LATE_COMMITS_S = 2.0
 """A closing consumer unlocks its queues after this time, whatever is left."""
 
 
 class AssignmentListener(Protocol):
+    """The part of a consumer that its `Assignment` uses."""
+
     stall_warnings: StallWarnings
     subscriptions: tuple[Subscription, ...]
 
@@ -65,7 +70,10 @@ class AssignmentListener(Protocol):
 
 
 class Assignment:
-    """The queues of one consumer. Every change of owner has to agree with the commits."""
+    """Holds the queues of one consumer, and commits their offsets.
+
+    Commits and changes of a queue's owner are handled together, because a former owner's commit could undo the new owner's progress.
+    """
 
     def __init__(self, instance: Instance, options: ConsumerOptions, offsets: Offsets, consumer: AssignmentListener) -> None:
         self._instance = instance
@@ -73,9 +81,11 @@ class Assignment:
         self._offsets = offsets
         self._consumer = consumer
         self.caches: dict[MessageQueue, ProcessQueue[Delivery]] = {}
+        """The queues that this member consumes now."""
         self.leaving: dict[MessageQueue, ProcessQueue[Delivery]] = {}
+        """The queues that it is giving up. They are not taken again while they are here."""
         self.taking: dict[MessageQueue, int | None] = {}
-        """Queues that are being taken, and the offset to which they were reset meanwhile."""
+        """Queues that are being taken, each with the offset to which it was reset meanwhile, or None."""
         self.start_offsets = StartOffsets(instance, options, offsets)
         self.locks = QueueLocks(instance, options.group)
         self.rebalance_wanted = Signal()
@@ -84,8 +94,11 @@ class Assignment:
         self._lapsed: set[ProcessQueue[Delivery]] = set()
         """The queues whose lock was lost, until their late commit is done or given up."""
         self._broker_changes = 0
+        """Counts the calls of `brokers_changed`, so that a commit can tell whether one came while it waited."""
         self._quiet_until: dict[str, float] = {}
+        """Broker name -> the time until which a further lost lock causes no warning."""
         self._committing: defaultdict[str | MessageQueue, trio.Lock] = defaultdict(trio.Lock)
+        """The locks of `_turn`: by broker group, and by queue for static topics."""
 
     def held(self) -> list[ProcessQueue[Delivery]]:
         """All queues of this consumer, including the leaving ones."""
@@ -95,7 +108,11 @@ class Assignment:
         self.rebalance_wanted.set()
 
     def add(self, queue: MessageQueue, offset: int, lease: Lease) -> ProcessQueue[Delivery]:
-        """Hold a queue from this offset on, unless the offset is one that our own seek has replaced."""
+        """Make the cache of a queue that this member has taken, beginning at the group's stored `offset`.
+
+        If the queue's lock was lost after a seek back, the broker may still report an offset from before the seek. Then the cache begins
+        where the former cache had got to.
+        """
         stale_to = 0
         if (before := self._replays.pop(queue, None)) is not None:
             stale_to = before.stale_to
@@ -110,7 +127,7 @@ class Assignment:
         return cache
 
     def can_ask(self, topic: str, broker_name: str) -> bool:
-        """Whether a broker of this group can be asked. When one returns, a new round begins."""
+        """Whether a broker of this broker group is reachable, or may be back. A broker's return starts a new rebalance."""
         health = self._instance.health
         choices = health.order(self._instance.known_route(topic), broker_name)
         return any(not health.is_lost(choice.address) or health.may_be_back(choice.address) for choice in choices)
@@ -143,7 +160,10 @@ class Assignment:
         self._consumer.lost(cache)
 
     async def _release_orderly(self, cache: ProcessQueue[Delivery], nursery: trio.Nursery) -> None:
-        """Wait for the current message without a time limit. The lock is renewed meanwhile, so no other member gets the queue."""
+        """Wait until the queue's current message is finished, and then commit, drop and unlock the queue.
+
+        The wait has no time limit. The lock is renewed meanwhile, so no other member gets the queue.
+        """
         with self._until_gone(cache):
             await _idle(cache)
             if cache.dropped:
@@ -151,7 +171,7 @@ class Assignment:
             await self.commit([cache], confirmed=True)
             if cache in self._lapsed or not self.locks.holds(cache.lease):
                 self.lock_lost(cache, nursery)
-                return  # a round unlocks the queue after its late commit
+                return  # a rebalance unlocks the queue after its late commit
             self.forget(cache)
             await self.locks.give_back([cache.queue], patient=True)
 
@@ -189,8 +209,11 @@ class Assignment:
         return cache.queue in stored
 
     async def resume_after_loss(self, cache: ProcessQueue[Delivery], end: int) -> None:
-        """The broker has lost messages: its queue ends at `end`, below our offset. Find the messages that it has stored since, by their
-        time. Some messages may be delivered twice."""
+        """Continue a queue of which the broker has lost messages: the queue ends at `end`, below our offset.
+
+        The broker may have stored new messages at the lost offsets. They are found by their time, so some messages may be delivered twice.
+        If that search fails, no offset is stored.
+        """
         with self._until_gone(cache):
             try:
                 since = await self.start_offsets.since(cache.queue, cache.newest_ms - CLOCKS_APART_MS)
@@ -214,7 +237,10 @@ class Assignment:
         return cache.known_by is not None and not cache.known_by.reason
 
     def check_for_pause(self, again: float | None = None) -> None:
-        """After a pause of this process, other members may have its queues. `again`: seconds until the next call."""
+        """If this process was paused, have each queue's stored offset checked again, because other members may have had the queue.
+
+        `again` is the time in seconds until the next call. A call that comes much later shows a pause.
+        """
         if self.locks.was_paused(again):
             for cache in self.caches.values():
                 cache.known_by = None
@@ -227,7 +253,9 @@ class Assignment:
             return False
         if stored is None or stored <= cache.commit_offset:
             return True
-        if stored <= cache.stale_to:  # the broker may have lost a seek; if it is another member's progress, messages only come twice
+        # A seek has replaced this offset, and the broker may have lost the seek. So keep our position, and commit it again. If the offset
+        # is another member's progress, messages only come twice.
+        if stored <= cache.stale_to:
             cache.committed = -1
             return True
         logger.info("%s is taken again: another member has read it up to %d meanwhile", cache.queue, stored)
@@ -254,13 +282,20 @@ class Assignment:
 
     @asynccontextmanager
     async def _turn(self, name: str, caches: Sequence[ProcessQueue[Delivery]]) -> AsyncIterator[None]:
-        """One commit at a time at this broker. A static topic's queue also waits for its own commit, which may follow it from elsewhere."""
+        """Allow one commit at a time at the broker group `name`.
+
+        A static topic's queue can move between broker groups. So it also waits for its own commit that began at another group.
+        """
         async with self._committing[name], AsyncExitStack() as held:
             for queue in sorted({cache.queue for cache in caches if cache.queue.broker_name != name}):
                 await held.enter_async_context(self._committing[queue])
             yield
 
     async def _commit(self, caches: Sequence[ProcessQueue[Delivery]], *, confirmed: bool) -> None:
+        """Store the offsets of these queues that have changed. A failure is not raised; the next commit repeats the offsets.
+
+        If another member may have had a queue meanwhile, the group's stored offset is checked first.
+        """
         changed = [cache for cache in caches if not cache.dropped and cache.commit_offset != cache.committed]
         if self._options.orderly:  # without the lock, our offset could undo the progress of another member
             changed = [cache for cache in changed if self.locks.holds(cache.lease)]
@@ -349,7 +384,7 @@ class Assignment:
         self._consumer.offer(cache)
 
     def lock_lost(self, cache: ProcessQueue[Delivery], nursery: trio.Nursery) -> None:
-        """Another member may have gone on with the queue."""
+        """Drop a queue whose lock was lost, and start its late commit. Another member may have gone on with the queue."""
         if not cache.dropped:
             name = cache.queue.broker_name
             now = trio.current_time()
@@ -360,6 +395,7 @@ class Assignment:
                 text += ". If a handler blocks the event loop, run its blocking calls in a thread"
             logger.log(level, text, self._options.group, cache.queue)
             self.forget(cache)
+            # The queue still repeats messages after a seek back. `add` needs that position when the queue is taken again.
             if cache.commit_offset < cache.stale_to:
                 self._replays[cache.queue] = cache
             self._lapsed.add(cache)
@@ -370,6 +406,7 @@ class Assignment:
         self._instance.refresh_soon(cache.queue.topic)  # its broker may not be the master any more
 
     async def _lost(self, cache: ProcessQueue[Delivery]) -> None:
+        """Wait for the current message of a queue whose lock was lost, and then try its late commit. The queue is leaving meanwhile."""
         with self._until_gone(cache):
             await _idle(cache)
             for _ in range(LATE_COMMIT_TRIES):
@@ -379,15 +416,18 @@ class Assignment:
             self._lapsed.discard(cache)
 
     async def _last_late_commit(self, cache: ProcessQueue[Delivery]) -> None:
-        """When closing: one try, if the queue's lease has ended. No renewal may have noticed that yet."""
+        """Try the late commit once while the consumer closes, if the queue's lease has ended. No renewal may have noticed that end yet."""
         if self._options.orderly and not cache.dropped and not self.locks.holds(cache.lease):
             self._lapsed.add(cache)
         await self._commit_late(cache)
         self._lapsed.discard(cache)
 
     async def _commit_late(self, cache: ProcessQueue[Delivery]) -> bool:
-        """Commit the finished messages of a queue whose lock was lost. False: try again, because its master is away or another member
-        has the lock."""
+        """Lock a queue again whose lock was lost, and commit the messages that were finished here.
+
+        Returns False if the caller should try again, for example because the master is away or another member has the lock. Returns True if
+        the commit is done, is not needed, or is given up.
+        """
         queue = cache.queue
         name = self._instance.home(cache.queue)
 

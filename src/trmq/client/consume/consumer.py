@@ -56,15 +56,20 @@ ENDING = 1.0
 
 
 class Consumer(Controls, Generic[V]):
-    """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
+    """A member of a consumer group, made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
 
-    It joins a consumer's parts: the pullers, the assignment and the decisions all call it.
+    It connects a consumer's parts: the pullers, the assignment, and the acks and nacks of its messages all call it.
     """
 
     def __init__(
         self, sender: Sender, options: ConsumerOptions, offsets: Offsets, strategy: Strategy, pulls: trio.Nursery, work: trio.Nursery
     ) -> None:
-        """When the consumer leaves, the caller cancels `pulls`, calls `close`, and then cancels `work`."""
+        """Make the parts; `open` starts them.
+
+        The nursery `pulls` gets the pullers and the periodic tasks, and `work` the nacks and commits.
+
+        When the consumer leaves, the caller cancels `pulls`, calls `close`, and then cancels `work`.
+        """
         super().__init__(offsets, self.gained, self._cancel_pull)
         self.instance = instance = sender.instance
         self.options = options
@@ -75,6 +80,7 @@ class Consumer(Controls, Generic[V]):
         self.commits_with_pull = not options.broadcasting and not options.orderly  # see `Assignment.commit`
         self.started_ms = instance.host.wall_ms()
         self.client_stops = False
+        """`Client.stop` was called. `receive` then returns None, and does not raise."""
         self.acked_count = 0
         self.nacked_count = 0
         wanted = list(options.subscriptions)
@@ -89,6 +95,7 @@ class Consumer(Controls, Generic[V]):
         seconds = options.duplicate_window_s
         self.dedup = DedupWindow(KeyWindow(size, seconds), self._finish, self._offer_again) if size else None
         self.take_nowait = self.ready.take_nowait if self.dedup is None else partial(self.dedup.take, self.ready)
+        """Returns the next cached message, or None. The duplicate window, `decode` and the message trace each wrap it."""
         if options.decode is not None:
             self.take_nowait = partial(self._take_decoded, self.take_nowait, options.decode)
         self._trace: MessageTrace | None = None
@@ -102,6 +109,7 @@ class Consumer(Controls, Generic[V]):
     # --- opening and leaving, driven by Client.consumer
 
     def trace_to(self, trace: MessageTrace) -> None:
+        """Report each delivery, ack and nack to this message trace."""
         self._trace = trace
         self.take_nowait = partial(trace.take, self.group, self.take_nowait)
 
@@ -138,13 +146,17 @@ class Consumer(Controls, Generic[V]):
             await self.instance.heartbeats.unregister(consumer=self.group)
 
     async def _hand_over(self, patience: float, broker_name: str) -> None:
+        """Wait up to `patience` seconds for the tasks of this broker, such as nacks. Then commit and unlock its queues."""
         with trio.move_on_after(patience):
             await self._tasks.finished(broker_name)
         await self.assignment.hand_over(broker_name)
+        # This member has nacked messages, but has never had its share of the retry topic. So the group may have no offset there, and a
+        # resend of dead letters would conclude that the group does not read that topic.
         if self.nacked_count and not self.options.broadcasting and self.options.retry_topic not in self._rebalancer.shared:
             await self._mark_retry_topic(broker_name)
 
     async def _mark_retry_topic(self, broker_name: str) -> None:
+        """Give the group an offset in its retry topic, at a running master of this broker group."""
         instance = self.instance
         for subscription in self.options.subscriptions:
             name = instance.home(MessageQueue(subscription.topic, broker_name, 0))  # an offset at any one broker is enough
@@ -153,7 +165,7 @@ class Consumer(Controls, Generic[V]):
                 return
 
     def detach(self) -> None:
-        """The last step of closing. It never waits."""
+        """Cancel the remaining tasks, and drop all queues without a commit. This is the last step of closing, and never waits."""
         self.closed = True
         self._tasks.cancel()
         for cache in self.assignment.held():
@@ -173,7 +185,7 @@ class Consumer(Controls, Generic[V]):
             message = self.take_nowait()
             if message is not None:
                 return message
-            if self.ready.caches:  # a long run of duplicates, or a message that did not fit
+            if self.ready.caches:  # after a long run of duplicates, or a message that `decode` has refused
                 await self.ready.pass_turn()
             else:
                 await self.ready.readers.park()  # no other checkpoint: a task cancelled there would lose its wake-up
@@ -232,7 +244,10 @@ class Consumer(Controls, Generic[V]):
         return found
 
     def _take_decoded(self, take: Callable[[], Delivery | None], decode: Callable[[bytes], object]) -> Delivery | None:
-        """The next message, with its value. None if there is none, or if it was refused. Each try gets a value of its own."""
+        """Take the next message and decode its body into `value`. Each try of a message gets a value of its own.
+
+        Returns None if there is no message, or if `decode` raises: then the message is refused.
+        """
         if (message := take()) is not None:
             try:
                 message.value = decode(message.body)
@@ -273,6 +288,7 @@ class Consumer(Controls, Generic[V]):
             return
         if reset and self.dedup is not None:
             self.dedup.forget()
+        # The broker names the end of its queue, and that is below our offset. It has lost messages, and may have stored new ones since.
         shorter = not reset and 0 < to == cache.max_offset < cache.pull_offset
         if to < cache.pull_offset and not reset:
             to = min(to, cache.commit_offset)  # unfinished messages below `to` must still be delivered
@@ -289,6 +305,7 @@ class Consumer(Controls, Generic[V]):
             self._tasks.start(cache.queue.broker_name, self.assignment.resume_at, cache, table[cache.queue])
 
     def gained(self, cache: ProcessQueue[Delivery], subscription: Subscription) -> None:
+        """Start a puller for a queue that this member has got."""
         cache.suspended = cache.queue in self._pauses
         scope = self._pulls[cache] = trio.CancelScope()
         self._pull_nursery.start_soon(self._pull, scope, Puller(self, cache, subscription))
@@ -302,30 +319,37 @@ class Consumer(Controls, Generic[V]):
             scope.cancel()
 
     def lost(self, cache: ProcessQueue[Delivery]) -> None:
+        """Stop pulling a queue that was dropped, and delivering its messages."""
         self._cancel_pull(cache)
         if self.dedup is not None:
             self.dedup.lost(cache)
         self.ready.prune(len(self.assignment.caches))
 
-    # --- decisions
+    # --- the application's decisions about a message: ack, nack or put back
 
     def acked(self, message: Delivery) -> None:
+        """Count an ack, and let the queue's committed offset pass the message."""
         self.acked_count += 1
         if self.closed:
             self.stall_warnings.acked_late()
         elif self._trace is not None:
             self._trace.handled(self.group, message, success=True)
         self._finish(message)
-        if self.dedup is not None and not self.closed:  # the window needs Trio's clock, and a face's Trio may have ended
+        if self.dedup is not None and not self.closed:  # the window needs Trio's clock; under `aio` or `sync`, Trio may have ended
             self.dedup.acked(message)
 
     def _finish(self, message: Delivery) -> None:
+        """Mark the message as finished. An orderly queue then offers its next message."""
         cache = message.cache
         cache.finish(message)
         if cache.orderly:
             self.ready.advance(cache)
 
     def nacked(self, message: Delivery, delay_level: int) -> None:
+        """Count a nack, and arrange the retry: here for an orderly queue, and otherwise through the broker.
+
+        A broadcast message gets no retry. Nor does one of a dropped queue: the queue's next owner delivers it.
+        """
         self.nacked_count += 1
         if self._trace is not None and not self.closed:
             self._trace.handled(self.group, message, success=False)
@@ -343,7 +367,10 @@ class Consumer(Controls, Generic[V]):
             self._tasks.start(message.queue.broker_name, self.redelivery.give_back, message, delay_level)
 
     def _refuse(self, message: Delivery, reason: str) -> None:
-        """The application never sees this message. It stays unfinished until its dead letter is stored."""
+        """Make a dead letter of a message that cannot be decoded. A broadcasting consumer skips it instead.
+
+        The application never sees the message. It stays unfinished until its dead letter is stored.
+        """
         message.failure = reason
         message.state = DECIDED
         self.nacked_count += 1
@@ -356,6 +383,7 @@ class Consumer(Controls, Generic[V]):
             self._tasks.start(message.queue.broker_name, self.redelivery.refuse, message)
 
     def put_back(self, message: Delivery) -> None:
+        """Deliver the message again, without counting a try."""
         if self.dedup is not None:
             self.dedup.not_acked(message)
         self._offer_again(message)
@@ -365,8 +393,11 @@ class Consumer(Controls, Generic[V]):
         self.ready.offer(message.cache)
 
     def abandoned(self, message: Delivery) -> None:
-        """The handler was cancelled. If this consumer keeps running, the message is nacked. If the consumer closes too, nothing is
-        recorded, and the queue's next owner gets the message."""
+        """Decide about a message whose handler was cancelled.
+
+        If this consumer keeps running, the message is nacked after `ENDING`. If the consumer closes too, nothing is recorded, and the
+        queue's next owner gets the message.
+        """
         if not self.ready.stopped:
             self._pull_nursery.start_soon(self._decide_abandoned, message)
 
@@ -376,6 +407,7 @@ class Consumer(Controls, Generic[V]):
             self.nacked(message, 0)
 
     def after_failure(self, message: Delivery) -> str:
+        """Say for the log what happens next to a message that has failed."""
         return self.options.after_failure(message.reconsume_times)
 
     # --- periodic work, and requests from brokers
@@ -384,6 +416,7 @@ class Consumer(Controls, Generic[V]):
         self.assignment.brokers_changed()
 
     async def _keep_committing(self) -> None:
+        """Commit the offsets every `commit_interval`, and check for stalled queues and for a pause of this process. Never returns."""
         while True:
             self.assignment.check_for_pause(self.options.commit_interval)
             await trio.sleep(self.options.commit_interval)

@@ -33,10 +33,11 @@ from .ready_queues import ReadyQueues
 
 
 class Pauses:
-    """The queues that the application has paused. It knows nothing of who has them, so it outlasts every rebalance."""
+    """The queues that the application has paused. This does not depend on which member has a queue, so it outlasts every rebalance."""
 
     def __init__(self) -> None:
         self._others = False
+        """Whether the queues that are not in `_named` are paused."""
         self._named: dict[MessageQueue, bool] = {}
 
     def set(self, queues: Sequence[MessageQueue], *, paused: bool) -> None:
@@ -52,7 +53,10 @@ class Pauses:
 
 
 class Controls:
-    """The base class of `Consumer`. A call without queues means all queues of the consumer's topics that this member has now."""
+    """The methods of `Consumer` that pause, seek and report progress. This is its base class.
+
+    A call without queues means all queues of the consumer's topics that this member has now.
+    """
 
     instance: Instance
     group: str
@@ -109,6 +113,7 @@ class Controls:
         return frozenset(queue for queue in self.assignment.caches if queue in self._pauses)
 
     def _apply_pauses(self) -> None:
+        """Suspend each queue that is paused or in a seek, and let all others deliver."""
         for cache in self.assignment.held():
             cache.suspended = cache.queue in self._pauses or cache.sought is not None
             self.ready.offer(cache, len(cache.pending))
@@ -189,19 +194,28 @@ class Controls:
         await self._move(queues, partial(self.assignment.start_offsets.since, ms=whole_ms("ms", ms)))
 
     async def _move(self, queues: Sequence[MessageQueue], target: Callable[[MessageQueue], Awaitable[int]]) -> None:
-        """One seek at a time, because a cache has one `sought` offset."""
+        """Seek in these queues, each to the offset that `target` returns for it.
+
+        Only one seek runs at a time, because a cache has only one `sought` offset.
+        """
         in_work = {queue: _in_work(self._cache(queue)) for queue in self._chosen(queues)}
         targets = dict(zip(in_work, await ask_together(in_work, target), strict=True))
         async with self._seeking:
             await self._move_alone(targets, in_work)
 
     async def _move_alone(self, targets: Mapping[MessageQueue, int], in_work: Mapping[MessageQueue, Iterable[int]]) -> None:
+        """Halt the queues, store their new offsets, and replace the caches of those that succeeded. The caller holds `_seeking`.
+
+        `in_work` has the offsets of the messages that were in work when the seek was called. Raises `ConnectionLost` if a master is
+        missing, or if an offset was not stored.
+        """
         old = [self._cache(queue) for queue in targets]
         masters = {(name := self.instance.home(queue)): self.instance.live_master(queue.topic, name) for queue in targets}
         if missing := sorted(name for name, at in masters.items() if at is None):
             raise ConnectionLost(f"{without_master(missing)}: no queue was moved; seek again when the master is back", definite=True)
         begun = {cache.queue: _in_work(cache).union(in_work[cache.queue]) for cache in old}
         for cache in old:
+            # The stored offset must not pass a message that a handler has begun and not finished.
             self._halt(cache, min({targets[cache.queue], *(begun[cache.queue] & _unfinished(cache))}))
         self._apply_pauses()
         stored: set[MessageQueue] = set()
@@ -226,14 +240,16 @@ class Controls:
             raise ConnectionLost(f"the new offset of {failed[0]} was not stored, so {len(failed)} queues stay where they were; seek again")
 
     def _halt(self, cache: ProcessQueue[Delivery], sought: int) -> None:
+        """Stop pulling the queue, and let each commit store `sought` until the seek ends."""
         self._stop_pulling(cache)
         cache.stale_to = max(cache.stale_to, cache.commit_offset)
         cache.sought = sought
 
     def _replace(self, old: ProcessQueue[Delivery], offset: int, was_in_work: Iterable[int]) -> ProcessQueue[Delivery]:
-        """A cache that begins at `offset`, in place of `old`. It does not pull yet.
+        """Replace the cache `old` by one that begins at `offset`, and return it. The new cache does not pull yet.
 
-        `was_in_work` has the offsets from the call of the seek. Such a message may have failed since, and then waits for its next try.
+        It inherits the unfinished messages below `offset` that handlers have begun. `was_in_work` has the offsets that were in work when
+        the seek was called. Such a message may have failed since, and then waits for its next try.
         """
         old.sought = None
         kept = {each for each in (*_in_work(old), *was_in_work) if each < offset}
@@ -249,12 +265,14 @@ class Controls:
         new.paused = old.paused and old.commit_offset in kept
         for message in begun:
             message.cache = new
+        # The handler of this orderly queue has a message that stays with the old cache. The new cache delivers when that handler is done.
         if old.busy and len(begun) == len(new.pending):
             old.on_idle.append(partial(self.ready.advance, new))
         self.assignment.forget(old)
         return new
 
     def _go_on(self, cache: ProcessQueue[Delivery]) -> None:
+        """Start pulling a queue again after a seek."""
         self._start_pulling(cache, next(each for each in self.subscriptions if each.topic == cache.queue.topic))
         self.assignment.locks.renewal_wanted.set()  # a renewal or a release that is under way knows only the old cache
         self.assignment.rebalance_soon()
@@ -262,6 +280,7 @@ class Controls:
     # --- queues
 
     def _of_our_topics(self, queues: Sequence[MessageQueue]) -> Sequence[MessageQueue]:
+        """Return the queues, or raise `ConfigError` if one is not of this consumer's topics."""
         topics = {subscription.topic for subscription in self.subscriptions}
         for queue in queues:
             if not isinstance(queue, MessageQueue) or queue.topic not in topics:
@@ -269,12 +288,17 @@ class Controls:
         return queues
 
     def _chosen(self, queues: Sequence[MessageQueue]) -> Sequence[MessageQueue]:
+        """Return the queues that a call means: those given, or else all that this member has, without its retry queues.
+
+        Raises `ConfigError` if this member does not have a given queue.
+        """
         if queues:
             return [self._cache(queue).queue for queue in dict.fromkeys(queues)]
         retries = RETRY_PREFIX + self.group
         return sorted(queue for queue in self.assignment.caches if queue.topic != retries)
 
     def _cache(self, queue: MessageQueue) -> ProcessQueue[Delivery]:
+        """Return the queue's cache. Raises `ConfigError` if this member does not have the queue now."""
         cache = self.assignment.caches.get(queue)
         if cache is None or cache.dropped:
             raise ConfigError(f"this member of group {self.group!r} does not have {queue} now; `queues` lists those that it has")
@@ -294,4 +318,5 @@ def _unfinished(cache: ProcessQueue[Delivery]) -> set[int]:
 
 
 def _in_work(cache: ProcessQueue[Delivery]) -> set[int]:
+    """The offsets of the messages that a handler has begun and that are not finished, unless they wait to be delivered again."""
     return _unfinished(cache).difference(_waiting(cache))

@@ -43,8 +43,12 @@ K = TypeVar("K")
 logger = logging.getLogger("trmq.client")
 
 ABANDONED_MS = 24 * 3600 * 1000
+"""A file is deleted if it was last written this long before the newest file."""
 FULL_RUN_MS = 60_000
-"""A member that is killed before it has run this long cannot tell which others are gone. They may have been about to start."""
+"""After this time, a running member concludes that the members that have not run with it are gone.
+
+A member that is killed earlier cannot tell that. The others may have been about to start.
+"""
 DEFAULT = "@DEFAULT"
 """Java's default instance name. It follows the IP address."""
 STARTING_S = 0.2
@@ -76,17 +80,22 @@ class Progress:
         return fastjson.dumps({**content, "lastRead": self.trails, "notedMs": self.noted}, quoted_keys=True)
 
     def known_at(self, now_ms: int) -> Progress:
-        """Ignore times in the future. A wrong clock wrote them, so they say nothing about other members."""
+        """Return a copy without times that are later than `now_ms`. A wrong clock wrote those, so they say nothing about other members."""
         since_ms = self.since_ms if self.since_ms <= now_ms else 0
         return attrs.evolve(self, seen_ms=min(self.seen_ms, now_ms), since_ms=since_ms)
 
 
 def last_seen(found: Mapping[int, Progress]) -> Progress:
+    """Return the progress that was written last, or an empty one."""
     return max(found.values(), key=lambda progress: progress.seen_ms, default=Progress())
 
 
 def furthest_behind(found: Mapping[int, Progress]) -> tuple[dict[MessageQueue, int], dict[int, bool]]:
-    """Returns the lowest offsets of the members that ran last. Also returns, for each other file, whether it is unused for a day."""
+    """Find the offsets at which a member starts: the lowest of the members that ran last. `found` has the files by their number.
+
+    A queue that one of those members `lacks` gets no offset. The second result has the numbers of all other files, each with True if the
+    file is unused for a day.
+    """
     last = last_seen(found)
     gone = {number: progress.seen_ms < last.seen_ms - ABANDONED_MS for number, progress in found.items()}
     gone = {number: for_long for number, for_long in gone.items() if for_long or found[number].seen_ms < last.since_ms}
@@ -105,6 +114,7 @@ def oldest_trails(queues: Iterable[MessageQueue], recent: list[Progress]) -> dic
 
 
 def least(tables: Iterable[Mapping[K, int]]) -> dict[K, int]:
+    """Merge the tables, with the lowest value of each key."""
     found: dict[K, int] = {}
     for table in tables:
         for key, value in table.items():
@@ -113,7 +123,10 @@ def least(tables: Iterable[Mapping[K, int]]) -> dict[K, int]:
 
 
 class LocalOffsets:
-    """The progress of one broadcasting member, as an async context manager."""
+    """Keeps the progress of one broadcasting member in a file. It implements `Offsets`.
+
+    It is an async context manager, and holds the file's lock during the block.
+    """
 
     def __init__(self, host: Host, group: str, client: str = "", *, topics: Iterable[str] = ()) -> None:
         self._topics = tuple(topics)
@@ -124,12 +137,15 @@ class LocalOffsets:
         self._client = client or host.local_ip() + DEFAULT
         self._folder = f"{self._client}/{group}"
         self._number = 0
+        """The number of the file that this member has locked, from 1 on. 0 while it has none."""
         self._table: dict[MessageQueue, int] = {}
         self._began: dict[str, int] = {}
         self._trails: dict[str, str] = {}
         self._noted: dict[str, int] = {}
-        self._committed: set[MessageQueue] = set()  # in this run
+        self._committed: set[MessageQueue] = set()
+        """The queues that were committed in this run."""
         self._began_ms = self._since_ms = 0
+        """`_began_ms` is when this run began. `_since_ms` is the `Progress.since_ms` that it found in the newest file."""
         self._backing_up = trio.Lock()
 
     def _path(self, number: int) -> str:
@@ -139,6 +155,7 @@ class LocalOffsets:
         """Lock a file and load the offsets. Raises `ConfigError` if the folder cannot be written."""
         try:
             free = self._lock_free()
+            # The group has no file at this address, and no other member has begun one. The machine's address may have changed.
             if free == self._numbers() == [1] and not self._disk.exists(self._path(1)):
                 self._copy_former()
                 free += self._lock_free()
@@ -168,6 +185,7 @@ class LocalOffsets:
             self._number = 0
 
     def _numbers(self) -> list[int]:
+        """Return the numbers of the group's files, sorted. 1 is always among them, even if that file does not exist."""
         names = self._disk.names(self._folder)
         return [1, *sorted(int(name[8:-5]) for name in names if name.startswith("offsets.") and name[8:-5].isdigit())]
 
@@ -179,10 +197,11 @@ class LocalOffsets:
         return True
 
     def _lock_free(self) -> list[int]:
+        """Lock every file that no other member has locked, and return their numbers."""
         return [number for number in self._numbers() if self._lock(number)]
 
     def _copy_former(self) -> None:
-        """This address is new: copy the files of the address that was used last."""
+        """Copy the files of the address that was used last to this new address. An address with a running member is passed over."""
         files: dict[int, Progress] = {}
         for client in self._disk.names(""):
             former = LocalOffsets(self._host, self._group, client)
@@ -202,13 +221,17 @@ class LocalOffsets:
         return found
 
     def _lock_new(self) -> int:
+        """Lock a number beyond those of the existing files, and return it."""
         number = max(self._numbers()) + 1
         while not self._lock(number):
             number += 1
         return number
 
     def _take(self, free: list[int]) -> None:
-        """Keep the first of the `free` files. Write the same start offsets to all of them that were recently used."""
+        """Keep the first of the `free` files, which are all locked, and load the start offsets. Then unlock the other files.
+
+        The files that were recently used get the same start offsets. Those that are unused for a day are deleted.
+        """
         self._number = free[0]
         now = self._host.wall_ms()
         found = {number: self._load(self._path(number)).known_at(now) for number in free}
@@ -251,6 +274,7 @@ class LocalOffsets:
         return Progress()
 
     def _write(self, number: int, progress: Progress) -> None:
+        """Replace a file without syncing it. `_back_up` makes the durable copy."""
         with closing(Replacement(self._disk, self._path(number))) as fresh:
             fresh.write(progress.encode())
             fresh.finish_unsynced()
@@ -268,6 +292,10 @@ class LocalOffsets:
         return Trail(self._trails.get(name_of(queue), ""))
 
     def unproven_ms(self, queue: MessageQueue) -> int | None:
+        """Return when an earlier run stored the queue's offset; the queue may have been re-created since.
+
+        None after a commit in this run.
+        """
         return None if queue in self._committed else self._noted.get(name_of(queue))
 
     async def begin(self, queue: MessageQueue, since_ms: int | None) -> int | None:
@@ -282,6 +310,7 @@ class LocalOffsets:
     async def commit(
         self, offsets: Mapping[MessageQueue, int], *, confirmed: bool, trails: Mapping[MessageQueue, Trail] = NO_TRAILS
     ) -> set[MessageQueue]:
+        """Write the offsets to the file and to its backup, and return their queues. A failure is logged, and gives an empty set."""
         self._table |= offsets
         self._committed.update(offsets)
         for queue in offsets:

@@ -37,6 +37,7 @@ from .ready_queues import ReadyQueues
 logger = logging.getLogger("trmq.client")
 
 HOLD_MS = 15_000
+"""How long a broker may hold a pull while the queue has no new message."""
 PULL_TIMEOUT = 30.0
 FLOW_CONTROL_DELAY = 0.02
 DAMAGED_TRIES = 3
@@ -63,7 +64,7 @@ class PullListener(DeliveryOwner, Protocol):
 
 
 class Puller:
-    """Runs until its queue is dropped or it is cancelled."""
+    """Pulls the messages of one queue into its cache, until the queue is dropped or the task is cancelled."""
 
     def __init__(self, consumer: PullListener, cache: ProcessQueue[Delivery], subscription: Subscription) -> None:
         self._consumer = consumer
@@ -81,9 +82,13 @@ class Puller:
         self._last_refusal = 0
         """The code of the previous response, if it was a refusal."""
         self._commits = consumer.commits_with_pull and not cache.queue.broker_name.startswith(LOGICAL)
-        """Not in a static topic, where Apache's broker would store the logical offset as a physical one."""
+        """Whether pulls carry the offset to commit.
+
+        Not in a static topic: Apache's broker would store the logical offset as a physical one.
+        """
 
     async def run(self) -> None:
+        """Pull again and again. This waits while the cache is full or no broker is reachable. A `TrmqError` is logged, and not raised."""
         cache = self._cache
         while not cache.dropped:
             if cache.full:
@@ -107,9 +112,11 @@ class Puller:
                 await trio.sleep(ERROR_DELAY)
 
     async def _pull(self, choice: BrokerChoice) -> None:
+        """Send one pull to the chosen broker, and act on its answer."""
         cache = self._cache
         source = self._source
         at_master = choice.broker_id == MASTER
+        # Another member may have consumed from this queue while this one was disconnected or paused. If so, the check drops the queue.
         if at_master and not (self._consumer.assignment.is_ours(cache) or await self._consumer.assignment.check_stored_offset(cache)):
             return
         commit = cache.commit_offset if self._commits and at_master else 0  # only masters take offsets with a pull
@@ -125,7 +132,8 @@ class Puller:
         }
         started = cache.last_pull = trio.current_time()
         outcome = await source.fetch(choice, fields, PULL_TIMEOUT)
-        is_overtaken = cache.pull_offset != position  # the puller that a failed seek stopped had its answer already
+        # A seek has stopped the former puller and then failed. That puller had its answer already, and has added it to the cache meanwhile.
+        is_overtaken = cache.pull_offset != position
         if outcome is None or cache.dropped or is_overtaken:
             return
         if isinstance(outcome, Refused):
@@ -146,7 +154,10 @@ class Puller:
         await source.back_off(choice, started, moved=cache.pull_offset > position)
 
     async def _pass_over(self, to: int) -> None:
-        """Skip filtered messages. A broadcasting consumer needs a trail here, so that a broker that loses them can move it back."""
+        """Advance the pull offset to `to` after an answer without messages, which skips those that the filter has left out.
+
+        A broadcasting consumer without a trail begins one here, so that a broker that loses these messages can move it back.
+        """
         cache = self._cache
         if to > cache.pull_offset and self._consumer.options.broadcasting and not cache.trail.text(1):
             with suppress(RemoteRefused):
@@ -154,6 +165,7 @@ class Puller:
         cache.add((), to)
 
     async def _refused(self, choice: BrokerChoice, refusal: Refused, started: float) -> None:
+        """Handle a refused pull: introduce this consumer again, refresh the route or pause, as the code requires."""
         code = refusal.code
         level = logging.DEBUG if code == self._last_refusal else logging.INFO  # a deleted topic is refused every second
         self._last_refusal = code
@@ -172,6 +184,7 @@ class Puller:
             await trio.sleep(ERROR_DELAY)
 
     def _found(self, found: Found[Delivery], choice: BrokerChoice) -> None:
+        """Add the pulled messages to the cache, and offer them to the application."""
         cache = self._cache
         messages = found.messages
         if found.then_damaged:
@@ -190,13 +203,17 @@ class Puller:
             self._consumer.ready.offer(cache, len(messages))
 
     def _to_damage(self, offset: int) -> int:
-        """Continue at `offset`. The next record is damaged, so the next pull requests it alone."""
+        """Note that the record at `offset` is damaged, so that the pull from there requests it alone. Returns `offset`."""
         self._damaged_at = offset
         self._damaged_tries = 0
         return offset
 
     def _past_damage(self, damaged: Damaged, choice: BrokerChoice) -> int:
-        """The next pull offset, when the first record of an answer is damaged. Raises its problem to request the record again."""
+        """Return the next pull offset after an answer whose first record is damaged.
+
+        At first the offset stays, and the record is requested alone. While it is still damaged, this raises its problem, so that `run`
+        tries again. After `DAMAGED_TRIES` tries, an answer of the master makes the puller skip the record.
+        """
         cache = self._cache
         if cache.pull_offset != self._damaged_at:
             return self._to_damage(cache.pull_offset)

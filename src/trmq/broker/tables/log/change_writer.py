@@ -39,12 +39,13 @@ from trmq.runtime.watermark import Watermark
 from .changes import Deletion, append_changes
 
 GATHER_S = 1.0
-"""Also the pause before the next try, if the disk is full or too few replicas are connected."""
+"""How long changes that are not urgent wait for others. It is also the pause after a full disk or too few connected replicas."""
 RECORD_BYTES = 16 << 10
 """A record ends after this many bytes. One step writes one record."""
 DUE_MAX = 200_000
 """With so many entries waiting for their records, no further group replaces an automatic one."""
 UNWRITABLE = (DiskFull, MessageIllegal, *UNUSABLE)
+"""The errors with which the log refuses a record."""
 
 Place: TypeAlias = tuple[Key, Any]
 """The key and the part of one entry."""
@@ -70,7 +71,12 @@ class _Unwritten(NamedTuple):
 
 
 class ChangeWriter:
-    """One per round of a master. It writes to queue 0 of `topic`, from `begin` on and while `run` runs."""
+    """Writes the changes of a master's tables to queue 0 of `topic`, from `begin` on and while `run` runs. Each round has its own.
+
+    A changed entry is appended at once, or goes from `_due` to `_taken` and then into a record. That record is in `_unwritten` until the
+    result of its write is known. If the disk refuses the record, its changes are due again. Deletions keep their order, and are appended
+    before any entry that waits.
+    """
 
     def __init__(
         self, topic: str, service: StoreService, batcher: WriteBatcher, leadership: Leadership, tables: Tables, deleted: DeletedTopics
@@ -86,16 +92,18 @@ class ChangeWriter:
         self._due: dict[Key, set[Any]] = {}
         """The entries to write. Their values are read when they are written."""
         self._taken: dict[Key, set[Any]] = {}
-        """Those of the write that is under way."""
+        """The entries that `write` has taken from `_due`, and that are in no record yet."""
         self._deletions: deque[Deletion] = deque()
+        """The deletions to write, oldest first."""
         self._unwritten: deque[_Unwritten] = deque()
         self._deferred: dict[Deletion, int | None] = {}
-        """The deletions that take effect when they are committed, each with the log offset of its record."""
+        """The deletions that take effect when they are committed, each with the log offset of its record. None: it has no record yet."""
         self._changed = Signal()
         self._urgent = Signal()
         self._turn = trio.Lock()
+        """Allows one `write` at a time."""
         self._dispatched = Watermark()
-        """A queue offset. Under elections, the store dispatches a record when it is committed."""
+        """The queue offset up to which the records are dispatched. Under elections, the store dispatches a record when it is committed."""
         self._has_begun = trio.Event()
         self._end = 0
         self.has_gap = False
@@ -105,6 +113,7 @@ class ChangeWriter:
 
     @property
     def is_overrun(self) -> bool:
+        """Whether too many changes wait for their records; see `DUE_MAX`."""
         return len(self._due) + len(self._taken) >= DUE_MAX
 
     @property
@@ -135,7 +144,7 @@ class ChangeWriter:
             table.watch(None)
 
     def note(self, key: Key, parts: Iterable[Any], urgent: bool = True) -> None:
-        """Have these entries written: in the next step, or with others unless they are `urgent`."""
+        """Make these entries due. `run` writes `urgent` ones in the next step, and gathers the others for `GATHER_S`."""
         if not self._due:
             self._changed.set()
         if (due := self._due.get(key)) is None:
@@ -145,8 +154,11 @@ class ChangeWriter:
             self._urgent.set()
 
     def _entry_changed(self, key: Key, parts: Iterable[Any], _urgent: bool) -> None:
-        """Append the entries at once. A master that cannot commit keeps them due, because its log would only get a diverged tail. But the
-        first message of a topic may come before the next try, so a topic never waits."""
+        """Append the changed entries at once if that is possible, and otherwise make them due.
+
+        A master that cannot commit now appends nothing, because its log would only get a diverged tail. A topic is the exception: its first
+        message may be stored before the next try, and must not come before the topic's record.
+        """
         may_append = not self._leadership.over and (key[0] is TopicEntry or self._leadership.refusal() is None)
         for part in parts:
             if not may_append or not self._append_now(key, part):
@@ -162,7 +174,10 @@ class ChangeWriter:
         return False
 
     def append_offset(self, key: Key, queue_id: int) -> Put | None:
-        """Append the record of one offset for a caller that commits it and learns the outcome. None if it must wait for its turn."""
+        """Append the record of one offset. The caller commits it and checks the result, so this writer does not repeat it.
+
+        Returns None if a deletion must be written first, or if the log does not take the record now.
+        """
         self._take_back_refused()
         if not self._deletions:
             with suppress(WouldBlock, *UNWRITABLE):
@@ -170,7 +185,8 @@ class ChangeWriter:
         return None
 
     def _deletion_noted(self, name: str, end: int) -> None:
-        if (deletion := Deletion(name, end)) not in self._deferred:  # that one has its record already
+        """Write a deletion that has entered the table of deletions."""
+        if (deletion := Deletion(name, end)) not in self._deferred:  # `arrived` enters a deferred one, which has its record
             self._write_deletion(deletion)
 
     def note_when_committed(self, name: str, end: int) -> None:
@@ -179,6 +195,7 @@ class ChangeWriter:
         self._write_deletion(deletion)
 
     def _write_deletion(self, deletion: Deletion) -> None:
+        """Make a deletion due, and append it at once if this master can commit. If that fails, `run` writes it."""
         self._deletions.append(deletion)
         self._changed.set()
         self._urgent.set()
@@ -187,7 +204,10 @@ class ChangeWriter:
                 self._append_deletions()
 
     def arrived(self, max_offset: int) -> None:
-        """Call this when the store has dispatched records of the queue."""
+        """Apply the deferred deletions that are committed now, and wake the callers of `dispatched`.
+
+        Call this when the store has dispatched records of the queue.
+        """
         self._take_back_refused()
         for deletion, phy in list(self._deferred.items()):
             if phy is not None and phy < self._store.confirm:
@@ -205,8 +225,12 @@ class ChangeWriter:
     # --- writing
 
     async def run(self, at_once: bool, *, task_status: trio.TaskStatus[None]) -> None:
-        """Never returns. With `at_once` it calls `begin` itself."""
-        with suppress(DiskFull, *UNUSABLE):  # an append cannot wait for the queue's file
+        """Write the due changes until cancelled. With `at_once`, this calls `begin` itself.
+
+        The task counts as started after one try to write the changes that are due at its start.
+        """
+        # Open the queue's file now, because an append cannot wait for it.
+        with suppress(DiskFull, *UNUSABLE):
             await loaded(self._store.disk, partial(self._store.find_queue, self._topic, 0))
         try:
             if at_once:
@@ -227,9 +251,11 @@ class ChangeWriter:
             self._stop_watching()
 
     async def _note_starts(self) -> None:
-        """Write the offsets that stand at 0 again. An earlier process may have lowered them, and ended before their record was committed.
+        """Make all offsets due that are 0.
 
-        They may be many, so sends do not wait for them. Only a log that has lost its beginning can lack a queue."""
+        An earlier process may have lowered them to 0, and ended before their record was committed. That needs a missing queue, and only a
+        log that has lost its beginning can lack one. The offsets may be many, so sends do not wait for their records.
+        """
         if self._store.min_phy:
             async for key, parts in paced(entry for table in self._tables for entry in table.entries_at_start()):
                 if parts:
@@ -244,7 +270,10 @@ class ChangeWriter:
         return found
 
     async def write(self, *, probe: bool = False) -> str | None:
-        """Write the changes so far, or an empty record as a `probe`. Returns why that failed, or None. The rest then stays due."""
+        """Write all changes that are due. With `probe`, write a record even if there is no change.
+
+        Returns None, or the reason of a failure. After a failure, the changes that are not written stay due.
+        """
         async with self._turn:
             try:
                 if self._unwritten:
@@ -257,13 +286,17 @@ class ChangeWriter:
                     while self._deletions or self._taken or probe:
                         if self._leadership.over:
                             return DEPOSED
+                        # Any written record serves as the probe.
                         probe = not await self._write_record() and probe
             except UNWRITABLE as error:
                 return f"the log did not take the record: {error}"
         return None
 
     async def _write_record(self) -> bool:
-        """Returns False if the log was busy."""
+        """Append the next record, and wait until it is written. Raises the errors of `UNWRITABLE`.
+
+        If the log is blocked, this waits until it is free, and returns False without a record.
+        """
         try:
             self._append_next(with_entries=True)
         except WouldBlock as blocked:
@@ -282,7 +315,10 @@ class ChangeWriter:
             self._append_next(with_entries=False)
 
     def _append_next(self, *, with_entries: bool) -> None:
-        """Append one record with the next deletions, and perhaps entries. If that raises, they stay due."""
+        """Append one record with the next deletions, and `with_entries` also with entries of `_taken`.
+
+        If the log refuses the record, its changes stay due. Only a record that is too large (`MessageIllegal`) is given up; see `has_gap`.
+        """
         self._take_back_refused()
         deletions, entries, texts = self._take(with_entries)
         try:
@@ -297,7 +333,7 @@ class ChangeWriter:
             raise
 
     def _take(self, with_entries: bool) -> tuple[list[Deletion], list[Place], list[bytes]]:
-        """The changes for one record, and their texts."""
+        """Remove the changes for one record from `_deletions` and `_taken`. Returns the deletions, the entries, and the texts of both."""
         deletions = list[Deletion]()
         entries = list[Place]()
         texts = list[bytes]()
@@ -307,6 +343,7 @@ class ChangeWriter:
             texts.append(msgspec.json.encode(deletions[-1]))
             room -= len(texts[-1])
         while with_entries and self._taken and room > 0:
+            # An earlier release skips a whole record that has an unknown kind of entry. So such an entry shares its record with nothing.
             alone = next(reversed(self._taken))[0].needs_own_record
             if alone and texts:
                 break
@@ -320,6 +357,7 @@ class ChangeWriter:
         return deletions, entries, texts
 
     def _append_record(self, deletions: list[Deletion], entries: list[Place], texts: list[bytes]) -> None:
+        """Append a record and have it committed soon. Its changes are remembered, in case the disk refuses it."""
         put = self.append(texts)
         self._unwritten.append(_Unwritten(self._batcher.commit_soon(), deletions, entries))
         self._deferred.update((deletion, put.phy_offset) for deletion in deletions if deletion in self._deferred)
@@ -338,6 +376,7 @@ class ChangeWriter:
             self._deferred.update((deletion, None) for deletion in refused if deletion in self._deferred)
 
     def _text(self, key: Key, part: object) -> bytes:
+        """Encode the present value of one entry."""
         kind, name = key
         return msgspec.json.encode(kind.read(self._tables.by_kind[kind], name, part))
 

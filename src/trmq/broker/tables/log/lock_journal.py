@@ -1,8 +1,9 @@
 """`LockJournal`: a master writes queue locks into the log, and the next master reads them there. Upholds P-LCK-4.
 
-The records are in queue 1 of the topic of `changes`. Slaves only copy them. Each record has a time that has passed at least since the one
-before it, by the writer's monotonic clock. So a new master knows the least age of each record without comparing clocks, and reads back for
-one lease only. An empty record says that all locks have expired.
+The records are in queue 1 of the topic of `changes`. Slaves only copy them. Each record says how much time has passed at least since the
+record before it, by the writer's monotonic clock. So a new master knows the minimum age of each record without comparing clocks. It reads
+the records backwards, and stops when their age exceeds the lifetime of a lock (its lease). An empty record says that all locks have
+expired.
 
 **The journal's time stands still while consumers only renew their locks.** A lock whose record still looks young needs no new one, so idle
 consumers do not make the log grow.
@@ -44,11 +45,15 @@ RECORD_CHARS = 16 << 10
 CHARS_A_QUEUE = 16
 """The size of a queue in a record, without its names."""
 MARGIN_S = 0.01
-"""A lock has expired only when more than its lease has passed."""
+"""Added to the wait for a lease's end, because a lock has expired only when more than its lease has passed."""
 SILENT_MAX = 2_000
-"""The most locks of one request that a step compares with their records."""
+"""The most locks that `renew_silently` compares with their records in one step. A larger request is always written."""
 YOUNG = 0.4
-"""A record is young for this share of a lease. The rest outlasts the lease of the client, which is half as long."""
+"""A record is young for this share of a lease.
+
+A lock that is restored from a young record still has the rest of its lease. That outlasts the client's own lease, which is half as long as
+the broker's.
+"""
 
 
 class LockRecord(msgspec.Struct, omit_defaults=True, frozen=True, gc=False):
@@ -66,13 +71,15 @@ _DECODER = msgspec.json.Decoder(LockRecord)
 
 
 class _Written(NamedTuple):
+    """An appended record, with the journal's time at it, and the present locks of the queues that it names."""
+
     put: Put
     time_ms: int
     locks: list[QueueLock]
 
 
 class LockJournal:
-    """One per round of a master."""
+    """Writes a master's queue locks into the log, and restores those of earlier masters. Each round of a master has its own."""
 
     def __init__(self, topic: str, service: StoreService, batcher: WriteBatcher, leadership: Leadership, locks: QueueLocks) -> None:
         self._topic = topic
@@ -87,14 +94,19 @@ class LockJournal:
         self._time_ms = 0
         """The journal's time: the sum of `after_ms` in this master's records."""
         self._in_use = Signal()
+        """Set when a lock is granted, renewed or restored. `run` then waits for its expiry."""
         self.dispatched = Watermark()
-        """A queue offset. The store dispatches a record when it would show a message there to consumers."""
+        """The queue offset up to which the records are dispatched.
+
+        The store dispatches a record when it would show a message there to consumers.
+        """
 
     async def run(self) -> None:
-        """Note each time that all locks have expired, so that no master revives them. Never returns."""
+        """Write an empty record each time that all locks have expired, so that no later master restores them. Never returns."""
         while True:
             await self._in_use.wait()
             await trio.sleep(max(0, self._last_ms + self._locks.lease_ms - clock_ms()) / 1000 + MARGIN_S)
+            # No record can be committed now. Try again after another lease.
             if self._leadership.refusal() is not None:
                 await trio.sleep(self._locks.lease_ms / 1000)
                 self._in_use.set()
@@ -115,7 +127,7 @@ class LockJournal:
                 self._in_use.set()
 
     async def _recent(self) -> list[tuple[LockRecord, int]]:
-        """The records that may be younger than a lease, newest first, each with its least age in ms."""
+        """Read the records that may be younger than a lease. Returns them newest first, each with its minimum age in ms."""
         store = self._store
         found = list[tuple[LockRecord, int]]()
         age_ms = 0
@@ -137,7 +149,10 @@ class LockJournal:
     # --- writing
 
     def renew_silently(self, group: str, client: str, queues: list[MessageQueue]) -> bool:
-        """Whether these locks need no record, because each has a young one in the log's last file. Retention may delete earlier files."""
+        """Note the renewal of these locks without a record, if that is safe. If this returns False, the caller must write a record.
+
+        It is safe if `client` holds each lock, and each has a young record in the log's last file. Retention may delete earlier files.
+        """
         now_ms = clock_ms()
         log = self._store.log
         young_from = self._time_ms - YOUNG * self._locks.lease_ms
@@ -163,9 +178,11 @@ class LockJournal:
                 held.recorded = record.time_ms, record.put.phy_offset
 
     async def released(self, group: str, client: str, queues: list[MessageQueue]) -> None:
+        """Write that `client` has released these locks. This does not wait for the dispatch. Raises `RemoteProtocolError`."""
         await self._write_all(group, client, queues, released=True)
 
     async def _write_all(self, group: str, client: str, queues: list[MessageQueue], *, released: bool) -> list[_Written]:
+        """Write as many records as the queues need, one in each step."""
         records: list[_Written] = []
         for some in _parts(queues, self._record_chars):
             if records:
@@ -174,7 +191,7 @@ class LockJournal:
         return records
 
     async def _write(self, group: str, client: str, queues: list[MessageQueue], *, released: bool) -> _Written:
-        """Raises `RemoteProtocolError`."""
+        """Append one record, and wait until it is written. Raises `RemoteProtocolError` if the log refuses it or this master is deposed."""
         while not self._leadership.over:
             try:
                 record = self._append(group, client, queues, released=released)
@@ -188,11 +205,14 @@ class LockJournal:
         raise lock_refusal(DEPOSED)
 
     def _append(self, group: str, client: str, queues: list[MessageQueue], *, released: bool) -> _Written:
-        """Append one record. It leaves out the locks that have changed since the request, or it could undo a newer record.
+        """Append one record, and advance the journal's time.
 
-        The disk's limit for sends does not apply: consumers must go on."""
+        The record leaves out the locks that have changed since the request. Otherwise it could undo a newer record. The disk's limit for
+        sends does not apply, because consumers must go on.
+        """
         now_ms = clock_ms()
         store = self._store
+        # A grant names the queues that the client still holds. A release names those that it has not locked again.
         still = [queue for queue in queues if (self._locks.holder(group, queue, now_ms) != client) == released]
         named = tuple((queue.topic, queue.broker_name, queue.queue_id) for queue in still)
         body = msgspec.json.encode(LockRecord(now_ms - self._last_ms, group, client, named, released))
@@ -219,7 +239,7 @@ class LockJournal:
 
 
 def _parts(queues: list[MessageQueue], chars: int) -> Iterator[list[MessageQueue]]:
-    """The queues of each record."""
+    """Split the queues into lists of about `chars` characters, one list for each record."""
     first = size = 0
     for end, queue in enumerate(queues, 1):
         size += CHARS_A_QUEUE + len(queue.topic) + len(queue.broker_name)
