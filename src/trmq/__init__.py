@@ -93,6 +93,7 @@ _HOME = {
 
 
 def __getattr__(name: str) -> Any:
+    """Import a public name at its first use."""
     from importlib import import_module
 
     if name in ("aio", "sync", "testing"):

@@ -36,7 +36,7 @@ logger = logging.getLogger("trmq.broker")
 
 
 class Broker(BrokerState):
-    """Adds the life cycle to the state. Handlers and services never see this class."""
+    """A broker that can be run and stopped. It adds the life cycle to `BrokerState`. Handlers and services never see this class."""
 
     role: Role
     """The role of the current round."""
@@ -58,7 +58,7 @@ class Broker(BrokerState):
             raise ConfigError(NO_ROOM)
 
     def check_keys(self) -> None:
-        """Raises the errors of `run` that need neither store nor port."""
+        """Check the configuration. Raises those errors of `run` that need neither store nor port."""
         config = self.config
         check_own_name(config)
         if config.enable_dleger_commit_log:
@@ -96,6 +96,7 @@ class Broker(BrokerState):
         await trio.lowlevel.checkpoint_if_cancelled()
 
     def _log_updates(self) -> None:
+        """Log the settings that admin commands have changed, and those that a later edit of the configuration overrides."""
         overridden = self.updates.overridden()
         for key, update in self.updates.table.items():
             if key in overridden:
@@ -104,18 +105,21 @@ class Broker(BrokerState):
                 logger.info("%s=%s, as an admin command set it, instead of %s (%s)", key, update.value, update.instead, update.source)
 
     async def _stop_when_cancelled(self) -> None:
+        """Turn a cancellation of `run` into an orderly stop. The rounds are shielded, so only this task sees the cancellation."""
         try:
             await trio.sleep_forever()
         finally:
             self.stop()
 
     def _round_started(self, role: Role) -> None:
+        """Note that clients can connect. Only the first round reports that to the caller of `run`."""
         self.role = role
         self.rounds.began.set()
         self._task_status.started(self.address)
         self._task_status = trio.TASK_STATUS_IGNORED
 
     async def _open_and_serve(self) -> None:
+        """Open the store, load the tables, serve rounds until the store must be closed, and close it."""
         await find_own_ip(self)
         drop_log = self.rounds.drops_log
         self.rounds.drops_log = False

@@ -1,7 +1,7 @@
 """The one rule for a disk that cannot be read: the broker stops, as after a failed write, and another broker of its group serves.
 
-The disk reports each failed read here, whoever made it. The reader then gets `ReadFailed`, which no feature catches. So none goes on with
-less than the log has. The work of a master also stops the broker if a queue file that it needs is damaged.
+The disk reports each failed read here, whoever made it. The reader then gets `ReadFailed`, which no feature catches. So no feature goes on
+without a record of the log. The work of a master also stops the broker if a queue file that it needs is damaged.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ RESYNC = "if another broker of the group has become the master, run `trmq store 
 
 
 def remedy(path: str = "") -> str:
+    """The advice for an operator whose disk cannot read the file at `path`, which is relative to the store."""
     if (folder := path.partition("/")[0]) in DERIVED:
         return f"check the disk, {forget(folder)}, and start the broker, which builds it again"
     if folder == "config":
@@ -45,7 +46,10 @@ def remedy(path: str = "") -> str:
 
 @contextmanager
 def stopping_at_a_failed_read(service: StoreService, stop: Callable[[DiskFailed], None]) -> Iterator[None]:
-    """The read may have been a part of a change in memory, so the store is left as after a crash."""
+    """Within this block, a failed read of the store's disk calls `stop`, is noted in `NOTE_PATH`, and raises `ReadFailed`.
+
+    The read may have been a part of a change in memory, so the store is left as after a crash.
+    """
 
     def failed(path: str, error: Unreadable) -> None:
         service.durability.failure = DiskFailed
@@ -65,6 +69,7 @@ def stopping_at_a_failed_read(service: StoreService, stop: Callable[[DiskFailed]
 
 
 def _noted(disk: Disk) -> tuple[int, int, str] | None:
+    """The offset, size and path that `NOTE_PATH` names. None if the note is missing or damaged."""
     with suppress(ValueError, Unreadable):  # a power cut may have torn it
         offset, size, path = (read_file(disk, NOTE_PATH) or b"").split(b" ", 2)
         return int(offset), int(size), path.decode()
@@ -72,6 +77,7 @@ def _noted(disk: Disk) -> tuple[int, int, str] | None:
 
 
 def _repeat_failed_read(disk: Disk) -> None:
+    """Repeat the read that has stopped the broker. Warn if the disk still cannot read those bytes, and otherwise remove the note."""
     noted = _noted(disk)
     try:
         if noted is not None and disk.exists(noted[2]):
@@ -92,7 +98,7 @@ def unreadable_file(disk: Disk) -> str | None:
 
 
 async def must_read(disk: Disk, read: Callable[[], T]) -> T:
-    """Like `loaded`, but it waits while the process has no free descriptor. That is no fault of the disk."""
+    """Return the result of `read` like `loaded`, but wait while the process has no free descriptor. That is no fault of the disk."""
     told = False
     while True:
         try:

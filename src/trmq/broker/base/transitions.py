@@ -1,4 +1,4 @@
-"""Requests to end the broker's present round. Handlers, roles and the library make them; `round` carries them out."""
+"""Requests to end the broker's present round. Handlers, roles and the library make them, and `broker.round` carries them out."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ STOP_GRACE_S = 10.0
 
 @attrs.frozen
 class RoleChange:
-    """The new values of brokerRole and brokerId. `done` is set when the broker serves in that role."""
+    """A request for new values of brokerRole and brokerId. `done` is set when the broker serves in that role."""
 
     role: str
     broker_id: int
@@ -26,10 +26,14 @@ class RoleChange:
 
 
 class Transitions:
-    """Several requests may come during one round. The broker carries out all of them before the next."""
+    """The requests to end the present round, and the state that lasts from one round to the next.
+
+    Several requests may come during one round. The broker carries out all of them before the next round.
+    """
 
     def __init__(self) -> None:
         self.leaving = Signal()
+        """Set by each request: the present round must end."""
         self.began = Signal()
         """Set in each round when clients can connect."""
         self.count = self.serving = 0
@@ -38,6 +42,7 @@ class Transitions:
         """When clients could first connect in the latest round."""
         self.stopping = trio.Event()
         self.failure: DiskFailed | None = None
+        """The first disk failure that has stopped the broker."""
         self.change: RoleChange | None = None
         self.truncation: TruncationNeeded | None = None
         self.truncation_failure = 0.0, ""
@@ -49,9 +54,9 @@ class Transitions:
         self.senders: dict[Connection, None] = {}
         """The open connections that have sent a message. They outlive a hand-over."""
         self.forwarded: dict[Connection, int] = {}
-        """How many sends of each wait for another master's answer."""
+        """For each connection, how many of its sends wait for another master's answer."""
         self.between = False
-        """The ports are open for them, but no role serves."""
+        """The broker is between two rounds: its ports stay open for the `senders`, but no role serves."""
         self.handed_over_at = -inf
         self.grace = trio.CancelScope()
         """The scope of all work on the open store. It gets a deadline when the store must be closed."""
@@ -61,30 +66,35 @@ class Transitions:
         return self.repairs or self.stopping.is_set()
 
     def restart_role(self) -> None:
+        """End the present round. The store stays open for the next one."""
         self.leaving.set()
 
     def change_role(self, change: RoleChange) -> None:
-        """Raises `NotNow` if the broker is stopping or changing its role already."""
+        """End the round, and serve the next one in another role. Raises `NotNow` if the broker is stopping or changing its role already."""
         if self.change is not None or self.stopping.is_set():
             raise NotNow("the broker is stopping or is changing its role already: try again later")
         self.change = change
         self.leaving.set()
 
     def truncate(self, truncation: TruncationNeeded) -> None:
+        """End the round, so that the log is truncated before the next one."""
         self.truncation = truncation
         self.leaving.set()
         if truncation.reopens_store:
             self.repair()
 
     def repair(self) -> None:
+        """End the round, and have the store closed and opened again."""
         self.repairs = True
         self._close_store()
 
     def drop_log(self) -> None:
+        """Like `repair`, but the store is opened without its log."""
         self.drops_log = True
         self.repair()
 
     def stop(self, failure: DiskFailed | None = None) -> None:
+        """End the round and stop the broker. `failure` is the disk's error, if that is the reason."""
         self.failure = self.failure or failure
         self.stopping.set()
         self._close_store()
@@ -94,6 +104,7 @@ class Transitions:
         self.leaving.set()
 
     def store_closed(self) -> None:
+        """Note that the store is closed, and reset the state that has asked for that."""
         self.repairs = False
         self.grace = trio.CancelScope()
         self.leaving.clear()

@@ -40,9 +40,9 @@ NOTHING = 1 << 63
 HEAD_START_S = 0.5
 """A new master leaves this time to its slaves' connections and its first sends, before it begins work that grows with the store."""
 FEW_RECORDS = 1000
-"""Reading so many does not delay those."""
+"""Reading at most this many records delays neither the slaves nor the first sends, so it needs no head start."""
 READS_OF_A_RECORD = 4
-"""A record that leads to a queue or to the key index counts so many times."""
+"""For `give_head_start`, a record that leads to a queue or to the key index counts as this many records."""
 
 
 class BrokerServices(Protocol):
@@ -78,16 +78,16 @@ class BrokerServices(Protocol):
 
 
 class Feature:
-    """A subclass overrides what it needs."""
+    """The base class of the features. The broker calls these methods, and a subclass overrides those that it needs."""
 
     topic = ""
     """Its system topic. No client may send to it. A new one begins with `rmq_sys_`."""
     properties: frozenset[str] = frozenset()
     """The message properties that ask for `put_hook`."""
     private_properties: frozenset[str] = frozenset()
-    """Those that it changes or removes when it copies a message from `topic` into its own topic. The kernel leaves such a copy to it."""
+    """The properties that it changes or removes when it copies a message out of `topic`. The kernel leaves such a copy to Python."""
     waiting = ""
-    """What waits in the log, in the words of a warning. With it, retention asks `needed_from`."""
+    """Its waiting messages in the words of a warning, such as "delayed messages". If it is set, retention asks `needed_from`."""
 
     def __init__(self, broker: BrokerServices) -> None:
         self.broker = broker
@@ -100,7 +100,10 @@ class Feature:
     # --- the write path; these must be cheap, and must not wait
 
     def put_hook(self, request: PutRequest) -> PutRequest | None:
-        """The message to store instead, or None. It also sees those that ask for other hooks. Raises a `TrmqError` to refuse one."""
+        """Return the message to store instead of `request`, or None to leave it. Raises a `TrmqError` to refuse the message.
+
+        It also gets the messages that ask only for the hooks of other features.
+        """
         return None
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
@@ -112,20 +115,27 @@ class Feature:
     # --- the master's work
 
     async def run(self) -> None:
-        """After `DiskFull` or `WouldBlock` it is called again, when the disk may be ready; a child task needs its own `with_room` for that.
-        Any other error stops the broker."""
+        """Do the feature's background work on the master.
+
+        After `DiskFull` or `WouldBlock` it is called again, when the disk may be ready. A child task needs its own `with_room` for that.
+        Any other error stops the broker.
+        """
 
     async def give_head_start(self, records: int) -> None:
-        """Call this before `run` reads so many records. A first ack takes dozens of steps, and each would wait for one step of that."""
+        """Wait `HEAD_START_S`, or until `end_head_start`. Call this before `run` reads this many records. A few records need no wait.
+
+        A new master's first ack takes dozens of steps, and each of them would wait for one step of the reading.
+        """
         if records > FEW_RECORDS:
             with trio.move_on_after(HEAD_START_S):
                 await self._asked.wait()
 
     def end_head_start(self) -> None:
-        """A request waits for this feature."""
+        """End the wait in `give_head_start`, because a request waits for this feature."""
         self._asked.set()
 
     def start(self, nursery: trio.Nursery) -> None:
+        """Start `run` in a task of `nursery`, for one round as the master."""
         self.working = True
         self._scope = trio.CancelScope()
         self._ended = trio.Event()
@@ -191,6 +201,7 @@ class Features:
         return iter(self._all)
 
     def add(self, make: Callable[[BrokerServices], F]) -> F:
+        """Create a feature, and register its put hook if it names `properties`."""
         self._all.append(feature := make(self._broker))
         if feature.properties:
             self._broker.put_hooks.add(feature.put_hook, feature.properties)
@@ -206,4 +217,5 @@ class Features:
             await feature.stopped()
 
     async def copied_out(self, end: int) -> bool:
+        """Call `copied_out` of each feature, also after one has refused. Returns whether all let the log below `end` go."""
         return all([await feature.copied_out(end) for feature in self])

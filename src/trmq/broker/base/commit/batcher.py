@@ -1,6 +1,8 @@
 """Group commit: one write for all records that the connections appended in one round of the event loop.
 
-One task gathers the read batches, and commits them after the other connections have run. With 64 producers, a batch then costs two thirds
+A *batch* has the requests from one read of a socket. A *group* has the batches that share one write.
+
+One task gathers the batches, and commits them after the other connections have run. With 64 producers, a batch then costs two thirds
 of a write. With one producer, the task switch costs more than it saves. So its batches are committed at once, and gathering is only tried
 again now and then.
 
@@ -21,6 +23,7 @@ from trmq.replica.quorum import Quorum
 from .pending_acks import AnswerSink, PendingBatch, Stored
 
 FINISH_S = 5.0
+"""How long a cancelled `run` goes on to commit the records that are appended already."""
 ANSWERS_A_STEP = 200
 """The number of batches that one step answers. After a blocked write, thousands may wait."""
 AT_ONCE = 63
@@ -38,8 +41,11 @@ class Outcome:
 
 
 class WriteBatcher:
-    """`run` must be running. `commit` writes the appended records. Then `committed(batch)` returns the answers that are ready. If the disk
-    was full, `refuse(batch, error)` returns them."""
+    """Commits the appended records in groups, and answers their batches in the order of the log.
+
+    `run` must be running. The argument `commit` writes the appended records. Then `committed(batch)` returns the answers that are ready. If
+    the disk was full, `refuse(batch, error)` returns the answers instead.
+    """
 
     def __init__(
         self,
@@ -51,6 +57,7 @@ class WriteBatcher:
         self._committed = committed
         self._refuse = refuse
         self._gathered: list[PendingBatch | Outcome] = []
+        """The batches and the waiting tasks of the next group."""
         self._group: list[PendingBatch | Outcome] = []
         """The group whose write the operating system holds up."""
         self._blocked: WouldBlock | None = None
@@ -58,9 +65,11 @@ class WriteBatcher:
         self._end: LogError | None = None
         """The error that ended `run`. Later commits raise it."""
         self._at_once = 0
+        """How many more batches `add` may commit at once, without gathering."""
         self._answering = False
         """The last group is not fully answered. New batches must wait, because `committed` needs the order of the log."""
         self._sleeper: trio.lowlevel.Task | None = None
+        """The task of `run`, while it sleeps because there is nothing to commit."""
         self.now = trio.current_time
 
     def __len__(self) -> int:
@@ -113,7 +122,10 @@ class WriteBatcher:
             raise outcome.error
 
     async def run(self) -> None:
-        """Never returns. When cancelled, it first commits the appended records, for at most `FINISH_S`."""
+        """Commit and answer the gathered batches, one group after the other.
+
+        Never returns. When cancelled, it first commits the appended records, for at most `FINISH_S`.
+        """
         self._end = None
         self.now = trio.lowlevel.current_clock().current_time  # faster than `trio.current_time`
         try:
@@ -136,9 +148,11 @@ class WriteBatcher:
             self._give_up(DiskFull("the broker stops"))
 
     async def _step(self) -> None:
+        """Write one group and answer it. If the last write was blocked, wait until it can go on."""
         if self._blocked is not None:
             await self._blocked.over()
             self._blocked = None
+        # No other connection has added a batch, so the gathering has saved no write.
         elif len(self._gathered) == 1:
             self._at_once = AT_ONCE
         group, error = self._write()
@@ -171,7 +185,7 @@ class WriteBatcher:
             self._blocked_at = trio.current_time()
             return [], None
         except DiskFull as error:
-            # later offsets depend on the failed records
+            # The batches that were gathered meanwhile fail too, because their offsets depend on the failed records.
             group = self._group + self._gathered
             self._group = []
             self._gathered = []
@@ -181,6 +195,7 @@ class WriteBatcher:
         return group, None
 
     def _answer(self, group: list[PendingBatch | Outcome], error: DiskFull | None) -> None:
+        """Wake the waiting tasks of the group, and send the answers of its batches. Each connection is flushed once."""
         connections: dict[AnswerSink, None] = {}
         for one in group:
             if isinstance(one, Outcome):
@@ -198,5 +213,6 @@ class WriteBatcher:
             self._sleeper = None
 
     def _stop_sleeping(self, _: object) -> trio.lowlevel.Abort:
+        """Let Trio cancel the sleep of `run`."""
         self._sleeper = None
         return trio.lowlevel.Abort.SUCCEEDED

@@ -1,4 +1,7 @@
-"""The clocks of the group's other brokers, and what follows from them."""
+"""Asks the other brokers of the group for their clocks, and computes the correction that most wall clocks ask for.
+
+`keeper` calls these functions, and changes the group's clock.
+"""
 
 from __future__ import annotations
 
@@ -22,10 +25,12 @@ from trmq.wire.clock import CLOCK_FIELD, wall_ms_of
 from trmq.wire.codes import RequestCode, ResponseCode
 
 NEAR_MS = 2000
-"""A master prefers its own wall clock if it is this near to those that decide."""
+"""Two steps of a clock that differ by at most this much count as the same. A master then prefers that of its own wall clock."""
 
 
 class Reading(msgspec.Struct, frozen=True):
+    """A broker's answer to `ask_peers`: its wall clock, and its view of the group's clock."""
+
     broker_name: str
     address: str
     wall_ms: int
@@ -43,6 +48,7 @@ class Skew(NamedTuple):
 
     @property
     def agrees(self) -> bool:
+        """Whether the two clocks may differ by no more than `JUMP_MS`."""
         return self.low_ms <= JUMP_MS and self.high_ms >= -JUMP_MS
 
     def plus(self, ms: int) -> Skew:
@@ -50,6 +56,8 @@ class Skew(NamedTuple):
 
 
 class Peer(NamedTuple):
+    """Another broker's wall clock and group clock, both relative to this broker's `GroupClock`."""
+
     wall: Skew
     group: Skew | None
     corrections: Corrections | None
@@ -58,7 +66,7 @@ class Peer(NamedTuple):
 
 
 def correction_ms(own_ms: int, others: Sequence[Skew]) -> int:
-    """The largest step that most wall clocks ask for. `own_ms` is the skew of the master's."""
+    """The largest step of the group's clock that most wall clocks ask for, or 0. `own_ms` is the skew of the master's wall clock."""
     walls = [Skew(own_ms, own_ms), *others]
     ahead_ms = sorted((wall.low_ms for wall in walls), reverse=True)[len(walls) // 2]
     behind_ms = sorted(wall.high_ms for wall in walls)[len(walls) // 2]
@@ -77,8 +85,10 @@ def counts_pauses(former: Corrections, step_ms: int) -> bool:
 
 
 def after_outage(walls: Sequence[Skew], outage_ms: int) -> Skew:
-    """The wall clock to believe when all brokers have lost the group's: the middle one, and of two the earlier. One that shows a time
-    before the outage is wrong."""
+    """Choose the wall clock to believe when all brokers have lost the group's clock.
+
+    A clock that shows a time before the outage is wrong. Of the others, the median wins, and of two middle ones the earlier.
+    """
     possible = sorted(wall for wall in walls if wall.high_ms + JUMP_MS >= -outage_ms)
     return possible[(len(possible) - 1) // 2] if possible else Skew(0, 0)
 
@@ -95,7 +105,10 @@ def peer_addresses(replication: Replication) -> list[str]:
 
 
 async def ask_peers(client: RemotingClient, addresses: Iterable[str], clock: GroupClock, own: Reading) -> list[Peer]:
-    """The clocks of those that answer in time. A stale address may lead to another group, or to this broker, which was a slave."""
+    """Ask these brokers for their clocks, and return those of the brokers that answer in time.
+
+    A stale address may lead to another group, or to this broker, which was a slave. Such answers are left out.
+    """
     peers: dict[str, Peer] = {}
 
     async def ask(address: str) -> None:
@@ -107,7 +120,8 @@ async def ask_peers(client: RemotingClient, addresses: Iterable[str], clock: Gro
             took_s = trio.current_time() - asked_at
             if answer.code == ResponseCode.SUCCESS and len(answer.body) <= ABOUT_BYTES_MAX and took_s <= ASK_S:
                 table = (await finished(decode_in_steps(answer.body, KVTable))).table
-                zero = Skew(-now_ms, ceil(took_s * 1000) - now_ms)  # of a clock that has answered 0
+                zero = Skew(-now_ms, ceil(took_s * 1000) - now_ms)  # the skew of a clock that has answered 0
+                # This broker reports no group clock. Its wall clock is known only to the second.
                 if CLOCK_FIELD not in table:
                     wall = zero.plus(wall_ms_of(table))
                     peers[address] = Peer(Skew(wall.low_ms, wall.high_ms + 1000), None, None)

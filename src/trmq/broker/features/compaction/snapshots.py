@@ -1,5 +1,7 @@
 """The records of a snapshot, and `Snapshots`: the newest snapshot of each queue.
 
+A snapshot of a compaction queue is a copy of the newest message of each key. It is in the log, so retention may delete the originals.
+
 Both kinds of record are messages of `COMPACTED_TOPIC`, which is in no table and so is closed to clients.
 
     queue 0, a chunk   body: whole records of one queue, by ascending offset   property LAST: offset and store time of the last one
@@ -25,13 +27,17 @@ from trmq.message import COMPACTED_TOPIC
 CHUNKS = 0
 SEALS = 1
 DIGITS = 19
+"""The width of each number in the property LAST."""
 OFFSET_AT = 20
 """Where a record has its queue offset."""
 
 
 class Seal(msgspec.Struct, frozen=True, rename="camel"):
-    """The snapshot has the newest message of each key below queue offset `end`. Its chunks are the units [first_chunk, end_chunk) of queue
-    `CHUNKS`, and begin at log offset `phy`."""
+    """The record that completes a snapshot.
+
+    The snapshot has the newest message of each key below queue offset `end`. Its chunks are the units [first_chunk, end_chunk) of queue
+    `CHUNKS`, and begin at log offset `phy`.
+    """
 
     topic: str
     queue_id: int
@@ -66,6 +72,7 @@ def time_of(record: memoryview) -> int:
 
 
 def _split(body: memoryview) -> Iterator[memoryview]:
+    """Cut the body of a chunk into its records."""
     at = 0
     while at < len(body):
         size = max(FIXED_SIZE, int.from_bytes(body[at : at + 4]))
@@ -74,7 +81,10 @@ def _split(body: memoryview) -> Iterator[memoryview]:
 
 
 class Snapshots:
-    """Derived from the seals, in either role. Reads may raise `NotInMemory`, `CorruptRecord`, or one of `UNUSABLE`."""
+    """Finds the newest snapshot of each queue by reading the seals, and reads its chunks. Masters and slaves both do that.
+
+    Reads may raise `NotInMemory`, `CorruptRecord`, or one of `UNUSABLE`.
+    """
 
     def __init__(self, store: Store, deleted: DeletedTopics) -> None:
         self.store = store
@@ -84,7 +94,7 @@ class Snapshots:
         self._next = self._read_to = 0  # queue offset and log offset after the last seal that was read
 
     def read_seal(self) -> bool:
-        """Take in the next seal. Returns False if there is none."""
+        """Read the next seal, and make its snapshot the newest one of its queue. Returns False if there is no further seal."""
         seals = self.store.find_queue(COMPACTED_TOPIC, SEALS)
         if seals is not self._seals or self._restarted():  # a truncation replaces the queue
             self._seals = seals
@@ -114,7 +124,10 @@ class Snapshots:
         return unit is None or unit[0] + unit[1] != self._read_to
 
     def _continue_queue(self, seal: Seal) -> None:
-        """A new slave has no record of a queue that got no message lately. As a master, it must not use the snapshot's offsets again."""
+        """If the seal's queue is empty and ends below the snapshot's end, make it begin at that end.
+
+        A new slave has no record of a queue that got no message lately. As a master, it must not use the snapshot's offsets again.
+        """
         queue = self.store.open_queue(seal.topic, seal.queue_id)
         if queue.index.min_offset == queue.next_offset < seal.end:
             queue.index.begin_at(seal.end)
@@ -131,9 +144,11 @@ class Snapshots:
         return {topic for topic, _ in self._newest}
 
     def _exists(self, seal: Seal) -> bool:
+        """Whether the log still has the snapshot's first chunk, and its topic was not deleted since."""
         return seal.phy >= self.store.min_phy and not self._deleted.covers(seal.topic, seal.phy)
 
     def get(self, topic: str, queue_id: int) -> Snapshot | None:
+        """The newest snapshot of this queue, or None if it has no valid one."""
         snapshot = self._newest.get((topic, queue_id))
         if snapshot is None or not self._exists(snapshot.seal):
             return None
@@ -141,7 +156,10 @@ class Snapshots:
         return snapshot if index is not None and index.holds_below(snapshot.seal.end, snapshot.seal.phy) else None
 
     def unsealed_from(self) -> int:
-        """A new slave may have chunks and no seal yet: then the log offset of its first chunk, else the log's end."""
+        """The log offset of the first chunk after the last seal, if this broker has no snapshot yet. Otherwise the log's end.
+
+        A new slave may have copied chunks, and not yet their seal.
+        """
         chunks = self.store.queue(COMPACTED_TOPIC, CHUNKS)
         end = self.store.max_phy
         if self.topics() or chunks is None or chunks.end_phy <= max(self._read_to, self.store.min_phy):
@@ -150,20 +168,24 @@ class Snapshots:
         return end if self._deleted.covers(topic, chunks.end_phy - 1) else self._place(chunks.find(self._read_to))[0]
 
     def record(self, phy: int, size: int) -> memoryview:
+        """These bytes of the log. Raises `CorruptRecord` if they are outside it."""
         found = self.store.log.read(phy, size)
         if found is None:
             raise CorruptRecord(f"a queue points to log offset {phy}, which is outside the log; run `trmq store check`")
         return found
 
     def _place(self, chunk: int) -> tuple[int, int]:
+        """The log offset and size of a chunk. `chunk` is its offset in the queue `CHUNKS`."""
         unit = unit_at(self.store.open_queue(COMPACTED_TOPIC, CHUNKS).index, chunk)
         return unit.phy, unit.size
 
     def last(self, chunk: int) -> Last:
+        """Read a chunk's property LAST from the end of its record, without reading its body."""
         text = bytes(self.record(sum(self._place(chunk)) - 2 * DIGITS - 1, 2 * DIGITS))
         if not text.isdigit():
             raise CorruptRecord(f"the record at log offset {self._place(chunk)[0]} is damaged; run `trmq store check`")
         return Last(int(text[:DIGITS]), int(text[DIGITS:]))
 
     def records(self, chunk: int) -> Iterator[memoryview]:
+        """The records in a chunk, by ascending offset."""
         return _split(memoryview(decode_record(self.record(*self._place(chunk))).body))

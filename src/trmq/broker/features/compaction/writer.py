@@ -1,8 +1,11 @@
 """`SnapshotWriter`: appends a new snapshot of one queue. It merges the former snapshot with the later messages.
 
 The first pass finds the newest offset of each key among the later messages. The second pass checks and measures the chunks, and the third
-appends them: nothing removes the chunks of a failed attempt, and retention tries again and again. Sends go on meanwhile: their messages lie
-beyond the snapshot's end. After any failure the former snapshot still counts, because only the seal replaces it.
+appends them. The checks come first because nothing removes the chunks of a failed attempt, and retention tries again and again.
+
+Sends go on meanwhile: their messages lie beyond the snapshot's end.
+
+After any failure the former snapshot still counts, because only the seal replaces it.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ BYTES_AHEAD = 1 << 20
 KEYS_MAX = 500_000
 """The snapshot ends early when the first pass has seen this many keys (about 70 MB). The next snapshot goes on from there."""
 UNITS_A_STEP = 16
-"""Each may need two reads from the disk: see `LOADS_MAX`."""
+"""The most messages that one step reads. Each may need two reads from the disk: see `LOADS_MAX`."""
 CHUNK_FRAME = record_size(0, len(COMPACTED_TOPIC), len(encode_properties(Last(0, 0).properties())), HOST_V6_SIZE, HOST_V6_SIZE)
 """The most bytes that a chunk adds to its messages."""
 ADDED_BYTES_MAX = 512
@@ -46,7 +49,10 @@ ADDED_BYTES_MAX = 512
 
 
 def check_fits_a_snapshot(topic: str, size: int, segment_size: int) -> None:
-    """`size` is that of body and properties. A message that fits no snapshot would stop retention until its key gets a new one."""
+    """Raise `MessageIllegal` if a chunk with this message would not fit into a segment.
+
+    `size` is that of body and properties. A message that fits no snapshot would stop retention until its key gets a new message.
+    """
     frame = record_size(0, len(topic), ADDED_BYTES_MAX + len(topic), HOST_V6_SIZE, HOST_V6_SIZE)  # REAL_TOPIC repeats the name
     if size > (size_max := segment_size - CHUNK_FRAME - frame):
         complaint = f"a message of the compaction topic {topic} may have {size_max} bytes with its properties, and this one has {size}"
@@ -58,7 +64,10 @@ def _damaged(offset: int) -> CorruptRecord:
 
 
 def _checked(record: memoryview, offset: int) -> memoryview:
-    """A damaged copy would get the valid CRC of its chunk, and the slaves would delete their good copies."""
+    """Return the record if it is sound and has this queue offset. Otherwise raise `CorruptRecord`.
+
+    A damaged copy would get the valid CRC of its chunk, and the slaves would delete their good copies.
+    """
     with suppress(CorruptRecord):
         message = decode_record(record, read_properties=lambda _: {})
         if (message.size, message.queue_offset) == (len(record), offset):
@@ -67,7 +76,7 @@ def _checked(record: memoryview, offset: int) -> memoryview:
 
 
 def _key(record: memoryview) -> bytes | None:
-    """A digest of the whole KEYS property, which may be long."""
+    """A digest of the record's whole KEYS property, which may be long. None if the record has no key."""
     (properties,) = properties_of([record])
     if not properties:
         raise _damaged(offset_of(record))
@@ -76,7 +85,7 @@ def _key(record: memoryview) -> bytes | None:
 
 
 class SnapshotWriter:
-    """`dispatched` is set when records reach `COMPACTED_TOPIC`."""
+    """Writes one snapshot of `queue`. The signal `dispatched` must be set when records reach `COMPACTED_TOPIC`."""
 
     def __init__(self, broker: BrokerServices, snapshots: Snapshots, queue: Queue, dispatched: Signal) -> None:
         self._snapshots = snapshots
@@ -84,13 +93,18 @@ class SnapshotWriter:
         self._queue = queue
         self._broker = broker
         self._dispatched = dispatched
-        self._newest: dict[bytes, int] = {}  # by ascending offset
+        self._newest: dict[bytes, int] = {}  # the newest queue offset of each key, by ascending offset
         self._chunk_max = min(CHUNK_BYTES, self._store.log.segment_size // 8)
         self._first: Put | None = None
+        """The first chunk that was appended."""
         self._chunks = self._needed = 0
+        """The number of appended chunks, and the bytes that all chunks need in the log."""
 
     async def write(self, former: Seal | None) -> None:
-        """Raises `DiskFull`, `CorruptRecord`, `MessageIllegal`, one of `UNUSABLE`, or `OffsetOutOfRange` if the topic is deleted."""
+        """Append the chunks and the seal of a snapshot that replaces `former`.
+
+        Raises `DiskFull`, `CorruptRecord`, `MessageIllegal`, one of `UNUSABLE`, or `OffsetOutOfRange` if the topic is deleted.
+        """
         index = self._queue.index
         covered = 0 if former is None else former.end
         start = max(covered, index.min_offset)
@@ -104,7 +118,7 @@ class SnapshotWriter:
         await self._seal(end)
 
     async def _find_newest(self, offset: int, end: int) -> int:
-        """Returns the end of the snapshot."""
+        """Note the newest offset of each key from `offset` to `end`. Returns the snapshot's end, which `KEYS_MAX` may make earlier."""
         while offset < end and len(self._newest) < KEYS_MAX:
             for record in await self._read(range(offset, min(end, offset + UNITS_A_STEP))):
                 if (key := _key(record)) is not None:
@@ -114,7 +128,10 @@ class SnapshotWriter:
         return offset
 
     async def _each_chunk(self, former: Seal | None, take: Callable[[list[memoryview]], Awaitable[None]]) -> None:
-        """Pass the records of each new chunk to `take`."""
+        """Pass the records of each new chunk to `take`.
+
+        First come the records of `former` whose keys have no later message, and then the newest later message of each key.
+        """
         chunk: list[memoryview] = []
         size = 0
 
@@ -142,6 +159,7 @@ class SnapshotWriter:
             await take(chunk)
 
     async def _measure(self, chunk: list[memoryview]) -> None:
+        """Check that the chunk fits into a segment, and count its bytes."""
         size = sum(map(len, chunk)) + CHUNK_FRAME
         self._store.log.must_fit(size)
         self._needed += size
@@ -152,7 +170,7 @@ class SnapshotWriter:
             raise DiskFull(f"its snapshot needs {self._needed} bytes, and the disk has {free}; free some space")
 
     async def _read(self, offsets: Sequence[int]) -> list[memoryview]:
-        """The records at the first of these offsets, at least one."""
+        """Read the records at these queue offsets, in order. It stops after about `CHUNK_BYTES`, but reads at least one record."""
 
         def read() -> list[memoryview]:
             self._check_topic()
@@ -185,7 +203,10 @@ class SnapshotWriter:
         await self._append(SEALS, msgspec.json.encode(seal), {})
 
     async def _append(self, queue_id: int, body: bytes, properties: dict[str, str]) -> Put:
-        """The disk's limit for sends does not apply: only a snapshot lets retention free space."""
+        """Append and commit one record of `COMPACTED_TOPIC`.
+
+        The disk's limit for sends does not apply: only a snapshot lets retention free space.
+        """
 
         def append() -> Put:
             self._check_topic()

@@ -27,11 +27,14 @@ GATHER_S = 0.1
 SHORT_LOG_BYTES = 4 << 20
 """The keys of such a log are read in less time than an election takes."""
 STAMPS = 100
-"""A master only notes the time of its entries, this often in the window's time."""
+"""A master's task only notes the time of the new entries. It does so at most this many times in the window's duration."""
 
 
 class Duplicates:
-    """One per open store. Each round calls `begin` before clients can connect, and then runs `run`."""
+    """Keeps the window in line with the log, in either role.
+
+    There is one per open store. Each round calls `begin` before clients can connect, and then runs `run`.
+    """
 
     def __init__(self, config: BrokerConfig, service: StoreService) -> None:
         self.window = KeyWindow(config.duplicate_window_keys, config.duplicate_window_ms / 1000)
@@ -56,7 +59,7 @@ class Duplicates:
         while self.window.take_back(end):
             await trio.lowlevel.checkpoint()
         self._read_to = end if self._appends else min(self._read_to, end)
-        lacks_older_keys = was_full and len(self.window) < self.window.size  # those of a truncated tail have pushed them out
+        lacks_older_keys = was_full and len(self.window) < self.window.size  # a truncated tail's keys have pushed them out
         if lacks_older_keys:
             self.window.clear()
             self._read_to = 0
@@ -68,13 +71,16 @@ class Duplicates:
         self._started = True
 
     def misplaced(self, hashed: int, expected: int, phy: int | None) -> None:
-        """A send has added its entry before the append. But its record went to `phy`, in the next segment, or was refused."""
+        """Correct the entry of a send whose record is not at the log offset `expected`.
+
+        A send has added its entry before the append. But its record went to `phy` in the next segment, or was refused (None).
+        """
         self.window.take_back(expected)
         if phy is not None:
             self.window.add(hashed, phy)
 
     def refused(self) -> None:
-        """The disk had no room for the appended records."""
+        """Remove the entries of the appended records, for which the disk had no room."""
         while self.window.take_back(self._service.store.max_phy):
             pass  # the records of one commit
 
@@ -84,7 +90,7 @@ class Duplicates:
         return {"duplicateWindowUsed": str(len(self.window)), "duplicatesAnswered": str(self.answered)}
 
     async def run(self) -> None:
-        """Never returns."""
+        """Follow the log: note the time of new entries, and on a slave first read the keys of the new records. Never returns."""
         written = self._service.written
         while True:
             seen = written.value
@@ -95,6 +101,7 @@ class Duplicates:
             await trio.sleep(max(GATHER_S, self.window.seconds / STAMPS) if self._appends else GATHER_S)
 
     async def _read(self) -> None:
+        """Add the keys of the records from `_read_to` to the log's end."""
         store = self._service.store
         while self.window.take_back(self._read_to):  # the end of a round may have interrupted the last call
             await trio.lowlevel.checkpoint()

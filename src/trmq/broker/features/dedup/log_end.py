@@ -24,11 +24,12 @@ MAGIC_START = MAGIC_V1.to_bytes(4)[:3]
 
 
 def heads(data: bytes | memoryview, base: int, high: int, end: int, layout: struct.Struct) -> Iterator[tuple[int, ...] | None]:
-    """The head of each record that begins before `high` and ends by `end`. `data` begins at log offset `base`.
+    """Find the records in `data` that begin before `high` and end by `end`, and yield their heads. `data` begins at log offset `base`.
 
     `layout` has the fields that the caller wants, after the size and the log offset. None stands for a place that only looked like a
-    record: there may be very many, and so the caller can count them as work."""
-    # A record has the magic number, and its own offset 21 bytes later. The first five bytes of that are equal for 16 MiB.
+    record. There may be very many such places, so the caller must be able to count them as work.
+    """
+    # A record has the magic number, and its own offset 21 bytes later. The offset's first five bytes are equal for 16 MiB.
     prefixes = (re.escape(number.to_bytes(5)) for number in range(base >> 24, ((high - 1) >> 24) + 1))
     search = re.compile(re.escape(MAGIC_START) + b".{21}(?:%b)" % b"|".join(prefixes), re.DOTALL).search
     unpack = layout.unpack_from
@@ -36,6 +37,7 @@ def heads(data: bytes | memoryview, base: int, high: int, end: int, layout: stru
     at = 0
     stop = min(high - base, len(data) - FIXED_SIZE + 1)
     while at < stop and (found := search(data, at + MAGIC_AT)) is not None:
+        # From this candidate on, go from record to record by their sizes. Search again only where that fails.
         last = at = found.start() - MAGIC_AT
         while at < stop:
             head = unpack(data, at)

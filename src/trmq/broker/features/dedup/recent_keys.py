@@ -1,6 +1,7 @@
 """Reads the UNIQ_KEYs of the latest records from the log, for the window of `duplicates`. `log_end` finds the records.
 
-A body may be full of magic numbers. Such a piece is extended to a record that the checksums name, because the search could take seconds.
+The log is read backwards, in pieces. A piece may begin inside a body that is full of magic numbers, and the search for its first record
+could then take seconds. So such a piece is extended back to the start of a record, which the log's checksums help to find.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ from .log_end import MAGIC_AT, MAGIC_START, Age, heads
 PIECE_BYTES = 128 << 10
 RECORDS_A_STEP = 500
 key_hash = hash
-"""Of (topic, UNIQ_KEY). Each process has a secret seed, so no peer can fill one chain of the window."""
+"""Hashes a pair (topic, UNIQ_KEY). Each process has a secret seed, so no peer can fill one chain of the window."""
 _HEAD = struct.Struct(">I24xqi16xq20xI")
 """Size, log offset, sysFlag, store time and body size. The last two are right only if both hosts are IPv4."""
 assert _HEAD.size == HEAD_SIZE
@@ -61,7 +62,10 @@ class Piece(NamedTuple):
 
 
 def has_window(topic: str) -> bool:
-    """Retries and dead letters keep the UNIQ_KEY of their original on purpose."""
+    """Whether the window takes the keys of this topic.
+
+    Retries and dead letters keep the UNIQ_KEY of their original on purpose.
+    """
     return not topic.startswith("%")
 
 
@@ -76,7 +80,11 @@ class RecentKeys:
         self.full = False
 
     def take(self, piece: Piece) -> Steps[None]:
-        """Take the records before those so far. One without a key counts for the age, or a log of such records would be read whole."""
+        """Collect the entries of a piece that lies before all pieces so far. Sets `full` if no older piece is needed.
+
+        A record without a key counts for the age too. Otherwise a log of such records would be read whole.
+        """
+        # The index of the oldest record that is young enough for the window.
         young = len(piece.times)
         for count, (store_ms, same) in enumerate(groupby(reversed(piece.times)), 1):
             if self._age.go_back_to(store_ms) > self._window.seconds:
@@ -97,6 +105,7 @@ class RecentKeys:
         entries = zip(reversed(self._hashes), reversed(self._offsets), strict=True)
         for _ in range(0, len(self._hashes), 2 * RECORDS_A_STEP):
             for hashed, phy in islice(entries, 2 * RECORDS_A_STEP):
+                # The window has an older record with this hash. It must name the latest one.
                 if not add(hashed, phy):
                     self._window.remove(hashed)
                     add(hashed, phy)
@@ -126,7 +135,10 @@ async def read_keys(store: Store, window: KeyWindow, start: int, end: int, on_pi
 
 
 async def _read_piece(store: Store, lowest: int, low: int, end: int) -> tuple[int, bytes]:
-    """The bytes up to `end`, and their log offset. That is `low`, unless they have more magic numbers than records could have."""
+    """Read the log from `low` to `end`. Returns the log offset of the first byte, and the bytes.
+
+    If they have more magic numbers than records could have, the piece begins at an earlier record instead, but not before `lowest`.
+    """
     data = bytes(await must_read(store.disk, partial(store.log.read, low, end - low)) or b"")
     if low > lowest and data.count(MAGIC_START) > 1 + len(data) // FIXED_SIZE:
         start = await must_read(store.disk, partial(_record_before, store, lowest, low))
@@ -136,7 +148,7 @@ async def _read_piece(store: Store, lowest: int, low: int, end: int) -> tuple[in
 
 
 def _record_before(store: Store, lowest: int, phy: int) -> int | None:
-    """The start of a record from `lowest` to `phy`, and not far before `phy`. None if one step cannot find it."""
+    """Find the start of a record between `lowest` and `phy`, not far before `phy`. None if one step cannot find it."""
     if (segment := store.log.segment_at(phy)) is None:
         return None
     at = max(lowest, group_before(store.disk, segment, phy)[1])
@@ -151,7 +163,10 @@ def _record_before(store: Store, lowest: int, phy: int) -> int | None:
 
 
 def _keys(data: bytes, base: int) -> Steps[Piece]:
-    """The whole records in `data`, which begins at log offset `base`. The usual ones are not decoded, because a promotion may wait."""
+    """Read the key, log offset and store time of each whole record in `data`, which begins at log offset `base`.
+
+    The usual records are not decoded, because a promotion may wait for this work.
+    """
     text = data.decode("latin-1")  # one character for each byte
     hashes, offsets, times = piece = Piece([], [], [])
     work = 0
@@ -164,6 +179,7 @@ def _keys(data: bytes, base: int) -> Steps[Piece]:
         size, phy, sys_flag, store_ms, body_size = head
         at = phy - base
         topic_at = at + HEAD_SIZE + 1 + body_size
+        # An IPv6 host is longer, so the store time and the body size are not where `_HEAD` has read them.
         if sys_flag & HOSTS_V6:
             fields = HEADS[bool(sys_flag & BORN_HOST_V6), bool(sys_flag & STORE_HOST_V6)]
             if size <= fields.size:
@@ -190,9 +206,10 @@ def _keys(data: bytes, base: int) -> Steps[Piece]:
 
 
 def _key_of(data: bytes, at: int) -> tuple[str, str]:
-    """The topic that the producer named, and the UNIQ_KEY. A copy that the broker has made has none: its original counts.
+    """Decode the record at `at`. Returns the topic that the producer named, and the UNIQ_KEY.
 
-    A recall has those of its timer, and so takes its place: the message may be sent again.
+    The key is empty for a copy that the broker has made, because its original counts. A recall has the topic and key of its timer, and so
+    takes the timer's place in the window: the message may be sent again.
     """
     try:
         stored = decode_record(data, at, check_crc=False)

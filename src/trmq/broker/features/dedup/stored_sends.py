@@ -57,7 +57,7 @@ BESIDE_BODY_MAX = record_size(0, RETRY_TOPIC_BYTES_MAX, PROPERTIES_BYTES_MAX, HO
 
 @attrs.define
 class Copies:
-    """The stored first messages of one send: none, all, or those of a cut batch."""
+    """The records that the log has already for one send: none, all, or the first ones of a batch that a failover has cut."""
 
     first: StoredMessage | None = None
     last: StoredMessage | None = None
@@ -85,7 +85,7 @@ class Copies:
             size += stored.size
 
     def complete(self, rest: SendAnswer) -> SendAnswer:
-        """Make the answer to the other messages one for the whole send."""
+        """Turn `rest`, the answer for the messages that were missing, into the answer for the whole send."""
         if self.first is not None:
             rest.message_id = ",".join([*self.ids, rest.message_id])
             rest.queue_offset = self.first.queue_offset
@@ -95,7 +95,10 @@ class Copies:
 
 @attrs.frozen
 class StoredSends:
-    """One per round. `can_vouch_for` is that of `Replication`, and `stop` ends the broker after a failed disk."""
+    """Checks whether a record is the first copy of a send, and builds the answer from such records.
+
+    There is one per round. `can_vouch_for` is that of `Replication`, and `stop` ends the broker after a failed disk.
+    """
 
     _store: Store
     _deleted: DeletedTopics
@@ -114,6 +117,7 @@ class StoredSends:
         store = self._store
         if phy == ABSENT or self._deleted.covers(sent.topic, phy) or not self._can_vouch_for(phy):
             return None
+        # The record is appended but not yet written, so it cannot be read.
         if store.log.max_phy <= phy < store.log.next_phy:
             raise WouldBlock(self.commit_appended)
         stored = record_at(store, phy, len(sent.body) + BESIDE_BODY_MAX)

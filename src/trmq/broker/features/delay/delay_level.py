@@ -22,7 +22,10 @@ SEEN_STEPS = 64
 
 
 class Level:
-    """Levels count from 1. A `retired` level is not in the configuration any more, so only its messages tell its delay."""
+    """The progress of one delay level in its queue of the schedule topic.
+
+    Levels count from 1. A `retired` level is not in the configuration any more, so only its messages tell its delay.
+    """
 
     def __init__(self, number: int, delay_ms: int, *, retired: bool = False) -> None:
         self.number = number
@@ -80,9 +83,10 @@ class Level:
             self.note(self.end, now)
 
     def note(self, end: int, now: float) -> None:
-        """Record that the messages below queue offset `end` have arrived."""
-        self._forget_delivered()  # a slave never asks for `latest`
+        """Record that the messages below queue offset `end` have arrived at Trio time `now`."""
+        self._forget_delivered()  # a slave never calls `latest`, so `seen` would grow without limit
         step = self.delay_s / SEEN_STEPS
+        # Close arrivals share one entry, which keeps `seen` short. It gets the later time, so no message becomes due early.
         if len(self.seen) > 1 and now - self.seen[-2][1] < step:
             self.seen[-1] = (end, now)
         elif not self.seen or end > self.seen[-1][0]:

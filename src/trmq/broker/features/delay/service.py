@@ -45,6 +45,7 @@ from .worker import DelayWorker
 
 PATH = "config/delayOffset.json"
 LEVEL_BITS = 16
+"""The low bits of `source_field`, which hold the level."""
 
 
 class DelayService(Feature):
@@ -83,7 +84,10 @@ class DelayService(Feature):
     # --- into the schedule topic
 
     def put_hook(self, request: PutRequest) -> PutRequest | None:
-        """Raises `MessageIllegal` for a message that no segment could hold under its own topic."""
+        """Return the message for the schedule topic, or None if it asks for no delay level.
+
+        Raises `MessageIllegal` for a message that no segment could hold under its own topic.
+        """
         level = self._asked_level(request)
         if not level:
             return None
@@ -114,7 +118,7 @@ class DelayService(Feature):
             level.note(max_offset, trio.current_time())
             self.worker.arrived(queue_id, max_offset)
 
-    # --- out of it
+    # --- out of the schedule topic
 
     async def run(self) -> None:
         self.worker.fit_to_queues()
@@ -126,9 +130,10 @@ class DelayService(Feature):
         return self.worker.needed_from()
 
     def handle(self, level: Level, unit: QueueUnit, message: StoredMessage) -> None:
-        """The copy keeps all properties, as with Apache: consumers read its level in DELAY. So it must pass no put hook.
+        """Deliver a due message: append its copy to its real topic. Raises `MessageIllegal`.
 
-        Raises `MessageIllegal`."""
+        The copy keeps all properties, as with Apache: consumers read its level in DELAY. So it must pass no put hook.
+        """
         source = source_field(level.number, unit.offset)
         sys_flag = message.sys_flag & ~TRANSACTION_MASK  # or `source` would be read as the place of a half message
         is_delivered = self._real_topics.deliver(message, message.properties, prepared_offset=source, sys_flag=sys_flag)
@@ -163,12 +168,13 @@ class DelayService(Feature):
         self.worker.fit_to_queues()
 
     def _find_retired_levels(self) -> None:
+        """Create a level for each queue of the schedule topic that has none in the configuration."""
         for topic, queue_id in self._store.queues():
             if topic == SCHEDULE_TOPIC:
                 self.level(queue_id + 1)
 
     async def truncating(self, at: int, tail: Iterable[Scanned]) -> None:
-        """Deliver the messages again whose copies are in the tail."""
+        """Lower the offsets, so that the messages whose copies are in the tail are delivered again."""
         async for record in paced(tail if any(level.offset for level in self.levels) else ()):
             if (source := source_of(self._store.log, record)) is not None:
                 level = self.level(source[0])
@@ -200,7 +206,7 @@ class DelayService(Feature):
 
 
 def source_field(level: int, offset: int) -> int:
-    """Names the original, by its level and queue offset, in a field of the copy that only transactions use."""
+    """The `prepared_offset` of a delivered copy. It names the original by level and queue offset. Only transactions need that field."""
     return offset << LEVEL_BITS | level
 
 

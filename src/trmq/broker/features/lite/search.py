@@ -1,4 +1,7 @@
-"""`LiteSearch`: one pop's look through the lite topics that are ready for its subscriber. It is one step, so it may end unfinished."""
+"""`LiteSearch`: finds and lends the messages for one pop, in the lite topics that are ready for its subscriber.
+
+A search is one step, so it may end unfinished. `subscribers` keeps the lists of the ready lite topics.
+"""
 
 from __future__ import annotations
 
@@ -26,18 +29,21 @@ from .subscribers import Cursor, Subscriber, Sweep
 logger = logging.getLogger("trmq.broker")
 
 LOOKS_MAX = 64
-"""Lite topics of one search."""
+"""The most lite topics that one search looks at."""
 
-# One read in a queue of the parent topic.
+# The limits of one read in a queue of the parent topic.
 READ_RECORDS = 64
 READ_BYTES = 256 << 10
 
 LEASES_MAX = 200_000
-"""Of all groups. A group gets no more when it has as many as are free, so it always leaves room for the others."""
+"""The limit for all groups together. A group gets no more leases when it has as many as are free, so it leaves room for the others."""
 
 
 def read_names(lite: LiteTopics, topic: str, queue_id: int, offset: int) -> tuple[list[tuple[int, str]], int]:
-    """Queue offset and lite topic of some messages from `offset` on, and the offset after them. Raises `WouldBlock`."""
+    """Read some messages of the parent topic from `offset` on, to learn the names of their lite topics. Raises `WouldBlock`.
+
+    Returns pairs of queue offset and name, and the offset at which to go on.
+    """
     store = lite.store
     pull = read_nowait(store.disk, partial(store.pull, topic, queue_id, offset, READ_RECORDS, READ_BYTES))
     found = []
@@ -47,7 +53,7 @@ def read_names(lite: LiteTopics, topic: str, queue_id: int, offset: int) -> tupl
             if LITE_SINCE in record.properties:
                 found.append((at, record.properties.get(LITE_TOPIC, "")))
             at += 1
-    except CorruptRecord as error:  # it must not hide the lite topics behind it
+    except CorruptRecord as error:  # a damaged record must not hide the lite topics behind it
         logger.error("offset %d in queue %d of %s names no lite topic (%s): run `trmq store check`", at, queue_id, topic, error)
         return found, at + 1
     return found, pull.next_offset
@@ -55,6 +61,8 @@ def read_names(lite: LiteTopics, topic: str, queue_id: int, offset: int) -> tupl
 
 @attrs.define(eq=False)
 class LiteSearch:
+    """The limits of one pop, and the records that `run` has found for it."""
+
     lite: LiteTopics
     count_max: int
     size_max: int
@@ -63,12 +71,16 @@ class LiteSearch:
     holder: int = 0
     records: list[memoryview] = attrs.Factory(list)
     before: list[int] = attrs.Factory(list)
-    """The earlier deliveries of each record."""
+    """For each record, the number of its earlier deliveries."""
     size: int = 0
     unfinished: bool = False
+    """The subscriber has ready lite topics or unread queues left, so another search may find more."""
 
     def run(self, one: Subscriber) -> None:
-        """Raises `WouldBlock` or a `TrmqError` only if it has found nothing."""
+        """Lend messages of the subscriber's ready lite topics, and collect them in `records`.
+
+        Raises `WouldBlock` or a `TrmqError` only if it has found nothing.
+        """
         if (own := self.lite.loans.leased_by(one.group)) >= LEASES_MAX - self.lite.loans.leased:
             waiting = f"{self.lite.loans.leased} messages of lite topics wait for an ack, {own} of them from group {one.group}"
             complaint = f"{waiting}: acknowledge them, and try again"
@@ -88,7 +100,7 @@ class LiteSearch:
                     break
                 try:
                     finished = self._look(one.group, one.topic, name)
-                except CorruptRecord as error:  # it must not hold up the other lite topics
+                except CorruptRecord as error:  # a damaged lite topic must not hold up the others
                     damage = error
                     finished = False
                     self.lite.wake_later(one.group, one.topic, name)
@@ -103,7 +115,7 @@ class LiteSearch:
         self.unfinished = bool(one.ready or (sweep is not None and sweep.unread))
 
     def _look(self, group: str, topic: str, name: str) -> bool:
-        """Take the lite topic's next messages. Returns True if the group has finished all of them."""
+        """Lend the next messages of one lite topic. Returns True if the group has finished all its messages."""
         lite = self.lite
         index = self.lite.index
         place = loan_place(group, topic, name)
@@ -113,8 +125,10 @@ class LiteSearch:
         position = index.position(group, topic, name, head) or 0
         room = self.count_max - len(self.records)
         loan = lite.loan(place, head, position)
+        # A lite topic is consumed in order, and a consumer may still work on its earlier messages.
         if loan is not None and loan.locked:
             return False
+        # The lowest leased message is gone. Forget the leases, and begin again at the first unfinished message that exists.
         if loan is not None and index.message(topic, name, head, loan.floor) is None:
             lite.loans.drop(place)
             loan = None
@@ -139,7 +153,10 @@ class LiteSearch:
         return not wanted
 
     def _read(self, topic: str, name: str, head: Entry, wanted: list[int]) -> list[tuple[int, memoryview]]:
-        """At least the first record. The others only as far as they are sound and in memory."""
+        """Read the `wanted` messages of a lite topic in order, up to `size_max`. Returns pairs of offset and record.
+
+        A record that is damaged or not in memory ends the list. The error is raised only for the first record.
+        """
         found: list[tuple[int, memoryview]] = []
         size = self.size
         try:
@@ -156,6 +173,7 @@ class LiteSearch:
     # --- for a wildcard group
 
     def _read_on(self, one: Subscriber, sweep: Sweep) -> None:
+        """Read on in one unread queue of the parent topic, and make the lite topics found there ready. The queues take turns."""
         queue_id = next(iter(sweep.unread))
         sweep.unread.move_to_end(queue_id)
         stored = self.lite.broker.offsets.query(one.group, one.topic, queue_id) or 0
@@ -171,6 +189,10 @@ class LiteSearch:
             self._commit(one, sweep, moved)
 
     def _commit(self, one: Subscriber, sweep: Sweep, queue_id: int | None) -> None:
+        """Move the group's offset in this queue to the lowest one in `Cursor.open`, or to the cursor if no lite topic is open.
+
+        It does nothing if `queue_id` is None, or if somebody else has moved the offset.
+        """
         if queue_id is not None:
             cursor = sweep.cursors[queue_id]
             place = (one.group, one.topic, queue_id)

@@ -29,7 +29,10 @@ class Cursor:
 
 @attrs.define(eq=False)
 class Sweep:
-    """A wildcard group wants all lite topics. It finds their names by reading the queues of the parent topic."""
+    """A wildcard group's search for lite topics. The group's members share it.
+
+    A wildcard group wants all lite topics. It finds their names by reading the queues of the parent topic.
+    """
 
     unread: OrderedDict[int, None]
     """The queues that may have messages beyond their cursor."""
@@ -37,11 +40,12 @@ class Sweep:
     ready: OrderedDict[str, None] = attrs.Factory(OrderedDict)
     cursors: dict[int, Cursor] = attrs.Factory(dict)
     open: dict[str, tuple[int, int]] = attrs.Factory(dict)
+    """For each unfinished lite topic, the queue id and offset of its entry in `Cursor.open`."""
     deletions: tuple[int, int] = (0, 0)
     """The log offsets at which its topic and its group were last deleted."""
 
     def follow(self, deletions: tuple[int, int]) -> None:
-        """Begin again after a deletion. The consumer offset does not tell of one if it was still 0."""
+        """Begin again if the topic or the group was deleted. The consumer offset does not show a deletion if it was still 0."""
         if deletions != self.deletions:
             self.unread.update(dict.fromkeys(self.cursors))
             self.deletions = deletions
@@ -49,14 +53,17 @@ class Sweep:
             self.open = {}
 
     def found(self, name: str, queue_id: int, offset: int) -> int | None:
-        """Returns the queue that held the name's place until now."""
+        """Note a message of lite topic `name` at this offset, and make the lite topic ready.
+
+        This offset replaces the one that was noted for the lite topic before. Returns the queue of that one, as `close` does.
+        """
         former = self.close(name)
         self.ready[name] = self.cursors[queue_id].open[offset] = None
         self.open[name] = queue_id, offset
         return former
 
     def close(self, name: str) -> int | None:
-        """Returns the queue whose consumer offset may move now."""
+        """Forget the offset that was noted for this lite topic. Returns the queue whose consumer offset may move now, or None."""
         if (place := self.open.pop(name, None)) is None:
             return None
         self.cursors[place[0]].open.pop(place[1], None)
@@ -65,6 +72,8 @@ class Sweep:
 
 @attrs.define(eq=False)
 class Subscriber:
+    """One client of a group that consumes lite topics of the parent topic `topic`."""
+
     group: str
     topic: str
     client_id: str
@@ -72,7 +81,7 @@ class Subscriber:
     ready: OrderedDict[str, None]
     sweep: Sweep | None = None
     names: dict[str, int] = attrs.Factory(dict)
-    """Each with the time of its subscription in ms, or 0. After a takeover, it is later than the former subscriber's."""
+    """Its lite topics, each with the time of subscription in ms, or 0. After a takeover, that is later than the former subscriber's."""
     seen: float = 0.0
     """The time of its last request."""
     in_step: bool = False
@@ -89,25 +98,32 @@ def hold_key(group: str, topic: str, client_id: str, *, wildcard: bool) -> Queue
 
 
 class Subscribers:
+    """All subscribers of a broker, by client and by lite topic."""
+
     def __init__(self) -> None:
         self.table: OrderedDict[tuple[str, str], Subscriber] = OrderedDict()
         """By group and client id. The one that was silent longest comes first."""
         self.sweeps: dict[str, dict[str, Sweep]] = {}
         """By topic and group."""
         self.count = 0
-        """Pairs of a subscriber and a lite topic."""
+        """The number of subscriptions: pairs of a subscriber and a lite topic."""
         self._by_name: dict[tuple[str, str], dict[Subscriber, None]] = {}
 
     def of(self, topic: str, name: str) -> Iterable[Subscriber]:
         return self._by_name.get((topic, name), ())
 
     def heard(self, group: str, client_id: str, now: float) -> Subscriber | None:
+        """Note a request of this client. Returns its subscriber, or None if it has not joined."""
         if (known := self.table.get((group, client_id))) is not None:
             known.seen = now
             self.table.move_to_end((group, client_id))
         return known
 
     def join(self, one: Subscriber, wildcard_queues: int | None, count_max: int) -> None:
+        """Add a subscriber. Raises `RemoteProtocolError` if there are `count_max` already.
+
+        `wildcard_queues` is the number of the parent topic's queues for a wildcard group, and None for other groups.
+        """
         _check_room(len(self.table), count_max)
         self.table[one.group, one.client_id] = one
         if wildcard_queues is not None:
@@ -120,6 +136,7 @@ class Subscribers:
         return self.table.get((one.group, one.client_id)) is one
 
     def add(self, one: Subscriber, name: str, count_max: int, since_ms: int = 0) -> None:
+        """Subscribe to a lite topic. A new subscription is ready at once. Raises `RemoteProtocolError` if there are `count_max` already."""
         if name not in one.names:
             _check_room(self.count, count_max)
             self.count += 1

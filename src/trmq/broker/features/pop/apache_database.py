@@ -1,4 +1,6 @@
-"""With popConsumerKVServiceEnable, Apache's broker keeps its popped messages in a database, and the consumer offsets pass them.
+"""Takes over the popped messages without an ack from the database of Apache's broker.
+
+With popConsumerKVServiceEnable, Apache's broker keeps its popped messages in a database, and the consumer offsets pass them.
 
 A takeover of that store moves each group back to its first message without an ack, which is where trmq keeps the offset. The later
 messages of that queue come again too. A slave cannot get that database, so it warns of such a master (`apache_master`).
@@ -35,18 +37,25 @@ PATH = "trmq/pop-database"
 The file is empty before the first move."""
 DEADLINE_BYTES = 8
 KEY_END = struct.Struct(">xixq")
+"""A key is the deadline, `GROUP@TOPIC`, and this end: the queue id and the offset, each behind a separator."""
 EXPORT = "run `mqadmin updateBrokerConfig -k popConsumerKVServiceEnable -v false` and then `mqadmin exportPopRecord`"
 
 
 async def expect_pops(disk: Disk) -> None:
-    """Call this first if Apache's broker ran last. If this start fails, the next one no longer sees that."""
+    """Create the empty file `PATH` if the store has Apache's database, to note that a takeover is due.
+
+    Call this first if Apache's broker ran last. If this start fails, the next start cannot see that Apache's broker ran before.
+    """
     if disk.is_folder(FOLDER) and not disk.exists(PATH):
         with suppress(DiskFull):
             await replace_file(disk, PATH, b"")
 
 
 async def take_over_pops(store: Store, offsets: OffsetTable, metadata: Metadata, *, from_apache: bool) -> None:
-    """Call this when the offsets are loaded. Raises `StoreMismatch` if the database has an unknown form."""
+    """Move the consumer offsets back to the messages in Apache's database, once for each state of that database.
+
+    Call this when the offsets are loaded. Raises `StoreMismatch` if the database has an unknown form.
+    """
     disk = store.disk
     known = read_file(store.disk, PATH)
     state = b"".join(read_file(disk, f"{FOLDER}/{name}") or b"" for name in ("CURRENT", "IDENTITY"))
@@ -66,7 +75,10 @@ async def take_over_pops(store: Store, offsets: OffsetTable, metadata: Metadata,
 
 
 def _move_back(store: Store, offsets: OffsetTable) -> Steps[int]:
-    """Returns how many offsets were moved. A group has none if Apache's broker died before it had saved them."""
+    """Lower each group's offset to its lowest message in the database. Returns how many offsets were moved.
+
+    A group has no offset if Apache's broker died before it had saved the offsets. Then the group gets one.
+    """
     lowest: dict[Place, int] = {}
     keys = yield from live_keys(store.disk, FOLDER)
     pace = Pace()

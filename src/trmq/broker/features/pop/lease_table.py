@@ -14,7 +14,10 @@ from .progress import Lease, Place, Progress
 
 
 class LeaseTable(dict[Place, Progress]):
-    """Pop and lite topics each have one. Change it, and the leases in it, only with these methods."""
+    """The `Progress` of each place. `leased` is always the number of the leases in all of them.
+
+    Pop and lite topics each have one table. Change it, and the leases in it, only with these methods.
+    """
 
     __slots__ = ("_sooner", "_wakes", "leased")
 
@@ -48,7 +51,7 @@ class LeaseTable(dict[Place, Progress]):
         self.leased += len(progress.leases) - before
 
     def wake_at(self, progress: Progress, at: float) -> None:
-        """Have `next_due` return it at this Trio time, unless it has an earlier one."""
+        """Have `next_due` return `progress` at this Trio time, unless it is due earlier already."""
         if at < progress.wake_at:
             if len(self._wakes) > 2 * len(self) + 64:  # most entries are stale
                 self._wakes = [(one.wake_at, place) for place, one in self.items() if one.wake_at < math.inf]
@@ -59,12 +62,16 @@ class LeaseTable(dict[Place, Progress]):
             heapq.heappush(self._wakes, (at, progress.place))
 
     async def next_due(self) -> Progress:
-        """For one task. It must call `wake_at` if it wants the result again."""
+        """Wait until the `wake_at` of some `Progress` has come, and return that one.
+
+        Only one task may call this. It must call `wake_at` if it wants to get the same `Progress` again.
+        """
         while True:
             with trio.move_on_at(self._wakes[0][0] if self._wakes else math.inf):
                 await self._sooner.wait()
             if self._wakes and self._wakes[0][0] <= trio.current_time():
                 at, place = heapq.heappop(self._wakes)
+                # An entry is stale if its `Progress` was dropped, or has got another time.
                 if (progress := self.get(place)) is not None and progress.wake_at == at:
                     progress.wake_at = math.inf
                     return progress

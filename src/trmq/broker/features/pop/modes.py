@@ -25,7 +25,7 @@ MODES_MAX = 20_000
 
 
 class ModesFile(Body):
-    """Also the answer to 402. The keys are topic and group."""
+    """The content of the file, and the answer to GET_ALL_MESSAGE_REQUEST_MODE (402). The keys are topic and group."""
 
     message_request_mode_map: dict[str, dict[str, Mode]] = field(default_factory=dict)
 
@@ -44,7 +44,10 @@ class ModeEntry(Entry, tag="mode", frozen=True):
 
 
 class ModeTable(Table):
-    """`changed` is called after every change, to have it persisted."""
+    """The request mode, pull or pop, by topic and group.
+
+    `changed` is called after every change, to have it persisted.
+    """
 
     path = PATH
     kinds = (ModeEntry,)
@@ -58,6 +61,7 @@ class ModeTable(Table):
         return self.table.get(topic, {}).get(group)
 
     def check_room(self, mode: Mode) -> None:
+        """Raise `RemoteProtocolError` if `mode` needs a new entry and the table is full."""
         if self.get(mode.topic, mode.consumer_group) is None and sum(map(len, self.table.values())) >= MODES_MAX:
             complaint = f"a broker keeps {MODES_MAX} request modes: set defaultMessageRequestMode instead"
             raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_BUSY)
@@ -72,6 +76,7 @@ class ModeTable(Table):
             self.table = decode_body(text, ModesFile).message_request_mode_map
 
     def replace(self, text: bytes) -> Steps[None]:
+        """Take a copy of the master's table."""
         found = yield from decode_table(text, ModesFile)
         if found.message_request_mode_map != self.table:
             self.table = found.message_request_mode_map

@@ -52,22 +52,28 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
     holder: int = 0
     """The push consumer of gRPC for which it was popped, or 0. See `clients.holders`."""
     kept: bool = False
-    """The holder is known to have the message. So the lease goes on beyond `until` while the holder lives."""
+    """The holder is known to have the message. So the lease goes on beyond `until` while the holder is alive."""
     lender: int = 0
     """The `revive_qid` of its handle if a slave has given that, else 0."""
     given_back: bool = False
-    """Its consumer surely has the message no more. Other changes of the invisible time may just ask for time. The journal lacks it."""
+    """Its consumer surely has given the message up. Another change of the invisible time may only ask for time. Not in the journal."""
 
     @property
     def counted(self) -> int:
+        """The deliveries that count towards the limit of attempts."""
         return self.times - 1 if self.free else self.times
 
     def changed(self, until: float, *, free: bool) -> Lease:
-        """The lease with an end that its consumer has chosen. No sign of life extends it any more."""
+        """A copy of the lease with an end that its consumer has chosen. It has no holder, so it is not `kept` beyond that end."""
         return msgspec.structs.replace(self, until=until, free=free, holder=0, kept=False, given_back=free or self.holder != 0)
 
 
 class Progress:
+    """The pop state of one group in one queue: the next new offset, and the leases of the unfinished messages below it.
+
+    Each offset in `due` also has a lease.
+    """
+
     __slots__ = (
         "_deadlines",
         "committed",
@@ -98,6 +104,7 @@ class Progress:
         self.number = number
         """The `Queue.number` of its queue. A topic that is created again has other numbers."""
         self.next = start
+        """The lowest offset that the group has not been given yet."""
         self.leases: OrderedDict[int, Lease] = OrderedDict()
         """Sorted by offset. Unlike a dict, it finds its first key quickly after many removals."""
         self.due: OrderedDict[int, None] = OrderedDict()
@@ -111,6 +118,7 @@ class Progress:
         self.wake_at = math.inf
         """When its owner calls `expire` next."""
         self._deadlines: list[tuple[float, int]] = []
+        """A heap of (`Lease.until`, offset). An entry is stale if its message is finished, or has a lease with another end."""
 
     @property
     def floor(self) -> int:
@@ -119,7 +127,7 @@ class Progress:
 
     @property
     def deadline(self) -> float:
-        """No invisible time ends earlier."""
+        """A lower bound for the next end of an invisible time. `inf` if there is none."""
         return self._deadlines[0][0] if self._deadlines else math.inf
 
     @property
@@ -131,6 +139,7 @@ class Progress:
         return offset < self.next and offset not in self.leases
 
     def first_due(self, count: int, *, orderly: bool) -> list[int]:
+        """Up to `count` offsets to deliver again. An orderly pop gets the lowest leased offsets, so it must check `locked` first."""
         return list(islice(self.leases if orderly else self.due, count))
 
     def of_attempt(self, attempt: str, count: int) -> list[int]:
@@ -138,14 +147,21 @@ class Progress:
         return [offset for offset, lease in islice(self.leases.items(), count) if lease.attempt == attempt and offset not in self.due]
 
     def with_acked(self, offset: int) -> list[int]:
-        """The offsets that an ack of `offset` finishes. An ack of an earlier delivery does not count."""
+        """The offsets that an ack of `offset` finishes.
+
+        An ack of the lowest offset also finishes the messages right behind it whose acks have waited (`Lease.acked`). An ack of an earlier
+        delivery does not count.
+        """
         if offset != self.floor:
             return [offset]
         leases = self.leases
         return [offset, *takewhile(lambda at: leases[at].acked and leases[at].pop_ms == leases[offset].pop_ms, islice(leases, 1, None))]
 
     def lend(self, offsets: Iterable[int], lease: Lease) -> None:
-        """Each offset has a lease already, or is above all that have one."""
+        """Give these offsets the lease, and so make them invisible.
+
+        Each offset must have a lease already, or be above all that have one. That keeps `leases` sorted.
+        """
         leases = self.leases
         due = self.due
         deadlines = self._deadlines
@@ -170,10 +186,12 @@ class Progress:
             self._deadlines.clear()
 
     def expire(self, now: float, times_max: int, count_max: int, kept_until: Callable[[int, int], float]) -> list[int]:
-        """End up to `count_max` invisible times. Returns the offsets that had `times_max` deliveries. The others become due, except for
-        those that are kept until later. `kept_until` takes a lease's holder and `pop_ms`.
+        """End up to `count_max` invisible times. Returns the *spent* offsets: those that had `times_max` deliveries.
 
-        In an orderly queue only the first message can be spent. Its consumer may never have tried those behind it."""
+        The others become due, except for those that are kept until later. `kept_until` takes a lease's holder and `pop_ms`.
+
+        In an orderly queue only the first message can be spent. Its consumer may never have tried those behind it.
+        """
         spent = []
         for _ in range(count_max):
             if self.deadline > now:

@@ -26,7 +26,11 @@ from .progress import Place
 
 
 class Resends:
-    """The three functions are those of `Pops`."""
+    """Redirects resent dead letters to the retry topic that pops read, and wakes the held pops.
+
+    The three functions are those of `Pops`. `settle` commits the appended records and waits until they are visible, `wake` lets the held
+    pops look again, and `note` adds spans to the journal.
+    """
 
     def __init__(
         self,
@@ -40,6 +44,7 @@ class Resends:
         self._wake = wake
         self._note = note
         self._unannounced: dict[Place, None] = {}
+        """The queues that have got a message, and whose held pops `run` has not woken yet."""
         self._came = Signal()
 
     def moved(self, request: PutRequest) -> PutRequest:
@@ -52,7 +57,10 @@ class Resends:
         return self.for_pops(request, group, origin)
 
     def for_pops(self, request: PutRequest, group: str, origin: str) -> PutRequest:
-        """`moved`, also for a topic that the group has not popped yet."""
+        """Like `moved`, but also for a topic `origin` that the group has not popped yet.
+
+        It creates the retry topic and the group's offset in it, if they are missing.
+        """
         broker = self._broker
         place = Place(group, real_topic(origin, group, RETRY_V2), 0)
         if len(place.topic) > RETRY_TOPIC_BYTES_MAX:

@@ -36,6 +36,8 @@ NAMES_A_STEP = 5_000
 
 @attrs.frozen
 class GroupRetries:
+    """Answers questions about retries from the broker's tables. It has no state of its own."""
+
     _topics: TopicTable
     _groups: GroupTable
     _offsets: OffsetTable
@@ -60,6 +62,7 @@ class GroupRetries:
     # --- for readers
 
     def own_queues(self, group: str) -> list[Place]:
+        """The queues of the group's own retry topic."""
         config = self._topics.get(retry_topic(group))
         return [] if config is None else [Place(group, config.topic_name, queue_id) for queue_id in range(config.read_queue_nums)]
 
@@ -72,7 +75,7 @@ class GroupRetries:
         return places
 
     def has_pop_topic(self, group: str, topic: str) -> bool:
-        """Without one, `pop_queues` is empty until the topics change."""
+        """Whether a retry topic for the group's pops of `topic` exists. Without one, `pop_queues` is empty until the topics change."""
         return real_topic(topic, group, RETRY_V1) in self._topics.table or real_topic(topic, group, RETRY_V2) in self._topics.table
 
     def is_own_topic(self, name: str) -> bool:
@@ -82,8 +85,11 @@ class GroupRetries:
     # --- for purges and deletions
 
     def of_topics(self, topics: Container[str]) -> Steps[list[str]]:
-        """The retry topics that have only messages of these topics. A group's own retry topic has others too, so its readers leave the
-        void ones out (`DeletedTopics.drops_retry`)."""
+        """The retry topics that have only messages of these topics.
+
+        A group's own retry topic has messages of other topics too. So it stays, and its readers leave out the messages of a deleted or
+        purged topic (`DeletedTopics.drops_retry`).
+        """
         return (yield from self._pop_topics(lambda group, topic: topic in topics))
 
     def of_groups(self, groups: Container[str]) -> Steps[list[str]]:
@@ -110,7 +116,10 @@ class GroupRetries:
         return found
 
     def _by_readers(self, names: set[str], is_wanted: Callable[[str, str], bool]) -> Steps[list[str]]:
-        """Only the offsets tell whose `%RETRY%a_b_c` is. It counts if it is wanted for each group that reads it."""
+        """Of these names in the older form, those that are wanted for each group that has an offset there.
+
+        `%RETRY%a_b_c` may belong to group `a` or to group `a_b`. Only the offsets tell which.
+        """
         wanted = dict[str, bool]()
         pace = Pace()
         for key in (yield from self._offsets.chosen(of_any(names))):

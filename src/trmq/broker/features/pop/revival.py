@@ -40,8 +40,9 @@ APACHE_QUEUES_MAX = 98
 QUEUES = 8
 """Apache's default of reviveQueueNum."""
 ACKS_WAIT_S = 3.0
+"""How long the reader waits after new check points, so that their acks can arrive."""
 WINDOW = 20_000
-"""The records of one round. Their acks are looked for in as many records after them."""
+"""The most records that are handled together. Their acks are looked for in as many records after them."""
 
 
 class Note(msgspec.Struct):
@@ -51,20 +52,25 @@ class Note(msgspec.Struct):
     topic: str = field(name="t")
     queue_id: int = field(name="q", default=0)
     start: int = field(name="so", default=0)
+    """The first offset of the pop."""
     pop_ms: int = field(name="pt", default=0)
     count: int = field(name="n", default=0)
     distances: list[int] | None = field(name="d", default=None)
+    """Each message's offset minus `start`. Without this list, the `count` messages have consecutive offsets."""
     acked_bits: int = field(name="bm", default=0)
+    """Bit n is set if message n of the check point has an ack."""
     free: bool = field(name="sp", default=False)
     ack: int = field(name="ao", default=-1)
     acks: list[int] | None = field(name="aol", default=None)
 
     @property
     def key(self) -> tuple[str, str, int, int, int]:
+        """Identifies the pop. A check point and its acks have the same key."""
         return self.group, self.topic, self.queue_id, self.start, self.pop_ms
 
     @property
     def unacked(self) -> list[int]:
+        """The offsets of a check point that have no bit in `acked_bits`."""
         distances = (self.distances or range(self.count))[:MESSAGES_MAX]
         return [self.start + distance for bit, distance in enumerate(distances) if not self.acked_bits >> bit & 1]
 
@@ -73,7 +79,10 @@ _decode = msgspec.json.Decoder(Note).decode
 
 
 class Revival:
-    """`settle` commits the appended records, and waits until they are visible. `wake` lets the held pops of a queue look again."""
+    """Reads Apache's queues of the revive topic, and copies the messages without an ack to the retry topics.
+
+    `settle` commits the appended records, and waits until they are visible. `wake` lets the held pops of a queue look again.
+    """
 
     def __init__(self, broker: BrokerServices, topic: str, settle: Callable[[], Awaitable[None]], wake: Callable[[Place], None]) -> None:
         self._broker = broker
@@ -84,13 +93,14 @@ class Revival:
         self.arrival = Broadcast()
 
     async def run(self) -> None:
-        """Never returns."""
+        """Follow each of Apache's queues in a task of its own. Never returns."""
         left = {queue_id for _, queue_id in self._store.indexes.of_topic(self._topic) if queue_id < APACHE_QUEUES_MAX}
         async with trio.open_nursery() as nursery:
             for queue_id in sorted(left.union(range(QUEUES))):
                 nursery.start_soon(self._follow, queue_id)
 
     async def _follow(self, queue_id: int) -> None:
+        """Handle the check points of one queue, a `WINDOW` at a time, and wait for more. Never returns."""
         broker = self._broker
         done = broker.offsets.query(READER, self._topic, queue_id)
         start = 0 if done is None else done + 1
@@ -133,7 +143,7 @@ class Revival:
         return [one for one in points.values() if one[1]]
 
     async def _read(self, topic: str, queue_id: int, offset: int) -> StoredMessage | None:
-        """None if the record is gone or damaged."""
+        """Read a message of any queue. None if the record is gone or damaged."""
 
         def read() -> bytes | None:
             index = self._store.queue(topic, queue_id)  # the topic may have been deleted, or the log may have lost its end
@@ -147,6 +157,7 @@ class Revival:
             return None
 
     async def _copy(self, point: Note, offset: int) -> None:
+        """Copy the message at `offset` of a check point to its group's retry topic, and commit the copy."""
         broker = self._broker
         group = point.group
         topic = point.topic

@@ -1,5 +1,7 @@
 """Reads the keys of a RocksDB database, in the one form that Apache's broker uses for popped messages: no compression, tables of format 5.
 
+`apache_database` uses it when trmq takes a store over. Here a *log* is RocksDB's write-ahead log, and a *table* is an SST file.
+
 It reads all logs and tables, and not the manifest. A file that RocksDB no longer needs can only bring a deleted key back.
 
 Source: `RocksDBOptionsFactory#createPopCFOptions`; RocksDB's `db/log_format.h`, `db/write_batch.cc` and `table/format.cc`.
@@ -28,6 +30,7 @@ FOOTER = struct.Struct("<x40sIQ")
 MAGIC = 0x88E241B785F4CFF7
 FORMAT = 5
 HASHED = 1 << 31
+"""This bit of a block's number of restart points says that the block has a hash table."""
 
 
 class UnknownForm(ValueError):
@@ -35,13 +38,15 @@ class UnknownForm(ValueError):
 
 
 class Change(NamedTuple):
+    """A put or a deletion of a key. The change with the highest `sequence` counts."""
+
     key: bytes
     sequence: int
     puts: bool
 
 
 def live_keys(disk: Disk, folder: str) -> Steps[list[bytes]]:
-    """The keys whose last change has put them, of all column families. Raises `UnknownForm`."""
+    """The keys whose last change is a put, of all column families. Raises `UnknownForm`."""
     last: dict[bytes, tuple[int, bool]] = {}
     pace = Pace()
     for name in disk.names(folder):
@@ -59,11 +64,14 @@ def live_keys(disk: Disk, folder: str) -> Steps[list[bytes]]:
 
 
 class _Cursor:
+    """Reads bytes from front to back. A read beyond their end raises `IndexError`."""
+
     def __init__(self, data: bytes) -> None:
         self.data = data
         self.at = 0
 
     def number(self) -> int:
+        """Read a varint: seven bits in each byte, the lowest first."""
         value = shift = 0
         while True:
             byte = self.data[self.at]
@@ -81,7 +89,7 @@ class _Cursor:
 
 
 def _log(file: File) -> Iterator[Change]:
-    """A crash may have cut the last batch."""
+    """The changes in a write-ahead log. A batch may span several blocks, and a crash may have cut the last batch."""
     pieces: list[bytes] = []
     for start in range(0, file.size, LOG_BLOCK):
         block = _Cursor(bytes(file.read_at(start, min(LOG_BLOCK, file.size - start))))
@@ -98,10 +106,12 @@ def _log(file: File) -> Iterator[Change]:
 
 
 def _batch(batch: _Cursor) -> Iterator[Change]:
+    """The changes in one write batch."""
     first, count = BATCH_HEAD.unpack(batch.take(BATCH_HEAD.size))
     for sequence in range(first, first + count):
         if (kind := batch.number()) not in (DELETE, PUT, FAMILY_DELETE, FAMILY_PUT):
             raise UnknownForm(f"a change of type {kind}")
+        # Skip the id of the column family.
         if kind in (FAMILY_DELETE, FAMILY_PUT):
             batch.number()
         key = batch.take(batch.number())
@@ -111,7 +121,10 @@ def _batch(batch: _Cursor) -> Iterator[Change]:
 
 
 def _table(file: File) -> Iterator[Change]:
-    """A table without a footer was being written at a crash. Its keys are still in other files."""
+    """The changes in an SST file. The footer leads to the index block, and that to the data blocks.
+
+    A table without a footer was being written at a crash. Its keys are still in other files.
+    """
     if file.size < FOOTER.size:
         return
     handles, version, magic = FOOTER.unpack(file.read_at(file.size - FOOTER.size, FOOTER.size))
@@ -134,13 +147,17 @@ def _table(file: File) -> Iterator[Change]:
             value_size = block.number()
             key = key[:shared] + block.take(own)
             block.take(value_size)
+            # A stored key ends with one byte for the type of the change, and seven for its sequence number.
             if key[-8] not in (DELETE, PUT):
                 raise UnknownForm(f"a change of type {key[-8]}")
             yield Change(key[:-8], int.from_bytes(key[-7:], "little"), key[-8] == PUT)
 
 
 def _block(file: File, start: int, size: int) -> _Cursor:
-    """The entries of a block. Its restart points follow them, then perhaps a hash table, their number, and the type of compression."""
+    """Read a block, and return a cursor over its entries.
+
+    Behind the entries come the restart points, perhaps a hash table, the number of the restart points, and the type of compression.
+    """
     if start + size >= file.size:
         raise UnknownForm("a block ends too late")
     data = bytes(file.read_at(start, size + 1))

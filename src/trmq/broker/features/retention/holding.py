@@ -1,4 +1,7 @@
-"""What the rule of a topic keeps. Each function reads a few units of one queue, and may raise `NotInMemory` or one of `UNUSABLE`."""
+"""Finds the part of the log that a topic's retention rule keeps: for a time, or until certain groups have read it.
+
+A function that takes the store reads a few units of one queue, and may raise `NotInMemory` or one of `UNUSABLE`.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,10 @@ BEFORE_ALL_MS = 1
 
 
 class Holder(NamedTuple):
-    """Without `group`, the topic's own time holds the log. A group's retries are held by their retry topic."""
+    """The reason why retention keeps a part of the log: a topic, and perhaps a group that has not read it.
+
+    Without `group`, the topic's own time holds the log. A group's retries are held by their retry topic.
+    """
 
     topic: str
     group: str = ""
@@ -30,32 +36,39 @@ class Holder(NamedTuple):
 
 
 def reads_since_ms(topics: TopicTable, offsets: OffsetTable, group: str, topic: str) -> int | None:
-    """Where a group without an offset starts, as `OffsetTable.since_ms`. A group that the rule names must not skip what was kept for it."""
+    """The time from which a group without an offset reads, as `OffsetTable.since_ms`.
+
+    A group that the rule names starts with the first message, because it must not skip what was kept for it.
+    """
     return BEFORE_ALL_MS if is_kept_for(topics, group, topic) else offsets.since_ms(group, topic)
 
 
 def is_kept_for(topics: TopicTable, group: str, topic: str) -> bool:
+    """Whether the topic's rule keeps the messages until this group has read them."""
     config = topics.get(topic)
     return config is not None and UNTIL_READ in config.attributes and group in RetentionRule.of(config.attributes).groups
 
 
 def kept_offset(offsets: OffsetTable, group: str, topic: str, queue_id: int) -> int:
-    """From where a group needs a queue that is kept for it. The cleaner and the lag both ask here, and so the diagnosis and a drain.
+    """The offset from which a group needs a queue that is kept for it.
 
-    A pending reset counts at once. A group without an offset has read nothing, and one that pops needs its lowest message without an ack.
-    A filter frees nothing before the commit: slaves do not know it, and the group may start again at its offset with another one."""
+    The cleaner and the lag both use this function, and so do the diagnosis and a drain.
+
+    A pending reset counts at once. A group without an offset has read nothing, and one that pops needs its lowest message without an ack. A
+    filter frees nothing before the commit: slaves do not know the filter, and the group may start again at its offset with another one.
+    """
     return offsets.query(group, topic, queue_id) or 0
 
 
 def first_needed(store: Store, topic: str, queue_id: int, offset: int = 0) -> int:
-    """The log offset of the queue's first visible message from `offset` on."""
+    """The log offset of the queue's first visible message from `offset` on, or `NOTHING`."""
     index = store.queue(topic, queue_id)
     unit = None if index is None else index.unit(max(offset, index.min_offset))
     return NOTHING if unit is None else unit[0]
 
 
 def first_unread(store: Store, offsets: OffsetTable, group: str, topic: str, queue_id: int) -> int:
-    """The log offset for `kept_offset`."""
+    """The log offset of the first message that the group still needs (`kept_offset`), or `NOTHING`."""
     return first_needed(store, topic, queue_id, kept_offset(offsets, group, topic, queue_id))
 
 
@@ -68,7 +81,10 @@ def queues_to_read(topics: TopicTable, offsets: OffsetTable, group: str, topic: 
 
 
 def expired_part(store: Store, topic: str, queue_id: int, limit: AgeLimit) -> tuple[int, int]:
-    """The end of the queue's last visible record that is too old, or 0. And the log offset of the next record."""
+    """Find where the queue's visible records stop being too old for `limit`.
+
+    Returns the log offset after the last record that is too old, or 0, and the log offset of the next record, or `NOTHING`.
+    """
     index = store.queue(topic, queue_id)
     if index is None:
         return 0, NOTHING

@@ -19,7 +19,7 @@ QUEUE = 0
 
 
 def slot_ms(due_ms: int, precision_ms: int) -> int:
-    """TIMER_OUT_MS: Apache delivers a slot when it has ended.
+    """The TIMER_OUT_MS of a timer: the start of the slot that ends at or after `due_ms`. Apache delivers a slot when it has ended.
 
     pre: precision_ms > 0
     post: __return__ < due_ms <= __return__ + precision_ms
@@ -45,7 +45,10 @@ def timer_request(request: PutRequest, config: BrokerConfig, now_ms: int) -> Put
 
 
 def recall_field(broker_name: str, topic: str, properties: Mapping[str, str]) -> dict[str, str] | None:
-    """The field that the answer to a send gets if the message is stored in this topic, with these properties."""
+    """The recall handle for the answer to a send that is stored in this topic, with these properties.
+
+    None unless the message is a timer. A timer for a retry topic has no handle either.
+    """
     if topic != TIMER_TOPIC or properties[REAL_TOPIC].startswith(RETRY_PREFIX):
         return None
     return recall_handle(properties[REAL_TOPIC], broker_name, int(properties[TIMER_OUT_MS]), properties[UNIQ_KEY])

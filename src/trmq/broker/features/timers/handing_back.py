@@ -24,13 +24,17 @@ from .wheel import DEFAULT, DELETE, TimerLog, WheelEntry, read_apache_progress, 
 
 logger = logging.getLogger("trmq.broker")
 
-# The time limit grows with the timer queue, also beyond the usual limit of a stop. A healthy machine is many times faster.
+# The time limit is `WRITE_S`, and a second for each `RECORDS_A_SECOND` records.
+# So it grows with the timer queue, also beyond the usual limit of a stop. A healthy machine is many times faster.
 WRITE_S = 5.0
 RECORDS_A_SECOND = 10_000
 
 
 async def hand_back(service: StoreService, config: BrokerConfig) -> None:
-    """Call it after the last append, in any role. Raises `DiskFailed`."""
+    """Write Apache's timer files, if the store has ever had a timer. It only warns if the time or the disk does not allow that.
+
+    Call it after the last append, in any role. Raises `DiskFailed`.
+    """
     queue = TimerQueue(service.store)
     problem = "it took too long"
     try:
@@ -44,6 +48,7 @@ async def hand_back(service: StoreService, config: BrokerConfig) -> None:
 
 
 async def _write(service: StoreService, config: BrokerConfig, queue: TimerQueue) -> None:
+    """Load the pending timers from the flushed log, and write them as Apache's timer log."""
     await service.flush()
     pending, _ = await queue.load(service.clock)
     apache = read_apache_progress(service.store.disk)
@@ -54,6 +59,7 @@ async def _write(service: StoreService, config: BrokerConfig, queue: TimerQueue)
     log = TimerLog(config.mapped_file_size_timer_log, precision_ms, now_ms, earliest_ms)
 
     async def pieces() -> AsyncGenerator[bytes, None]:
+        """The units of the pending timers, of the recalls and of the owed timers, and then the last unit."""
         for agenda in pending.timers.values():
             for block in agenda.blocks():
                 yield log.units(_entries(queue, [entry for entry in block if entry[1] not in replaced], precision_ms))
@@ -76,9 +82,11 @@ async def _write(service: StoreService, config: BrokerConfig, queue: TimerQueue)
 
 
 async def _rolled_by_apache(queue: TimerQueue, pending: Pending, end: int) -> set[int]:
-    """The offsets of the pending timers that a copy replaces. Apache's progress does not name them, and its broker would deliver both.
+    """The offsets of the pending timers that Apache's broker has replaced by a rolled copy.
 
-    That broker has read the queue up to `end`. trmq's progress covers its own rolls, so this costs nothing once it has passed `end`."""
+    Apache's progress does not name them, and its broker would deliver both the timer and the copy. That broker has read the queue up to
+    `end`. trmq's progress covers its own rolls, so this costs nothing once it has passed `end`.
+    """
     replaced = set[int]()
     if pending.floor() >= end:
         return replaced
@@ -93,6 +101,7 @@ async def _rolled_by_apache(queue: TimerQueue, pending: Pending, end: int) -> se
 
 
 def _entries(queue: TimerQueue, block: list[Entry], precision_ms: int) -> list[WheelEntry]:
+    """Look up the records of these entries, which must be of one block. Empty if the lowest one has expired."""
     start = min([offset for _, offset in block], default=-1)
     units = queue.units(start, start + BLOCK)
     if not units:
@@ -101,6 +110,7 @@ def _entries(queue: TimerQueue, block: list[Entry], precision_ms: int) -> list[W
 
 
 def _is_recall(queue: TimerQueue, offset: int) -> bool:
+    """Whether this record is a recall. The record is read only if its unit has no timer code."""
     if (units := queue.units(offset, offset + 1)) and units[0][2] >= CODE_MIN:
         return units[0][2] & KIND_MASK == RECALL
     message = queue.message(offset)

@@ -21,11 +21,17 @@ Entry: TypeAlias = tuple[int, int]
 
 
 class TimerHeap:
+    """A priority queue of entries.
+
+    A *block* has `BLOCK` consecutive offsets, and its *number* is offset // `BLOCK`. An entry is stored as one integer, its *key*: the time
+    in the high bits, and the position in the block in the low bits. No stored block is empty.
+    """
+
     def __init__(self) -> None:
         self._blocks: dict[int, array[int]] = {}
-        """By offset // BLOCK. The keys are negated, so that the earliest is the last."""
+        """The sorted keys of each block, by its number. The keys are negated, so that the earliest is the last."""
         self._heads: list[Entry] = []
-        """A heap. It may also have entries that are no longer the earliest of their block."""
+        """A heap with the earliest entry of each block. It may also have stale entries, which `first` discards."""
         self._count = 0
         self._lowest: int | None = None
         """The lowest offset, while it is known."""
@@ -40,6 +46,7 @@ class TimerHeap:
         number = entries[0][1] >> BLOCK_BITS
         new = [-(at_ms << BLOCK_BITS | offset & IN_BLOCK) for at_ms, offset in entries]
         keys = self._blocks.get(number) or array("q")
+        # A few keys are inserted one by one. For many keys, the block is sorted again.
         if len(new) * 4 < len(keys):
             for key in new:
                 insort(keys, key)
@@ -51,6 +58,7 @@ class TimerHeap:
         self._put(number, keys)
 
     def first(self) -> Entry | None:
+        """The earliest entry, which stays in the heap. None if the heap is empty."""
         heads = self._heads
         while heads:
             number = heads[0][1] >> BLOCK_BITS
@@ -68,10 +76,10 @@ class TimerHeap:
         return first
 
     def due(self, at_ms: int, count_max: int) -> list[Entry]:
-        """The first entries, as far as their time is at most `at_ms`. They stay."""
+        """The earliest entries whose time is at most `at_ms`, in order, and at most `count_max`. They stay in the heap."""
         found: list[Entry] = []
         visited: dict[int, Entry] = {}  # block -> its head
-        bound = at_ms + 1, 0  # no entry from here on is among them
+        bound = at_ms + 1, 0  # each entry of the result is below this
         while (head := self.first()) is not None and head < bound:
             heappop(self._heads)
             if (number := head[1] >> BLOCK_BITS) in visited:
@@ -83,6 +91,7 @@ class TimerHeap:
             found += [(-key >> BLOCK_BITS, start | -key & IN_BLOCK) for key in keys[first:]]
             found.sort()
             del found[min(count_max, bisect_left(found, bound)) :]
+            # The result is full. A further block matters only if it has an earlier entry than the last one.
             if len(found) == count_max:
                 bound = found[-1][0], found[-1][1] + 1
         for head in visited.values():
@@ -90,7 +99,7 @@ class TimerHeap:
         return found
 
     def remove(self, entries: Sequence[Entry]) -> None:
-        """Remove the first entries, which `due` has given."""
+        """Remove these entries. They must be the earliest ones, as `due` returns them."""
         offsets = [offset for _, offset in entries]
         for number, count in Counter([offset >> BLOCK_BITS for offset in offsets]).items():
             keys = self._blocks[number]
@@ -102,7 +111,7 @@ class TimerHeap:
             self._lowest = None
 
     def lowest(self) -> int:
-        """The lowest offset. It must not be empty."""
+        """The lowest offset. The heap must not be empty."""
         if self._lowest is None:
             self._lowest = min(self.oldest_block())
         return self._lowest
@@ -117,10 +126,11 @@ class TimerHeap:
         return [start | -key & IN_BLOCK for key in self._blocks.get(number, ())]
 
     def numbers(self) -> list[int]:
-        """Of the blocks that have entries."""
+        """The numbers of the blocks that have entries."""
         return list(self._blocks)
 
     def count(self, number: int) -> int:
+        """The number of entries in this block."""
         return len(self._blocks.get(number, ()))
 
     def remove_through(self, offset: int) -> None:
@@ -133,19 +143,23 @@ class TimerHeap:
             self._put(number, kept)
 
     def blocks(self) -> Iterator[list[Entry]]:
+        """The entries of each block, the earliest first. The blocks come in the order of the queue."""
         for number, keys in sorted(self._blocks.items()):
             yield [_entry(number, key) for key in reversed(keys)]
 
     def _put(self, number: int, keys: array[int]) -> None:
+        """Store the changed keys of a block, and add its earliest entry to `_heads`. An empty block is removed."""
         if not keys:
             del self._blocks[number]
             return
         self._blocks[number] = keys
         heappush(self._heads, _entry(number, keys[-1]))
+        # Most heads are stale.
         if len(self._heads) > 2 * len(self._blocks) + 64:
             self._heads = [_entry(one, its[-1]) for one, its in self._blocks.items()]
             heapify(self._heads)
 
 
 def _entry(number: int, key: int) -> Entry:
+    """Decode a key of block `number`."""
     return -key >> BLOCK_BITS, number << BLOCK_BITS | -key & IN_BLOCK

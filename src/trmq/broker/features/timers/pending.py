@@ -1,7 +1,7 @@
 """`Pending`: the timers that are not done, and the records that cancel them. It is built from the codes of the timer queue.
 
 A recall cancels the earlier timers with its key, topic and TIMER_OUT_MS. A rolled copy cancels the record that it was copied from. Both
-wait in an agenda of their own, and their records are read just before their time. So a pending recall takes 8 bytes too.
+wait in an *agenda* (a `TimerHeap`) of their own, and their records are read just before their time. So a pending recall takes 8 bytes too.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ CANCELS_FOR_MS = 2 * SLOT_MS_MAX
 
 
 class Pending:
-    """`scanned` is the queue offset up to which it knows the records."""
+    """The pending timers in one agenda for each era, and the recalls and rolled copies that may cancel them.
+
+    It knows the records of the timer queue below the offset `scanned`.
+    """
 
     def __init__(self, progress: Progress, eras: Eras) -> None:
         self.progress = progress
@@ -35,9 +38,10 @@ class Pending:
         """An era begins at each of these offsets, even if the log has no correction there."""
         self.timers: dict[Era, TimerHeap] = {}
 
-        # The recalls and rolled copies, before and after `note_cancel`.
         self.unread = TimerHeap()
+        """The recalls and rolled copies whose records are not read yet."""
         self.read = TimerHeap()
+        """The recalls and rolled copies that `note_cancel` has got."""
 
         self._cancelled: dict[int, dict[Hashable, float]] = {}
         """TIMER_OUT_MS -> identity -> the timers below this queue offset are cancelled."""
@@ -50,15 +54,19 @@ class Pending:
 
     @property
     def earliest_ms(self) -> float:
+        """The time of the earliest pending timer, or `inf`."""
         return min([first[0] for agenda in self.timers.values() if (first := agenda.first())], default=inf)
 
     def has(self, offset: int) -> bool:
-        """Whether the timer at this queue offset is not done. It may be recalled."""
+        """Whether the timer at this queue offset is not done. A recalled timer may count too."""
         unseen = offset >= self.scanned or offset in self.progress.owed
         return unseen or any(offset in agenda.offsets(offset // BLOCK) for agenda in self.timers.values())
 
     def parts(self) -> Iterator[Part]:
-        """For the census. Only a scan adds to a block, so with the same `scanned` an equal size means equal offsets."""
+        """Describe each block of the agendas for the census.
+
+        Only a scan adds to a block, so with the same `scanned` an equal size means equal offsets.
+        """
         for recalls, agendas in (True, [self.unread, self.read]), (False, list(self.timers.values())):
             for number in sorted({number for agenda in agendas for number in agenda.numbers()}):
                 start = number * BLOCK
@@ -84,7 +92,10 @@ class Pending:
         return min([self.progress.at(self.scanned, end)[1], *(start for start in self.era_starts if start > self.scanned)])
 
     def take(self, codes: Sequence[int]) -> None:
-        """The codes of the next records. A record that is no timer has 0."""
+        """Add the next records of the queue to the agendas, and advance `scanned`. Timers that the progress covers are left out.
+
+        `codes` has the code of each record, and 0 for one that is no timer. The records must be of one era, and end by `next_end`.
+        """
         start = self.scanned
         end = self.scanned + len(codes)
         last, _ = self.progress.at(start, end)
@@ -106,23 +117,24 @@ class Pending:
         return [offset for offset in offsets if offset // BLOCK == offsets[0] // BLOCK]
 
     def is_timer(self) -> set[int]:
-        """Has those of `oldest` that are pending timers."""
+        """A set that has each offset of `oldest` that is a pending timer. It may have offsets of later blocks too."""
         return {offset for agenda in self.timers.values() for offset in agenda.oldest_block()}
 
     def floor(self) -> int:
+        """The lowest offset that is in an agenda, or not yet scanned."""
         return min([self.scanned, *(agenda.lowest() for agenda in self.agendas() if agenda)])
 
     def delivered(self, era: Era, last: Entry) -> None:
-        """The entries of an era up to `last` have left its agenda."""
+        """Note in the progress that the entries of an era up to `last` are done. They have left its agenda already."""
         self.progress.add(Done(era.start, self.eras.at(era.start, self.scanned)[1], last))
 
     def rolled(self, last: int) -> None:
-        """The offsets of `oldest` up to `last` are done."""
+        """Remove the offsets of `oldest` up to `last` from the agendas, after a roll."""
         for agenda in self.agendas():
             agenda.remove_through(last)
 
     def forget_eras(self) -> None:
-        """Call it when the progress is in the log."""
+        """Forget the past eras that have no timer left. Call it when the progress is in the log."""
         for era in self.eras.all[1:-1]:
             if not self.timers.get(era) and self.eras.at(era.start, self.scanned + 1)[1] <= self.scanned:
                 self.timers.pop(era, None)
@@ -131,7 +143,7 @@ class Pending:
     # --- recalls and rolled copies
 
     def note_cancel(self, entry: Entry, message: StoredMessage) -> None:
-        """`entry` has left `unread`, and `message` is its record."""
+        """Note which timers a recall or a rolled copy cancels. `entry` has left `unread`, and `message` is its record."""
         self.read.add([entry])
         slot = self._cancelled.setdefault(_out_ms(message), {})
         properties = message.properties
@@ -151,7 +163,7 @@ class Pending:
         return bool(self._cancelled)
 
     def is_cancelled(self, message: StoredMessage) -> bool:
-        """`unread` must have no entry up to the message's time."""
+        """Whether a recall or a rolled copy cancels this timer. `unread` must have no entry up to the message's time."""
         if not self._cancelled or (slot := self._cancelled.get(_out_ms(message))) is None:
             return False
         first = first_offset(message)
@@ -160,8 +172,9 @@ class Pending:
         return recalled or message.queue_offset < max(slot.get((identity, first), 0), slot.get((identity, None), 0))
 
     def forget_cancels(self, now_ms: int, count_max: int) -> bool:
-        """Drop some of those whose timers are all done. Returns whether more may be left."""
+        """Drop up to `count_max` recalls and rolled copies whose timers are all done. Returns whether more may be left."""
         before_ms = int(min(self.earliest_ms, now_ms)) - CANCELS_FOR_MS - 1
+        # An owed timer is in no agenda, so `earliest_ms` does not cover it. Its recall must stay known.
         if self.progress.owed:
             return False
         self._cancelled = {out_ms: slot for out_ms, slot in self._cancelled.items() if out_ms > before_ms}
@@ -177,5 +190,8 @@ def _out_ms(message: StoredMessage) -> int:
 
 
 def _identity(message: StoredMessage) -> Hashable:
-    """The key is not enough: a Java program may change one `Message` and send it again."""
+    """A value that is equal for a timer and its rolled copies.
+
+    The key is not enough: a Java program may change one `Message` and send it again.
+    """
     return *map(message.properties.get, (REAL_TOPIC, REAL_QID, UNIQ_KEY)), message.born_ms, message.body_crc

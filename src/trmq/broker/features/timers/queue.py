@@ -36,12 +36,14 @@ RECORDS_A_STEP = 128
 NEAR_UNITS = 512
 """Copying this many units costs less than another read."""
 DAMAGED_PROGRESS_MAX = 100
+"""How many of the last progress records `last_progress` tries."""
 OWED_MAX = 1000
+"""The most timers that `owe` passes over."""
 _decode_progress = msgspec.json.Decoder(Progress).decode
 
 
 class TimerQueue:
-    """Each method may raise one of `UNUSABLE`."""
+    """Reads the timers (`QUEUE`) and the progress records (`PROGRESS_QUEUE`). Each method may raise one of `UNUSABLE`."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -57,22 +59,25 @@ class TimerQueue:
         return 0 if queue is None else queue.next_offset
 
     def units(self, start: int, end: int, queue_id: int = QUEUE) -> list[tuple[int, int, int]]:
-        """(log offset, size, code) of each. Empty if `start` has expired."""
+        """The log offset, size and code of each unit from `start` to `end`. Empty if `start` has expired."""
         index = self._store.queue(TIMER_TOPIC, queue_id)
         return [] if index is None else list(UNIT.iter_unpack(index.units(start, end - start)))
 
     def record(self, offset: int, queue_id: int = QUEUE) -> memoryview | None:
-        """None if it has expired, or its head is damaged."""
+        """The bytes of a record. None if it has expired, or its head is damaged."""
         index = self._store.queue(TIMER_TOPIC, queue_id)
         return None if index is None or (unit := index.unit(offset)) is None else self._store.stored(unit[0], unit[1])
 
     def message(self, offset: int, queue_id: int = QUEUE) -> StoredMessage | None:
-        """None if the record has expired or is damaged."""
+        """A decoded record. None if it has expired or is damaged."""
         return None if (record := self.record(offset, queue_id)) is None else decoded(record, queue_id)
 
     def records(self, offsets: list[int], room: int) -> list[memoryview]:
-        """The first of these timers, as far as they fit into `room` bytes. Empty if none fits, or if one has a fault or is not in memory:
-        then use `record`. Each wait for the disk would begin the whole read again."""
+        """Read the records at these offsets together, in this order, as far as they fit into `room` bytes.
+
+        The result is empty if none fits, or if one has a fault or is not in memory: then use `record`. This method does not wait for the
+        disk, because each wait would begin the whole read again.
+        """
         log = self._store.log
         places = list[tuple[int, int]]()
         with suppress(CorruptRecord, NotInMemory):
@@ -88,7 +93,7 @@ class TimerQueue:
         return []
 
     def _units_at(self, offsets: list[int]) -> list[tuple[int, int, int]]:
-        """Neighbours in the queue are read together. Empty if one has expired."""
+        """The units at these offsets. Neighbours in the queue are read together. Empty if one has expired."""
         index = self._store.queue(TIMER_TOPIC, QUEUE)
         found = dict[int, tuple[int, int, int]]()
         ordered = sorted(offsets)
@@ -102,13 +107,17 @@ class TimerQueue:
         return [found[offset] for offset in offsets]
 
     async def read(self, offset: int) -> StoredMessage | None:
+        """Like `message`, but it waits for a cold read."""
         return await loaded(self._store.disk, partial(self.message, offset))
 
     async def store_ms(self, offset: int) -> int | None:
         return None if (message := await self.read(offset)) is None else message.store_ms
 
     def last_progress(self) -> tuple[Progress, Done | None]:
-        """trmq's last progress, and Apache's if that is newer. An older record is true too, so it stands in for a damaged one."""
+        """trmq's last progress, and Apache's if that is newer.
+
+        If the last progress record is damaged, an older one is used: what it says is still true.
+        """
         progress = Progress()
         written_ms = 0
         phy = 0
@@ -128,7 +137,10 @@ class TimerQueue:
         return progress, Done(0, end, (apache.read_ms, end))
 
     async def load(self, clock: GroupClock, own_from: int | None = None) -> tuple[Pending, bool]:
-        """All pending timers, and whether Apache's progress was used. This master has stored those from offset `own_from` on."""
+        """Read all pending timers. Also returns whether Apache's progress was used.
+
+        This master has stored the timers from offset `own_from` on, so an era begins there.
+        """
         progress, apache = await loaded(self._store.disk, self.last_progress)
         if apache is not None:
             progress.add(apache)
@@ -146,6 +158,7 @@ class TimerQueue:
                 return
             units = await loaded(self._store.disk, partial(self.units, start, pending.next_end(end)))
             codes = [code for _, _, code in units]
+            # Some units have no timer code. Their records must be read, so this step takes fewer of them.
             if codes and (min(codes) < CODE_MIN or max(codes) > CODE_MAX):
                 codes = [await self._code(at, code) for at, code in enumerate(codes[:RECORDS_A_STEP], start)]
             elif not codes and start in self.span():
@@ -178,12 +191,14 @@ class TimerQueue:
         return 1 if eras.all[-1].future_ms else count  # only the store times tell where that wrong clock was set right
 
     async def _ahead_ms(self, offset: int, code: int, previous_ms: int) -> int:
+        """The `CLOCK_AHEAD` of a record. Only a rolled copy has one. A recall gets `previous_ms`, so that it stays in the era."""
         if code & KIND_MASK == RECALL:  # it has no clock
             return previous_ms
         message = await self.read(offset) if code & KIND_MASK == ROLLED else None
         return 0 if message is None else clock_ahead_ms(message)
 
     async def _code(self, offset: int, code: int) -> int:
+        """`code` if it is a timer code, else the code that the record's properties give. 0 if the record is no timer."""
         if CODE_MIN <= code <= CODE_MAX:
             return code
         message = await self.read(offset)
@@ -191,7 +206,7 @@ class TimerQueue:
 
 
 def decoded(record: memoryview, queue_id: int = QUEUE) -> StoredMessage | None:
-    """None if the record is damaged."""
+    """Decode a record of the timer topic. None if it is damaged, or if it is in `QUEUE` and is no timer."""
     with suppress(CorruptRecord):
         message = decode_record(record)
         if message.topic == TIMER_TOPIC and (queue_id != QUEUE or timer_code(message.properties, message.store_ms)):

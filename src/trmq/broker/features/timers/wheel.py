@@ -32,23 +32,29 @@ CHECK = struct.Struct(">7q")
 UNIT = struct.Struct(">iqiqiqiiq")
 """Size, previous unit of the slot, magic, write time, delay, log offset, record size, hash of the topic, 0."""
 BLANK = struct.Struct(">iqI")
+"""The mark that fills the rest of a file: its size, 0, and `MAGIC_BLANK`."""
+# The bits of a unit's magic.
 DEFAULT = 1
 ROLL = 2
 DELETE = 4
 ROLL_WINDOW_SLOTS = 172_800
+"""A timer that is this many slots or more ahead gets a unit with `ROLL`, in an earlier slot."""
 UNIT_ROOM = UNIT.size + BLANK.size
 WheelEntry: TypeAlias = tuple[int, int, int]
 """Slot, log offset and size of a record."""
 
 
 class Checkpoint(NamedTuple):
-    """Below `queue_offset`, the timers of all slots before `read_ms` are done."""
+    """Apache's progress: below `queue_offset`, the timers of all slots before `read_ms` are done."""
 
     read_ms: int
     queue_offset: int
 
     def encode(self) -> bytes:
-        """The flush position is 0, so that Apache reads its whole timer log."""
+        """The checkpoint in the form of `CHECK`.
+
+        The flush position is 0, so that Apache reads its whole timer log.
+        """
         return CHECK.pack(self.read_ms, 0, self.queue_offset, self.queue_offset, 0, self.read_ms, 0)
 
     @classmethod
@@ -67,7 +73,7 @@ def read_apache_progress(disk: Disk) -> Checkpoint | None:
 
 
 async def save_apache_progress(disk: Disk, checkpoint: Checkpoint) -> None:
-    """A slave keeps the checkpoint of its Apache master. Raises `DiskFull`, `DiskFailed`."""
+    """Save the checkpoint that a slave has got from its Apache master. Raises `DiskFull`, `DiskFailed`."""
     await replace_file(disk, CHECK_PATH, checkpoint.encode().ljust(CHECK_FILE_SIZE, b"\0"))
 
 
@@ -81,9 +87,15 @@ class TimerLog:
         self.read_ms = max(min(earliest_ms, self._now_ms), self._now_ms - self._window_ms)
         self._past_ms = self.read_ms - precision_ms
         self._last: dict[int, int] = {}
+        """The position of each slot's last unit in the timer log."""
         self._end = 0
 
     def units(self, entries: Iterable[WheelEntry], magic: int = DEFAULT) -> bytes:
+        """Encode the next units of the timer log.
+
+        A timer before `read_ms` goes into the slot `read_ms`. A timer beyond the roll window gets a `ROLL` unit in the middle of that
+        window.
+        """
         roll_from = self._now_ms + self._window_ms
         roll_ms = self._now_ms + self._window_ms // 2
         read_ms = self.read_ms
@@ -93,10 +105,14 @@ class TimerLog:
         )
 
     def last_unit(self, phy: int, size: int) -> bytes:
-        """Apache reads the timer queue on from the record of the last unit. So that unit names the queue's last record, in a past slot."""
+        """Encode the unit that ends the timer log. It names the queue's last record, in a past slot.
+
+        Apache reads the timer queue on from the record of the last unit.
+        """
         return self._encode([(self._past_ms, DEFAULT, phy, size)])
 
     def _encode(self, units: Iterable[tuple[int, int, int, int]]) -> bytes:
+        """Encode units from (slot, magic, log offset, size), and link each to the previous one of its slot."""
         parts = []
         last = self._last
         end = self._end
@@ -129,6 +145,7 @@ async def write_files(disk: Disk, log: TimerLog, pieces: AsyncIterator[bytes], q
 
 
 async def _write_log(disk: Disk, file_size: int, pieces: AsyncIterator[bytes]) -> None:
+    """Write the pieces into files of `file_size` bytes, and sync them."""
     end = 0
     async for piece in pieces:
         while piece:
@@ -144,5 +161,6 @@ async def _write_log(disk: Disk, file_size: int, pieces: AsyncIterator[bytes]) -
 
 
 async def _write_check(disk: Disk, own: Checkpoint, kept: Checkpoint | None) -> None:
+    """Replace the checkpoint file: `own` twice, and then Apache's last checkpoint `kept`."""
     data = own.encode().ljust(COPY_AT, b"\0") * 2 + (b"" if kept is None else kept.encode())
     await replace_file(disk, CHECK_PATH, data.ljust(CHECK_FILE_SIZE, b"\0"))

@@ -55,13 +55,16 @@ class Recent(msgspec.Struct, frozen=True, gc=False):
 
 
 def asks_for_transaction(request: PutRequest) -> bool:
-    """A committed message keeps TRAN_MSG. So its retry, which a consumer may send itself, begins no transaction."""
+    """Whether this send begins a transaction.
+
+    A committed message keeps TRAN_MSG. So the property is ignored in a retry, which a consumer may send itself.
+    """
     is_new = not request.again and not request.reconsume_times and request.topic != HALF_TOPIC
     return is_new and request.properties.get(TRAN_MSG, "").lower() == "true"
 
 
 def as_half(request: PutRequest) -> PutRequest:
-    """Raises `MessageIllegal`."""
+    """The half message to store for this send. Raises `MessageIllegal`."""
     given = request.properties
     if not given.get(PRODUCER_GROUP):
         raise MessageIllegal(f"a message with {TRAN_MSG}=true needs the property {PRODUCER_GROUP}: send it with a transactional producer")
@@ -77,7 +80,10 @@ def as_half(request: PutRequest) -> PutRequest:
 
 
 def identity(message: StoredMessage) -> int:
-    """Equal for a half message, its copies and its committed message. The key alone is not enough: Java can send one `Message` again."""
+    """A hash that is equal for a half message, its copies and its committed message.
+
+    The key alone is not enough: Java can send one `Message` again.
+    """
     properties = message.properties
     names = properties.get(UNIQ_KEY), properties.get(PRODUCER_GROUP), properties.get(REAL_TOPIC, message.topic)
     return hash((names, message.born_ms, message.born_host, message.body_crc))
@@ -88,10 +94,12 @@ def is_copy(half: StoredMessage) -> bool:
 
 
 def checks_of(half: StoredMessage) -> int:
+    """The number of checks that a copy records. 0 for an original."""
     return _number(half.properties.get(CHECK_TIMES, "")) or 0
 
 
 def away_ms(half: StoredMessage) -> int:
+    """For how long no producer could be asked, as a copy records it."""
     return _number(half.properties.get(AWAY_MS, "")) or 0
 
 
@@ -102,6 +110,7 @@ def own_wait_s(half: StoredMessage) -> float | None:
 
 
 def _number(text: str) -> int | None:
+    """The value of a string of at most 18 digits. None for any other text."""
     return int(text) if text.isascii() and text.isdigit() and len(text) < 19 else None
 
 
@@ -140,6 +149,7 @@ def as_checked(half: StoredMessage, checks: int) -> bytes:
 
 
 def op_record(offset: int, now_ms: int, host: bytes, others: Sequence[int] = ()) -> Encoded:
+    """The op record that ends the half message at queue offset `offset`, and those at `others`."""
     body = b"".join(b"%d," % one for one in (offset, *others)) if others else b"%d," % offset
     return Encoded(
         topic=OP_HALF_TOPIC,
@@ -159,16 +169,19 @@ def op_record(offset: int, now_ms: int, host: bytes, others: Sequence[int] = ())
 
 
 def named_by(op: StoredMessage) -> list[int]:
-    """The half messages that an op record ends. Apache 5 collects many in one record."""
+    """The queue offsets of the half messages that an op record ends. Apache 5 collects many in one record."""
     is_op = op.properties.get(TAGS) == OP_PROPERTIES[TAGS]
     return [int(text) for text in op.body.split(b",") if is_op and text.isdigit() and len(text) < 19]
 
 
 def read(store: Store, queue: QueueIndex | None, offset: int) -> StoredMessage | None:
-    """None if the queue has no such message, or if its record is gone or damaged. Raises one of `UNUSABLE`."""
+    """Read and decode the message at this queue offset.
+
+    None if the queue has no such message, or if its record is gone or damaged. Raises one of `UNUSABLE`.
+    """
     if queue is not None and queue.min_offset <= offset < queue.max_offset:
         unit = unit_at(queue, offset)
-        view = store.log.read(unit.phy, unit.size)  # outside the `try`: `Unreadable` is a `CorruptRecord`, but it may pass
+        view = store.log.read(unit.phy, unit.size)  # outside the `try`: `Unreadable` is a `CorruptRecord`, but may be temporary
         try:
             message = decode_record(view or b"")
         except CorruptRecord:

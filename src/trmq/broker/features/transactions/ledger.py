@@ -41,6 +41,8 @@ class Copy(NamedTuple):
 
 
 class _Change(msgspec.Struct, gc=False):
+    """What `undo` needs to take back a change whose records end at `log_end`."""
+
     log_end: int
     offset: int | None
     identity: int
@@ -48,7 +50,7 @@ class _Change(msgspec.Struct, gc=False):
 
 
 class Ledger:
-    """The half messages from queue offset `start` on.
+    """The states of the half messages from queue offset `start` on.
 
     A change counts as soon as its records are appended, so that no second request can repeat it. If the log refuses the records, `undo`
     takes it back.
@@ -56,14 +58,19 @@ class Ledger:
 
     def __init__(self, start: int) -> None:
         self.copies: dict[int, Copy] = {}
-        """By `half.identity`."""
+        """The open copy of each transaction that has one, by `half.identity`."""
         self.lacking: dict[int, float] = {}
-        """The half messages whose result got no op record of its own. Each has the log end of a later one that names it, or `inf`."""
+        """The half messages whose result got no op record of its own.
+
+        Each offset maps to the log end of a later op record that names it, or to `inf` while there is none.
+        """
         self.end = start
         """The end of the half queue."""
-        self._base = self._low = self._seen = start  # of `_states`; nothing before is open; `take_due` has passed everything before
+        # Three queue offsets: `_states` begins at `_base`, nothing below `_low` is open, and `take_due` has passed all below `_seen`.
+        self._base = self._low = self._seen = start
         self._states = bytearray()
         self._ended = 0
+        """How many of `_states` are not OPEN."""
         self._arrivals: deque[tuple[int, float]] = deque()  # an end of the queue, and when it was reached
         self._later: list[tuple[float, int, float]] = []  # a heap of: due, offset, since
         self._unsettled: deque[_Change] = deque()
@@ -73,6 +80,7 @@ class Ledger:
         return len(self._states) - self._ended
 
     def state(self, offset: int) -> int:
+        """The `State` of a half message. One that is too old to be remembered is ENDED, and one that has not arrived yet is OPEN."""
         at = offset - self._base
         return State.ENDED if at < 0 else self._states[at] if at < len(self._states) else State.OPEN
 
@@ -90,16 +98,18 @@ class Ledger:
         return [at for at, state in enumerate(self._states[start - self._base : max(0, end - self._base)], start) if not state]
 
     def arrived(self, end: int, now: float) -> None:
+        """Note that the half queue has reached the offset `end` at the time `now`."""
         self._reach(end)
         self.end = end
         since = self._arrivals.pop()[1] if self._arrivals and self._arrivals[-1][1] >= now else now + GRAIN_S
         self._arrivals.append((end, since))
 
     def _reach(self, end: int) -> None:
+        """Extend `_states` with OPEN up to the queue offset `end`."""
         self._states += bytes(max(0, end - self._base - len(self._states)))
 
     def mark(self, offset: int, state: State) -> None:
-        """Set a state that the log has already."""
+        """Set a state that the log has already. Unlike `change`, this leaves nothing for `undo`."""
         if (at := offset - self._base) >= 0:
             if at >= len(self._states):
                 self._reach(offset + 1)
@@ -112,7 +122,11 @@ class Ledger:
     # --- changes
 
     def change(self, identity: int, offset: int | None, state: State, copy: Copy | None, log_end: int) -> None:
-        """The records before `log_end` end the half message at `offset`, if any. With `copy`, its transaction stays open there."""
+        """Note a change of a transaction, whose appended records end at `log_end`.
+
+        The half message at `offset`, if any, gets `state`. With `copy`, the transaction stays open in that copy. Without it, the original
+        of an earlier copy gets `state` too.
+        """
         before = self.copies.pop(identity, None)
         self._unsettled.append(_Change(log_end, offset, identity, before))
         if offset is not None:
@@ -128,7 +142,10 @@ class Ledger:
         return any(change.identity == identity for change in later)
 
     def unnamed(self, written: int) -> list[int]:
-        """Those of `lacking` that the next op record must name. The log can refuse no record below `written` any more."""
+        """The offsets in `lacking` that the next op record must name.
+
+        The log can refuse no record below `written` any more. So the entries that such a record names are forgotten.
+        """
         self.lacking = {offset: end for offset, end in self.lacking.items() if end > written}
         return list(islice((offset for offset, end in self.lacking.items() if end == inf), NAMED_MAX))
 
@@ -142,12 +159,16 @@ class Ledger:
                 self.mark(before.first, State.ENDED)
             if offset is not None:
                 self.mark(offset, State.OPEN)
+                # `take_due` has passed this offset, and would never return it again.
                 if offset < self._seen:
                     self.look_again(now, offset, now)
         self.lacking = {offset: inf for offset, end in self.lacking.items() if end > log_end and self.state(offset) != State.OPEN}
 
     def settle(self, log_end: int) -> int:
-        """The log is safe up to `log_end`. Returns the queue offset before which that part of the log has ended all half messages."""
+        """Make the changes up to `log_end` final, because the log is safe up to there.
+
+        Returns the queue offset before which that part of the log has ended all half messages.
+        """
         while self._unsettled and self._unsettled[0].log_end <= log_end:
             self._unsettled.popleft()
         self._low = min([self.next_open(self._low), *(one.offset for one in self._unsettled if one.offset is not None)])
@@ -164,6 +185,7 @@ class Ledger:
     # --- times
 
     def look_again(self, due: float, offset: int, since: float) -> None:
+        """Have `take_due` return `offset` and `since` at the time `due`."""
         heappush(self._later, (due, offset, since))
 
     def next_due(self, first_s: float) -> float:
@@ -171,7 +193,10 @@ class Ledger:
         return min(self._later[0][0] if self._later else inf, self._arrivals[0][1] + first_s if self._arrivals else inf)
 
     def take_due(self, now: float, first_s: float) -> tuple[int, float] | None:
-        """The offset of a half message that may be open, and the time since which it waits. Each comes `first_s` after its arrival."""
+        """Take the next half message that is due. Returns its offset and the time since which it waits, or None.
+
+        Each open one comes `first_s` after its arrival, and again after each `look_again`. In the second case it may have ended meanwhile.
+        """
         if self._later and self._later[0][0] <= now:
             return heappop(self._later)[1:]
         while self._arrivals and self._arrivals[0][1] + first_s <= now:

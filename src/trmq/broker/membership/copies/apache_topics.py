@@ -2,7 +2,8 @@
 
 That master names no removals, and its table may be older than its log: as a slave, it copied the table only every 10 s. So absence from
 the table is no proof. There are two proofs: the same master has listed the topic or queue before, or it has dropped the topic's queues.
-After a new link, the same master has the same address and no older table. The version alone is no proof: a promoted slave counts on.
+After a new link, a master counts as the same if it has the same address and no older table. The version alone is no proof, because a
+promoted slave continues its master's version.
 Without a proof the slave keeps the messages, and shows them when it becomes the master (`loading`).
 
 The slave does not give a missing topic to its master. An Apache broker that has copied a deletion also has queues without an entry.
@@ -38,18 +39,25 @@ logger = logging.getLogger("trmq.replica")
 
 
 class ApacheTopics:
+    """Compares a slave's topics and queues with the table of its Apache master.
+
+    A topic is *hidden* if the slave has messages of it, and the master neither lists it nor is proven to have removed it.
+    """
+
     def __init__(self, store: Store, topics: TopicTable, source: TableSource) -> None:
         self._store = store
         self._topics = topics
         self._source = source
         self.copied_in: int | None = None
-        """The link in which this slave got its table."""
+        """The `TableSource.link` in which this slave last got the table."""
 
     async def compare(self, found: TopicsAndDeleted, end: int, link: int, master: str) -> tuple[set[str], Copied]:
-        """Returns the names for `DeletedTopics` of all that the master has removed, and what to save with the table. Adds the slave's
-        entries of hidden topics to `found`.
+        """Compare the master's table `found` with the local one, and add the slave's entries of hidden topics to `found`.
 
-        `end`, `link` and `master` are from before the request for that table."""
+        Returns the names for `DeletedTopics` of all that the master has removed, and what to save with the table.
+
+        `end` (the end of the local log), `link` and `master` are from before the request for that table.
+        """
         topics = self._topics
         indexes = self._store.indexes
         listed = found.topic_config_table
@@ -83,7 +91,10 @@ class ApacheTopics:
         return removed | dropped, Copied(master, found.data_version, since, sorted(hidden))
 
     async def _judge(self, unlisted: set[str], end: int) -> tuple[set[str], dict[str, int]]:
-        """Of the topics with messages below `end`: those whose queues the master has dropped, and the others with their last queue id."""
+        """Divide the unlisted topics into those whose queues the master has dropped, and the hidden ones.
+
+        Only messages below log offset `end` count. Each hidden topic comes with the last queue id that has such a message.
+        """
         store = self._store
         dropped = set[str]()
         hidden = dict[str, int]()
@@ -105,7 +116,10 @@ class ApacheTopics:
         return dropped, hidden
 
     async def _has_dropped(self, topic: str, ids: Iterable[int], low: int, dispatched: int) -> bool:
-        """Ask for one queue that the master must have had: its log begins at `low`, and its queues reach up to `dispatched`."""
+        """Whether the master has dropped the topic's queues: it reports the end 0 for one queue that it must have had.
+
+        The master's log begins at `low`, and its queues reach up to `dispatched`. False if there is no such queue to ask for.
+        """
         store = self._store
 
         def had(queue_id: int) -> bool:
@@ -123,6 +137,7 @@ class ApacheTopics:
 
 
 def _continues(before: DataVersion, now: DataVersion) -> bool:
+    """Whether `now` may be the same or a later version of the same master's table."""
     return now.state_version == before.state_version and now.counter >= before.counter and now.timestamp >= before.timestamp
 
 

@@ -27,6 +27,8 @@ TABLE_S = 60.0
 
 
 class TableSource:
+    """Sends a slave's requests to its present master. `link_ended` cancels those that `request` has under way."""
+
     def __init__(self, config: BrokerConfig, service: StoreService, joining: Joining, slave: Slave) -> None:
         self._config = config
         self._service = service
@@ -37,7 +39,7 @@ class TableSource:
         self.link = 0
         """Counts the links. Within one, the master stays the same process."""
         self.known_end = 0
-        """The end of the master's log, as it has last named it. A table that is requested now has each change below it."""
+        """The end of the master's log, as the master has last named it. A table that is requested now has each change below it."""
         self.end_of_last_link = 0
         """The end of the local log when the last link ended."""
 
@@ -60,6 +62,7 @@ class TableSource:
         return self._joining.told is not None and bool(self._joining.told.records_all)
 
     def master_found(self) -> None:
+        """Take `known_end` from the join. It is 0 if the join has named no real end."""
         self.known_end = 0 if self.end_at_join == EVERYTHING else self.end_at_join
 
     def link_ended(self) -> None:
@@ -80,6 +83,7 @@ class TableSource:
         return answer if answer.code == ResponseCode.SUCCESS else None
 
     async def ask(self, code: int, fields: dict[str, str] | None = None, *, tolerated: int = ResponseCode.SUCCESS) -> Command:
+        """Like `request`, with the timeout for a table. Raises `RemoteProtocolError` unless the code is SUCCESS or `tolerated`."""
         answer = await self.request(code, fields, TABLE_S)
         if answer.code not in (ResponseCode.SUCCESS, tolerated):
             raise RemoteProtocolError(f"request {code}: {answer.remark} (code {answer.code})")
@@ -110,7 +114,10 @@ class TableSource:
         return bool(table.get("storeProblem") or table.get("trmqRetentionWaits"))
 
     async def _runtime_info(self) -> dict[str, str]:
-        """Empty if no master answers. This needs no HA link and compares no logs: a full slave may first need room to truncate."""
+        """The master's answer to GET_BROKER_RUNTIME_INFO.
+
+        Empty if no master answers. This needs no HA link and compares no logs: a full slave may first need room to truncate.
+        """
         address = self._joining.master
         with suppress(TrmqError):
             if address and await is_master(self._joining.client, self._config, address):
@@ -126,6 +133,7 @@ class TableSource:
         return offset_in(answer, offsets.MAX_PHY, 0)
 
     async def log_reached(self, end: int) -> None:
+        """Wait until the local log is written up to `end`."""
         await self._service.written.reach(end)
 
 

@@ -30,7 +30,7 @@ from .table_source import TableSource
 
 
 class TopicCopy:
-    """`forget` carries out deletions."""
+    """Copies the master's table of topics, and finds out what the master has deleted. `forget` carries out those deletions."""
 
     def __init__(
         self, store: Store, topics: TopicTable, deleted: DeletedTopics, forget: Forget, source: TableSource, failover: Failover | None
@@ -43,6 +43,7 @@ class TopicCopy:
         self._failover = failover
         self._apache = ApacheTopics(store, topics, source)
         self._swept = False
+        """The queues were once compared with a trmq master's table, to find deletions that were not recorded."""
         self.applying = trio.Lock()
         """Held from the master's answer until its deletions are noted. The slave follows no other master in between."""
 
@@ -57,7 +58,7 @@ class TopicCopy:
         return end
 
     async def _apply(self, answer: Command, end: int, link: int, master: str) -> None:
-        """`end` is the end of the local log before the request."""
+        """Carry out the master's deletions, and then take its table. `end` is the end of the local log before the request."""
         copied = None
         found = await finished(decode_table(answer.body, TopicsAndDeleted))
         if self._source.is_apache:
@@ -87,8 +88,11 @@ class TopicCopy:
         return self._failover is not None and any(at >= self._store.min_phy for at in self._failover.epochs.forced_switches())
 
     async def _undo_lost_hiding(self, theirs: Mapping[str, int], prefixes: tuple[str, ...]) -> None:
-        """A promotion has lost a purge or an expiry that this broker knows, so the group serves those messages again. They must not vanish
-        when this broker becomes the master. Nor must the offsets of a group whose deletion a forced switch has lost."""
+        """Lower this broker's deletions with these prefixes to the master's (`theirs`), and show the hidden messages again.
+
+        A promotion has lost a purge or an expiry that this broker knows, so the group serves those messages again. They must not vanish
+        when this broker becomes the master. Nor must the offsets of a group whose deletion a forced switch has lost.
+        """
         deleted = self._deleted
         indexes = self._store.indexes
         lost = {name: end for name, end in deleted.table.items() if name.startswith(prefixes) and end > theirs.get(name, 0)}
@@ -105,6 +109,7 @@ class TopicCopy:
                     await loaded(self._store.disk, partial(indexes.show, *key))
 
     async def clean_unused(self) -> None:
+        """Serve CLEAN_UNUSED_TOPIC on a slave: copy the table, and delete the topics that have messages but no entry."""
         end = await self.copy()
         if self._source.is_apache:  # each copy of its table does this
             return
@@ -114,11 +119,11 @@ class TopicCopy:
     async def _stored_below(self, topics: set[str], end: int) -> set[str]:
         """The topics whose queues got a message below log offset `end`. A master lists all such topics, unless they were deleted.
 
-        It may have lost the entry of another topic, whose messages still wait in a system topic. That topic can have queues here: a
+        The master may have lost the entry of another topic, whose messages still wait in a system topic. That topic can have queues here: a
         truncation has emptied them, or their first message came after the master's answer."""
-        # that one is in no table
         store = self._store
         stored = set[str]()
+        # The topic of the snapshots is in no table.
         topics = topics - {COMPACTED_TOPIC}
         for topic, ids in store.indexes.of_topics(topics).items() if topics else ():
             for queue_id in ids:

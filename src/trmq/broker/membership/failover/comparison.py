@@ -1,6 +1,7 @@
-"""A master asks a slave for its measures. It uses the connection of the slave's JOIN, so it needs no descriptor and no name server.
+"""An elected master and its slaves exchange their measures of fitness, so that the master can decide whether to hand over.
 
-Apache's slaves have no such connection, and older trmq slaves do not answer.
+The master asks on the connection of the slave's JOIN, so it needs no descriptor and no name server. Apache's slaves have no such
+connection, and older trmq slaves do not answer.
 """
 
 from __future__ import annotations
@@ -27,10 +28,11 @@ from trmq.wire.command import Command, encode_response
 
 ASK_S = 0.5
 INVITED_S = 5.0
+"""How long a slave counts as invited after the master has named it as its `successor`."""
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The body of both the request and its answer."""
+    """What a broker says of its own fitness. It is the body of both the request and its answer."""
 
     broker_id: int
     address: str
@@ -60,6 +62,7 @@ class Compared(Protocol):
 
 
 def own_report(broker: Compared, successor: int = 0) -> Report:
+    """This broker's report. A master passes the id of the slave to which it hands over now."""
     assert broker.failover is not None
     replica = broker.failover.replica
     check = broker.fitness
@@ -79,7 +82,10 @@ def own_report(broker: Compared, successor: int = 0) -> Report:
 
 
 async def ask_slaves(broker: Compared, ids: Container[int], successor: int = 0) -> dict[int, Report]:
-    """The reports of those that answer. Each slave probes after its answer, so the first one has no evidence."""
+    """Send the master's report to the slaves with these ids. Returns the reports of those that answer, by id.
+
+    A slave begins a probe with each answer, so its first answer has no result of a probe.
+    """
     body = msgspec.json.encode(own_report(broker, successor))
     reports = dict[int, Report]()
 
@@ -96,7 +102,10 @@ async def ask_slaves(broker: Compared, ids: Container[int], successor: int = 0) 
 
 
 def answer_master(broker: Compared, command: Command) -> tuple[Report, bytes]:
-    """The master's report, and the answer's frame. Raises `RemoteProtocolError`."""
+    """Serve the master's request on a slave, and begin a probe.
+
+    Returns the master's report, and the answer's frame. Raises `RemoteProtocolError`.
+    """
     theirs = _take(broker.fitness, command)
     mine = own_report(broker)
     if theirs.successor == mine.broker_id:
@@ -107,6 +116,7 @@ def answer_master(broker: Compared, command: Command) -> tuple[Report, bytes]:
 
 
 def _take(fitness: FitnessCheck, command: Command) -> Report:
+    """Decode the other broker's report, and merge its backoff into this broker's."""
     try:
         report = msgspec.json.decode(command.body, type=Report)
     except (msgspec.DecodeError, RecursionError) as error:

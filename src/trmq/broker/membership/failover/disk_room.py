@@ -62,7 +62,10 @@ class DiskUser(Protocol):
 
 
 class DiskRoom:
-    """Lives as long as the store is open."""
+    """Reports a lack of room to the fitness check, and tells retention when it may delete unexpired files.
+
+    It lives as long as the store is open.
+    """
 
     def __init__(self, broker: DiskUser, failover: Failover) -> None:
         self._broker = broker
@@ -71,6 +74,7 @@ class DiskRoom:
         self._store = broker.store
         self._refused_until = -inf
         self._began: tuple[CommitRule | None, float] = None, 0.0
+        """The commit rule of the latest round as the master, and the time at which that round began."""
         self._offered_at: float | None = None
         """Since when a deletion waits for an emptier slave."""
         broker.fitness.lacks_room = self._lacks_room
@@ -79,12 +83,17 @@ class DiskRoom:
     def _lacks_room(self) -> bool:
         if trio.current_time() < self._refused_until:
             return True
+        # The master lacks older records and serves no client. A full disk must not keep this slave from taking over.
         if self._failover.late_epoch == self._failover.assignment.epoch:
             return False
         must_force = self._service.cleaner.level is Pressure.FORCE and (self._broker.is_slave or self._offered_at is not None)
         return must_force or self._store.refuse_writes is not None
 
     async def may_force(self) -> bool:
+        """Whether retention may delete an unexpired file because the disk is full.
+
+        A master with an emptier slave offers its role instead. It deletes only if it refuses sends and has waited `OFFER_S`.
+        """
         if (rule := self._failover.serving.rule) is None:
             return True  # `LogStart` asks the master
         if self._began[0] is not rule or rule.over or self._broker.rounds.closes_store:
@@ -97,7 +106,10 @@ class DiskRoom:
         return not rule.over and trio.current_time() >= self._began[1] + JOIN_S
 
     async def _has_emptier_slave(self) -> bool:
-        """A connected slave that does not answer may be one. One that lacks older records never takes over."""
+        """Whether a connected slave has more room on its disk, and could take over.
+
+        A connected slave that does not answer counts as emptier. One that lacks older records never takes over.
+        """
         config = self._store.config
         master = self._broker.replication.master
         if master is None:
@@ -116,6 +128,10 @@ class DiskRoom:
         return False
 
     async def before_round(self) -> None:
+        """Keep a reserve of disk space, and free it if an election needs it.
+
+        Retention calls this before each of its periodic runs. The name does not mean a round of the broker.
+        """
         if self._service.cleaner.level is not Pressure.FORCE:
             self._offered_at = None
         assignment = self._failover.assignment
@@ -133,7 +149,10 @@ class DiskRoom:
         nursery.start_soon(self._watch_refusals)
 
     async def _watch_refusals(self) -> None:
-        """Retention measures the disk only now and then, and sees neither a quota nor a lack of inodes."""
+        """Note a lack of room when the disk has refused a write, and the log has not grown `LOOK_S` later.
+
+        Retention measures the disk only now and then, and sees neither a quota nor a lack of inodes.
+        """
         refusal = self._broker.disk_full.refusal
         while True:
             refusal.clear()

@@ -49,7 +49,10 @@ NEED_THE_WHOLE_LOG = (
     RequestCode.GET_ALL_CONSUMER_OFFSET,
     RequestCode.GET_ALL_DELAY_OFFSET,
 )
-"""A master fits its offsets and its delay progress to its log. So one that lacks older records must not pass them on."""
+"""The requests that a master refuses if it lacks older records.
+
+A master fits its offsets and its delay progress to its log. So such a master must not pass them on.
+"""
 CHANGING = [
     code
     for code, request in REQUESTS.items()
@@ -82,6 +85,7 @@ class ElectedMaster(MasterRole):
             rule.learners = self.master.sessions.learners
 
     def _working_handlers(self) -> RoleHandlers:
+        """The master's handlers. Changes wait for their commit, and a master that lacks older records refuses `NEED_THE_WHOLE_LOG`."""
         by_code = super()._working_handlers().by_code
         by_code |= {code: partial(_confirmed, by_code[code], self._changes) for code in CHANGING}
         if self._lacks_old_records:
@@ -93,8 +97,11 @@ class ElectedMaster(MasterRole):
         self._failover.wake.set()
 
     async def prepare(self) -> None:
-        """Sends need not wait for the files of the new role, which cost nine syncs: every start begins as a slave. But if this log may
-        lack records that consumers have read, the offset at which the logs diverge must be durable first."""
+        """Prepare the tables for the master's role. The role is saved here only if a loss was recorded.
+
+        Sends need not wait for the files of the new role, which cost nine syncs: every start begins as a slave. But if this log may lack
+        records that consumers have read, the offset at which the logs diverge must be durable first.
+        """
         if await prepare_master_tables(self._broker):
             await self._broker.note_role(changed=True)
 
@@ -108,11 +115,14 @@ class ElectedMaster(MasterRole):
         await super().start(nursery)
 
     def _deposed(self, _former: RoleAssignment) -> None:
-        """The round ends some steps later. Records from that time would be a diverged tail."""
+        """Stop the features at once. The round ends only some steps later, and records from that time would be a diverged tail."""
         self._broker.features.stop()
 
     async def _count_own_copy(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """The master's own copy may be the last one that a record needs."""
+        """Connect the commit rule to the broker for this round, and count the copies again when the master writes or flushes.
+
+        The master's own copy may be the last one that a record needs.
+        """
         broker = self._broker
         service = self._broker.store_service
         self._rule.on_change = broker.replication.recount
@@ -133,7 +143,10 @@ class ElectedMaster(MasterRole):
         self.master.set_standbys(self._failover.standby_ids)
 
     def _pause_log(self, paused: bool) -> None:
-        """A successor needs the whole log. So timers, checks, pops and acks wait for the transfer, at most one election timeout."""
+        """Pause the appends to the log for a transfer, or resume them.
+
+        A successor needs the whole log. So timers, checks, pops and acks wait for the transfer, at most one election timeout.
+        """
         if paused:
             self._resumed = trio.Event()
         else:
@@ -144,7 +157,10 @@ class ElectedMaster(MasterRole):
         self._broker.replication.recount()
 
     def _written(self, _end: int) -> None:
-        """Runs inside a commit, which dispatches its records afterwards."""
+        """Commit the written records if the master alone is a quorum.
+
+        This runs inside a commit of the store, which dispatches its records afterwards.
+        """
         if self._rule.quorum.size == 1:
             self._broker.acks.pending.replicated()
             self._broker.store.confirm_limit = self._rule.advance()
@@ -164,8 +180,10 @@ class ElectedMaster(MasterRole):
                 await give_up(self._failover, self._rule, error)
 
     def _append_first_record(self) -> WouldBlock | None:
-        """Returns what to wait for if the log is busy. The disk's limit for sends does not apply: without this record, consumers could not
-        read what the group has."""
+        """Append the record that begins the epoch. Returns what to wait for if the log is busy, else None.
+
+        The disk's limit for sends does not apply: without this record, consumers could not read what the group has.
+        """
         try:
             with beyond_the_disk_limit(self._broker.store):
                 self._broker.put(PutRequest(self._reader.topic, 0, b"epoch %d" % self._failover.serving.epoch, {}))
@@ -190,13 +208,14 @@ class ElectedMaster(MasterRole):
 
 
 async def give_up(failover: Failover, rule: CommitRule, error: Exception) -> None:
+    """Resign after `FULL_DISK_S`, because this broker was elected but cannot begin its epoch."""
     logger.error("this broker was elected, but cannot begin its epoch, so it lets the group elect again: %s", error)
     await trio.sleep(FULL_DISK_S)
     failover.resign(rule)
 
 
 def _confirmed(handler: Handler, changes: ElectedChanges, broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
-    """A request that changes a table gets its answer when the change is committed. Upholds P-EL-12."""
+    """Run the handler of a request that changes a table, and answer when the change is committed. Upholds P-EL-12."""
     answer: Answer = handler(broker, conn, command)
     while isinstance(answer, Generator):
         answer = yield from answer

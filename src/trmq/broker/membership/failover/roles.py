@@ -33,7 +33,10 @@ IF_UNWANTED = "if that is a mistake, stop the broker, and start it with --voters
 
 
 class ElectedRoles:
-    """Lives as long as the store is open. `round.Roles` describes the methods. The elector runs in `nursery`, also between two rounds."""
+    """Gives each round the role that the elector has assigned. `round.Roles` describes the methods.
+
+    It lives as long as the store is open. The elector runs in `nursery`, also between two rounds.
+    """
 
     def __init__(self, broker: BrokerState, failover: Failover, reader: ChangeReader, nursery: trio.Nursery) -> None:
         self._broker = broker
@@ -57,7 +60,10 @@ class ElectedRoles:
             broker.routes.has_standbys = bool(broker.config.standby_peers)
 
     def _marks(self) -> Marks:
-        """A master learns of a forced switch some steps before its round ends. It must not pass for the new generation's master."""
+        """The generation that this broker registers at the name servers, and whether it is a standby.
+
+        A master learns of a forced switch some steps before its round ends. It must not pass for the new generation's master.
+        """
         failover = self._failover
         if not self._broker.registration.config.is_slave:
             return Marks(generation_of(failover.serving.epoch))
@@ -79,6 +85,7 @@ class ElectedRoles:
         failover = self._failover
         if not failover.own_id:
             failover.own_id = await unless(broker.rounds.stopping, self._elector.own_id) or 0
+        # This broker was elected, but its own state forbids it to lead, for example because its log has lost a tail.
         if (rule := failover.assignment.rule) is not None and not broker.replica.may(Permission.LEAD):
             if broker.config.enable_dleger_commit_log:  # the vote has shown that no other voter has the lost records
                 await broker.lost_tail.forget()
@@ -90,6 +97,7 @@ class ElectedRoles:
                 assignment.rule.start = await failover.open_epoch(assignment.epoch)
                 logger.info("elected as the master of %s in epoch %d", broker.config.broker_name, assignment.epoch)
             except DiskFull as error:
+                # The disk has no room to begin the epoch. The broker serves as a slave, and resigns soon.
                 self._nursery.start_soon(give_up, failover, assignment.rule, error)
                 assignment = RoleAssignment(assignment.epoch)
         failover.begin_serving(assignment)
@@ -97,7 +105,7 @@ class ElectedRoles:
         _use_role(broker, 0 if assignment.rule is not None else failover.own_id or 1)
 
     async def fit_tables(self) -> None:
-        """A new master applies all changes, because it will commit its whole log."""
+        """Fit the reader of the changes to the log. A new master then applies all changes, because it will commit its whole log."""
         broker = self._broker
         changes = self.changes
         await with_room(changes.fit_to_log)
@@ -134,7 +142,10 @@ class ElectedRoles:
 
 
 async def prepare_store(broker: BrokerState) -> None:
-    """Call this for each store that was opened, before its tables are loaded. Raises `StoreMismatch`."""
+    """Set up the replica's state and, under elections, `Failover`. Remove the files that another mode has left.
+
+    Call this for each store that was opened, before its tables are loaded. Raises `StoreMismatch`.
+    """
     if not broker.config.enable_dleger_commit_log:
         await forget_vote(broker.host.disk)
     broker.replica = ReplicaState(broker.store, broker)
@@ -155,6 +166,9 @@ async def prepare_store(broker: BrokerState) -> None:
 
 
 def _use_role(broker: BrokerState, broker_id: int) -> None:
-    """Unlike an operator's change, this one is not saved: every start begins as a slave."""
+    """Configure the broker as the master (id 0) or as a slave.
+
+    Unlike an operator's change, this one is not saved: every start begins as a slave.
+    """
     broker.use_config(attrs.evolve(broker.config, broker_role="SLAVE" if broker_id else "SYNC_MASTER", broker_id=broker_id))
     broker.config_version = next_version(broker.config_version, broker.now_ms())

@@ -1,7 +1,10 @@
 """`SickSlaves`: the slaves that a master asks for their fitness until they are well. No Trio.
 
-These are a master that has given way, and a member of the SyncStateSet that acknowledges late again and again. Under a controller each send
-waits for each member. So a slave whose disk is clearly slower than the master's stays outside the set, unless its copy is needed.
+Two kinds of slave are such *suspects*: a former master that has given way, and a member of the SyncStateSet that acknowledges late again
+and again.
+
+Under a controller each send waits for each member. So a slave whose disk is clearly slower than the master's stays outside the set, unless
+its copy is needed.
 """
 
 from __future__ import annotations
@@ -16,21 +19,27 @@ from trmq.broker.services.fitness.rule import WINDOW_S, Ailment, Measures, ailme
 from .comparison import Report
 
 LATE_ACKS = 3
-"""A slave that is cut off or paused is late only once."""
+"""A slave becomes a suspect after this many late acks. One that is cut off or paused is late only once."""
 FORGET_S = 60.0
 """A slave that has not answered for this long may have been replaced."""
 
 
 @attrs.define
 class Suspect:
+    """A slave that may be unfit. `heard_at` is the time of its last report, and `sick_at` when it last seemed sick."""
+
     heard_at: float
     sick_at: float
     report: Report | None = None
     slows_acks: bool = False
+    """Its disk delays the sends that wait for it, and the master's disk does not have that ailment."""
 
 
 class SickSlaves:
-    """Lives as long as the store is open, because a slave learns of the former master before it takes over."""
+    """The suspects by broker id. `delaying` has the ailments with which a slave slows the sends.
+
+    It lives as long as the store is open, because a slave learns of the former master before it takes over.
+    """
 
     def __init__(self, delaying: Set[Ailment]) -> None:
         self._delaying = delaying
@@ -41,6 +50,7 @@ class SickSlaves:
         """The offset at which each slave was last found behind."""
 
     def suspects(self, now: float) -> set[int]:
+        """The ids of the suspects. Those that have not answered for `FORGET_S` are forgotten first."""
         self._suspects = {id: one for id, one in self._suspects.items() if now < one.heard_at + FORGET_S}
         return set(self._suspects)
 
@@ -48,11 +58,15 @@ class SickSlaves:
         return {id for id, one in self._suspects.items() if one.slows_acks}
 
     def reasons(self) -> dict[str, str]:
+        """For the operator: the ailments of each suspect that has reported any, by its address."""
         found = {one.report.address: reasons(one.report.measures) for one in self._suspects.values() if one.report}
         return {address: "; ".join(texts.values()) for address, texts in found.items() if texts}
 
     def note_acks(self, acks: Mapping[int, int], due: int, now: float) -> None:
-        """The slaves have had ample time to reach the offset `due`."""
+        """Count the slaves whose ack is below the log offset `due`, which they have had ample time to reach.
+
+        A slave that stays at the same offset counts once. The counts begin again every `FORGET_S`.
+        """
         if now > self._counts_since + FORGET_S:
             self._late = Counter()
             self._counts_since = now
@@ -64,6 +78,7 @@ class SickSlaves:
                     self._suspects.setdefault(id, Suspect(now, now))
 
     def note_report(self, id: int, report: Report, own: Measures, now: float) -> None:
+        """Judge a slave by its report and this broker's `own` measures. It stays a suspect until it has been well for `WINDOW_S`."""
         suspect = self._suspects.setdefault(id, Suspect(now, now))
         theirs = report.measures
         suspect.report = report

@@ -41,7 +41,7 @@ class Driver(Protocol):
 
 
 class SiteSwitch:
-    """`assignment.Sites` describes the requests."""
+    """Carries out an operator's switch of the voters. `assignment.Sites` describes the requests."""
 
     def __init__(self, broker: Leader, failover: Failover, election: Election, voters: Reconfiguration, driver: Driver) -> None:
         self._broker = broker
@@ -54,6 +54,7 @@ class SiteSwitch:
         """The commit mark of at most `CAUGHT_UP_S` ago. Under load, a distant broker never has the present one."""
         self._recent_until = -math.inf
         self._next_transfer_at = -math.inf
+        """The earliest time for the next hand-over. It is `inf` while one is under way."""
         self._transfers = 0
 
     def state(self) -> SiteState:
@@ -79,6 +80,10 @@ class SiteSwitch:
     # --- under a master
 
     async def begin(self, goal: tuple[str, ...]) -> None:
+        """Enter `goal` into the roster, and return when that is confirmed. `go_on` then takes the steps towards it.
+
+        Raises `ConfigError` if the master does not hear a new voter, and `OutcomeUnknown` if there is no confirmation in time.
+        """
         rule = self._failover.assignment.rule
         voters = self._voters
         voters.check_known(goal)
@@ -93,7 +98,7 @@ class SiteSwitch:
         raise OutcomeUnknown("the switch is not confirmed, and may still take place: repeat it when the voters run and have a master")
 
     def go_on(self) -> None:
-        """Call this in each turn of the vote."""
+        """Take the next step towards the roster's goal: change the voters, or hand over. Call this in each turn of the vote."""
         rule = self._failover.assignment.rule
         roster = self._voters.roster
         now = trio.current_time()
@@ -112,6 +117,7 @@ class SiteSwitch:
             self._broker.nursery.start_soon(self._hand_over, step.successors)
 
     def _next_step(self, rule: CommitRule, now: float) -> Step:
+        """Find out which brokers run and have caught up, and let `next_step` choose the step."""
         me = self._election.me
         acks = rule.replicas.identified
         if now >= self._recent_until:
@@ -123,7 +129,10 @@ class SiteSwitch:
         return next_step(self._voters.roster, me, running | {me}, caught_up | {me})
 
     async def _hand_over(self, successors: tuple[str, ...]) -> None:
-        """Each attempt pauses the sends. So the next one waits, and tries another successor."""
+        """Transfer the master's role to one of `successors`.
+
+        Each attempt pauses the sends. So the next attempt waits, and tries another successor.
+        """
         willing = [member for member in successors if not self._election.declines(member)] or list(successors)
         self._transfers += 1
         self._obstacle = ""
@@ -137,6 +146,7 @@ class SiteSwitch:
     # --- without a master
 
     async def force(self, members: tuple[str, ...], known_generation: int) -> None:
+        """Make `members` the voters, in a new generation, and save that. Raises `OutcomeUnknown` if the saving takes too long."""
         voters = self._voters
         voters.force(members, max(known_generation, self._failover.routed_generation()), trio.current_time())
         logger.warning(

@@ -30,7 +30,7 @@ from .comparison import Compared, Report, ask_slaves
 logger = logging.getLogger("trmq.replica")
 
 ASK_EVERY_S = 2.0
-"""Shorter than `PROBING_S`, so that a slow disk is probed without a gap."""
+"""The time between two comparisons with the home. It is shorter than `PROBING_S`, so that a slow disk is probed without a gap."""
 STEADY_S = WINDOW_S
 """A slave must be ready in each answer for this long. An ailment needs that time to show."""
 
@@ -42,7 +42,7 @@ class Yielding(Compared, Leader, Protocol):
 
 
 class Spread:
-    """One round as the master. `electable` gives the connected slaves that the elector would accept."""
+    """Hands the master's role to its home, in one round. `electable` gives the connected slaves that the elector would accept."""
 
     def __init__(self, broker: Yielding, failover: Failover, rule: CommitRule, electable: Callable[[], set[int]]) -> None:
         self._broker = broker
@@ -61,7 +61,10 @@ class Spread:
             nursery.start_soon(self._run)
 
     def look(self, now: float) -> None:
-        """The elector's heartbeats cause this call, so a master in its place needs no timer."""
+        """Wake `_run` if the role should move, at most every `ASK_EVERY_S`.
+
+        The elector's heartbeats cause this call, so a master that is at home needs no timer.
+        """
         if self._number and now >= self._looked_at + ASK_EVERY_S:
             self._looked_at = now
             if self._home() is not None:
@@ -87,6 +90,7 @@ class Spread:
         return home if home in self._electable() else None
 
     async def _run(self) -> None:
+        """Ask the home each time that `look` says so, and hand over when it has been ready for `STEADY_S`. Never returns."""
         while True:
             await self._away_from_home.wait()
             self._broker.fitness.probe()
@@ -98,6 +102,7 @@ class Spread:
             self._earlier_commit = self._rule.committed
 
     def _is_ready(self, id: int, reports: dict[int, Report]) -> bool:
+        """Whether this slave is still the home, and its report shows that it can take the role now."""
         if id != self._home() or (report := reports.get(id)) is None:
             return False
         # With another number, or with the operator's own preference, the slave might hand the role back.
@@ -108,7 +113,10 @@ class Spread:
         return agrees and has_log and keeps_up and is_proven_fit(self._broker.fitness.measure(), report.measures)
 
     async def _hand_over(self, successor: int) -> None:
-        """The slave learns of it first. It counts the attempts, because each may come from another master."""
+        """Tell the slave that it is the successor, and transfer the role if it is still ready.
+
+        The slave counts the attempts, because each may come from another master.
+        """
         self._ready_since = {}
         if self._is_ready(successor, await ask_slaves(self._broker, {successor}, successor)):
             logger.info("this master hands over to slave %d, to spread the masters (masterSpreadNumber)", successor)

@@ -41,6 +41,8 @@ def ends_of(runtime_info: Command, address: str) -> tuple[int, int]:
 
 
 class ApacheMaster:
+    """Asks the Apache master at `address` about its configuration and its log. Raises `CannotFollow` if it does not answer."""
+
     def __init__(self, client: RemotingClient, address: str) -> None:
         self._client = client
         self._address = address
@@ -102,8 +104,11 @@ class ApacheMaster:
         return end <= high and (last is None or last < low or await self.holds(last, await records.read(last)))
 
     async def start(self, service: StoreService, follower: Follower, low: int, high: int) -> int | None:
-        """The offset that an empty slave must report to get the whole log. Apache reads 0 as "the last file" (ref:ha#H1). So if the log
-        begins at 0 and has several files, this method fetches and appends the first record."""
+        """The offset that an empty slave must report to get the whole log, which reaches from `low` to `high`. None if 0 will do.
+
+        Apache reads 0 as "the last file" (ref:ha#H1). So if the log begins at 0 and has several files, this method fetches and appends the
+        first record. It returns None if the master does not show that record.
+        """
         segment_size = follower.store.log.segment_size
         if low:
             return low - low % segment_size

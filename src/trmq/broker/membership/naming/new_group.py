@@ -1,7 +1,9 @@
 """A new broker group stays out of the routes until it has the users of the group in awaitUsersOf.
 
-It would refuse the applications. They would find it without any topic of theirs: through the template for new topics, the topics for
-replies and traces, and each topic that is created meanwhile. Each broker decides for itself, because a slave registers topics too.
+Without those users, the new group would refuse the applications. They would find it even if it has none of their topics: through the
+template for new topics, the topics for replies and traces, and each topic that is created meanwhile.
+
+Each broker decides for itself, because a slave registers topics too.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from trmq.wire.names import is_system_topic
 logger = logging.getLogger("trmq.broker")
 
 AGAIN_S = 10.0
-"""The other group tells nobody when it deletes a user, so it is asked again."""
+"""The time between two requests for the other group's users. That group tells nobody when it deletes a user."""
 ANNOUNCED = "announceWritable"
 """A master in the routes makes its value of this key a setting of the group. A group with that setting is not new."""
 
@@ -47,7 +49,10 @@ class Newcomer(Protocol):
 
 
 async def await_users(broker: Newcomer, *, task_status: trio.TaskStatus[None]) -> None:
-    """It has started after the first comparison. So a broker that lacks nothing has all topics in its first registration."""
+    """Wait until this broker has the other group's users, or its group is in use. Then let it enter the routes.
+
+    `task_status.started` is called after the first comparison. So a broker that lacks nothing has all topics in its first registration.
+    """
     config = broker.config
     changed = Signal()
     if not broker.topics.is_withheld or _is_in_use(broker) or _has_all(broker.users, wanted := await _wanted(broker)):
@@ -67,6 +72,7 @@ async def await_users(broker: Newcomer, *, task_status: trio.TaskStatus[None]) -
 
 
 def _enter_routes(broker: Newcomer) -> None:
+    """Announce the withheld topics. A master also notes that its group is not new (`ANNOUNCED`)."""
     if broker.topics.is_withheld:
         broker.topics.announce()
     if not broker.is_slave and not broker.updates.was_set(ANNOUNCED):
@@ -74,14 +80,17 @@ def _enter_routes(broker: Newcomer) -> None:
 
 
 def _is_in_use(broker: Newcomer) -> bool:
-    """Consumers must find a group that has messages, whatever its users are."""
+    """Whether the group has been in the routes, or has messages. Consumers must find such a group, whatever its users are."""
     if broker.updates.was_set(ANNOUNCED):
         return True
     return any(not is_system_topic(topic) and any(ends.values()) for topic, ends in broker.store.indexes.ends_by_topic().items())
 
 
 def _has_all(users: UserTable, wanted: set[str] | None) -> bool:
-    """While the other group cannot be asked, any user shows that this one has been set up."""
+    """Whether this broker has all `wanted` users.
+
+    `wanted` is None while the other group cannot be asked. Then any user shows that this group has been set up.
+    """
     return bool(users.table) if wanted is None else wanted <= users.table.keys()
 
 
@@ -90,6 +99,7 @@ async def _wanted(broker: Newcomer) -> set[str] | None:
 
 
 async def older_users(broker: Newcomer) -> Users | None:
+    """The users of the group in awaitUsersOf. None if its master gives no usable answer."""
     body = await ask_older_group(broker, RequestCode.TRMQ_GET_USERS)
     with suppress(TrmqError):
         return None if body is None else await finished(decode_table(body, Users))
@@ -97,7 +107,10 @@ async def older_users(broker: Newcomer) -> Users | None:
 
 
 async def ask_older_group(broker: Newcomer, code: int, fields: Mapping[str, str] | None = None) -> bytes | None:
-    """The body from the group in awaitUsersOf, or None if its master does not answer. A slave with a new disk would know nothing."""
+    """Send a request to the master of the group in awaitUsersOf. Returns the answer's body, or None if there is no success.
+
+    No slave is asked, because a slave with a new disk would know nothing.
+    """
     found: bytes | None = None
     asked: set[str] = set()
 

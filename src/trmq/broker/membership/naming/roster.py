@@ -26,6 +26,7 @@ logger = logging.getLogger("trmq.broker")
 
 ASK_S = 3.0
 STOP_S = 1.0
+"""The time limit for each of the two last tasks of a stop: the search, and the writing of the entry."""
 PAUSE_S = 0.05
 """The topics that are created within this time cost one entry."""
 LOOK_S = 9.0
@@ -49,7 +50,7 @@ class Listed(LogHistory, Protocol):
 
 
 async def beside_registration(broker: Listed, search: Search, follow_names: Callable[[], Awaitable[None]]) -> None:
-    """The tasks that run while the broker registers."""
+    """Run the tasks that accompany the registration: `follow_names`, and on a master those that keep the roster."""
     async with trio.open_nursery() as nursery:
         if not broker.is_slave:
             look_due = Signal()
@@ -60,7 +61,10 @@ async def beside_registration(broker: Listed, search: Search, follow_names: Call
 
 
 async def write_last_entry(broker: Listed, search: Search) -> None:
-    """Call this before the broker unregisters. Only this entry can say that the group is empty: after any other, a send may follow."""
+    """Write the entry of a master that stops. Call this before the broker unregisters.
+
+    Only this entry can say that the group is empty: after any other, a send may follow.
+    """
     if not broker.is_slave and _name_servers(broker.registration):
         broker.registration.stop()  # a periodic entry must not follow the last one
         is_empty = False
@@ -71,6 +75,7 @@ async def write_last_entry(broker: Listed, search: Search) -> None:
 
 
 async def _keep_entry(broker: Listed, look_due: Signal) -> None:
+    """Write the entry after each accepted registration, and ask for a search at most every `LOOK_S`. Never returns."""
     look_at = trio.current_time()
     while True:
         await broker.registration.accepted.wait()
@@ -82,7 +87,11 @@ async def _keep_entry(broker: Listed, look_due: Signal) -> None:
 
 
 async def _keep_looking(registration: Registration, search: Search, due: Signal) -> None:
-    """A look may be long, so the entry's topics do not wait for it. Once all queues were found finished, only those in use can change."""
+    """Search for unfinished messages each time that `due` is set. Never returns.
+
+    A search may be long, so it has its own task, and the entry's topics do not wait for it. Once all queues were found finished, only those
+    in use can change, so no further queue is opened.
+    """
     opened_max = OPENED_FIRST
     while True:
         await due.wait()
@@ -94,6 +103,7 @@ async def _keep_looking(registration: Registration, search: Search, due: Signal)
 
 
 def _name_servers(registration: Registration) -> list[str]:
+    """The addresses of the name servers at which this broker is registered. None of them if it was replaced."""
     return [link.address for link in registration.links if link.registered and not registration.replaced]
 
 
@@ -104,7 +114,10 @@ async def _write_everywhere(broker: Listed, *, is_empty: bool = False) -> None:
 
 
 async def _write(broker: Listed, address: str, is_empty: bool) -> None:
-    """It reads first, because a name server may have lost its disk. A failure is mended after the next registration."""
+    """Bring the group's entry at one name server up to date, and remove the mark of a drain that is over.
+
+    The stored entry is read first, because a name server may have lost its disk. A failure is mended after the next registration.
+    """
     ask = partial(broker.remoting.request, address, timeout=ASK_S)
     place, mark = ({"namespace": namespace, "key": broker.config.broker_name} for namespace in (ROSTER, DRAINED))
     try:
@@ -125,7 +138,10 @@ async def _write(broker: Listed, address: str, is_empty: bool) -> None:
 
 
 def _warn_of_missed_master(broker: Listed, stored: RosterEntry) -> None:
-    """This master died, its slave was promoted and died too, and this one has started in its old role. Its store shows none of that."""
+    """In a manual group, warn once if the stored entry is from a later master than this one.
+
+    This master died, its slave was promoted and died too, and this one has started in its old role. Its store shows none of that.
+    """
     registration = broker.registration
     if broker.failover is None and stored.state_version > broker.topics.version.state_version and not registration.missed_master:
         registration.missed_master = (
@@ -137,6 +153,7 @@ def _warn_of_missed_master(broker: Listed, stored: RosterEntry) -> None:
 
 
 def _entry(broker: Listed, stored: str | None, is_empty: bool) -> RosterEntry:
+    """Build the group's entry. `stored` is the text that the name server has. With more than `TOPICS_MAX` topics, it lists none."""
     topics = None
     if len(broker.topics.table) <= TOPICS_MAX:
         announced = broker.topics.registration().topic_config_table

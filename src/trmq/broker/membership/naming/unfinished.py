@@ -1,4 +1,4 @@
-"""Finds out whether a master has unfinished messages: waiting ones, or those that a group has not read. The roster tells it."""
+"""Finds out whether a master has unfinished messages: waiting ones, or those that a group has not read. `roster` publishes that."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from trmq.runtime.signals import paced
 from trmq.wire.names import is_system_topic
 
 MANY_QUEUES = 256
-"""With more, a search begins after a new master's head start, and asks the offsets before it opens a queue."""
+"""With more queues, a search waits for a new master's head start, and looks at the offsets before it opens a queue."""
 
 
 class Backlog(LagSource, Protocol):
@@ -40,7 +40,10 @@ class Backlog(LagSource, Protocol):
 
 
 async def find_unfinished(broker: Backlog, opened_max: int | None) -> bool | None:
-    """Whether there are unfinished messages. None if it cannot tell. Without `opened_max`, only open queues count."""
+    """Whether there are unfinished messages. None if the search cannot tell.
+
+    It opens at most `opened_max` closed queues. If that is None, only the open queues count.
+    """
     with suppress(LogError):  # the readers of a damaged queue report it
         is_loaded = await _is_loaded(broker)
         found = await _has_waiting(broker) or await _has_unread(broker, opened_max)
@@ -55,7 +58,7 @@ async def _end_of(store: Store, topic: str, queue_id: int) -> int:
 
 
 async def _is_loaded(broker: Backlog) -> bool:
-    """A new master registers before it has read its timers and transactions."""
+    """Whether this master has read its timers and transactions. A new master registers before that."""
     timers_end = await _end_of(broker.store, TIMER_TOPIC, 0)
     halves_end = await _end_of(broker.store, HALF_TOPIC, 0)
     scanned = 0 if broker.timers.pending is None else broker.timers.pending.scanned
@@ -72,7 +75,7 @@ async def _has_waiting(broker: Backlog) -> bool:
 
 
 async def _has_unread(broker: Backlog, opened_max: int | None) -> bool | None:
-    """None if it would have to open more queues."""
+    """Whether some queue has an unread message. None if the answer needs more than `opened_max` closed queues."""
     indexes = broker.store.indexes
     unopened = 0
     is_large = len(indexes) > MANY_QUEUES
@@ -105,7 +108,10 @@ def _is_at_ends(offsets: OffsetTable, topic: str, ends: dict[int, int], groups: 
 
 
 async def _is_unread(broker: Backlog, topic: str, queue_id: int, groups: Sequence[str], pace: Pace) -> bool:
-    """All messages of a topic that no group consumes are unread. Dead letters are such messages."""
+    """Whether this queue has a message that one of `groups` has not finished.
+
+    All messages of a topic that no group consumes are unread. Dead letters are such messages.
+    """
     disk = broker.store.disk
     if (queue := await loaded(disk, partial(broker.store.find_queue, topic, queue_id))) is None:
         return False

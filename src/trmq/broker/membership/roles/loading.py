@@ -41,7 +41,10 @@ COMPACTION_LOGS = "compaction/compactionLog"
 
 
 async def load_tables(broker: BrokerState) -> bool:
-    """Load the tables that trmq or Apache left in config/. Returns False if a stop has ended that, before anything was written."""
+    """Load the tables that trmq or Apache left in config/, and make them consistent with the log.
+
+    Returns False if a stop of the broker has interrupted that, before anything was written.
+    """
     had_topics = load_json_text(broker.host.disk, topics.PATH) is not None
     how = broker.last_stop
     from_apache = how.startswith("apache") or not broker.identity.role  # the role is saved after the tables of the first start
@@ -84,6 +87,7 @@ async def _lower_offsets(broker: BrokerState, trusted: Trusted) -> None:
 
 
 def _read_files(broker: BrokerState) -> None:
+    """Load each table from its files. Raises `StoreMismatch` if a file cannot be used."""
     disk = broker.host.disk
     for path, load in (file for table in broker.tables for file in table.files().items()):
         try:
@@ -94,7 +98,10 @@ def _read_files(broker: BrokerState) -> None:
 
 
 async def _note_old_deletions(broker: BrokerState) -> bool:
-    """Returns False if a stop has ended the reading of the log."""
+    """Find and note the topics that an old version has deleted without recording it.
+
+    Returns False if a stop has ended the reading of the log.
+    """
     deleted = await finished(unnoted_deletions(broker.store, broker.topics, broker.rounds.stopping.is_set))
     for topic in deleted or ():
         logger.info("topic %s was deleted: its messages stay out of the queues", topic)
@@ -116,6 +123,7 @@ async def _fit_topics(broker: BrokerState, *, adopt: bool) -> None:
 
 
 async def _save_delay(broker: BrokerState) -> None:
+    """Write the delay progress if an offset differs from the file."""
     if broker.delay.moved:  # otherwise the old offsets would skip new messages after a crash
         broker.metadata.mark(delay.PATH)
         await broker.metadata.write_or_wait()

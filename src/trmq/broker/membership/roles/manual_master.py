@@ -32,6 +32,7 @@ logger = logging.getLogger("trmq.replica")
 LOOK_S = 30.0
 """The longest time between two queries for the group's registered brokers."""
 BEAT_S = 5.0
+"""The time between two heartbeats to a name server."""
 SILENT_S = 20.0
 """Name servers drop the master of a manual group after this silence. Only then do Apache's consumers and the proxy turn to a slave."""
 STALE_S = 180.0
@@ -39,16 +40,18 @@ STALE_S = 180.0
 
 
 class ManualMaster(MasterRole):
-    """One round. `round.Role` describes the methods."""
+    """One round as the master of a manual group. `round.Role` describes the methods."""
 
     def __init__(self, broker: BrokerState, reader: ChangeReader) -> None:
         self._look = Signal()
         self._slave_came = Signal()
         self._slave_ips: dict[str, list[str]] = {}
+        """The last known IP addresses of the slaves' host names."""
         self._identified: set[str] = set()
         """The addresses of the registered slaves that have connected with a JOIN."""
         self._began = trio.current_time()
         self._lost_from: set[int] = set()
+        """The log offsets at which this master may have lost records. `prepare` fills the set, and `ManualChanges` reads it."""
         super().__init__(broker, reader, ManualChanges(broker.master_parts(), broker.group_file, self._lost_from))
 
     def _members_changed(self) -> None:
@@ -79,6 +82,7 @@ class ManualMaster(MasterRole):
             nursery.start_soon(self._show_life)
 
     def _leads_a_group(self) -> bool:
+        """Whether this master has or had a slave, and was not replaced."""
         return bool(self._broker.group_file.known.slaves or self._replication.joined) and not self._replication.newer
 
     async def _show_life(self) -> None:
@@ -96,7 +100,10 @@ class ManualMaster(MasterRole):
                 await trio.sleep(BEAT_S)
 
     async def _beat(self, name_server: str) -> None:
-        """Each release of the name server counts this request as a heartbeat. One that drops the broker also closes its connection."""
+        """Send a heartbeat: QUERY_DATA_VERSION, which each release of the name server counts as one.
+
+        The answer is not needed. A name server that drops the broker also closes its connection.
+        """
         broker = self._broker
         config = self._broker.config
         header = QueryDataVersion(config.broker_name, broker.registration.broker_addr, config.broker_cluster_name, config.broker_id)
@@ -105,8 +112,10 @@ class ManualMaster(MasterRole):
             await broker.remoting.request(name_server, RequestCode.QUERY_DATA_VERSION, header, version, timeout=SILENT_S)
 
     def give_way(self, address: str) -> None:
-        """Stop storing messages, because the group has a newer master and they would be lost. Disconnect the slaves, so that they find the
-        new master."""
+        """Stop storing messages, because the group has a newer master and they would be lost.
+
+        Disconnect the slaves, so that they find the new master.
+        """
         broker = self._broker
         config = self._broker.config
         if self._replication.newer:
@@ -146,8 +155,11 @@ class ManualMaster(MasterRole):
         return await newer_master(broker.remoting, broker.config, broker.registration.broker_addr, broker.topics.version.state_version)
 
     async def _come_back(self) -> None:
-        """Become the master again if the other master died before this broker started. Name servers list a dead broker for a while. If the
-        other master answers, or is still listed after `STALE_S`, this broker stays replaced."""
+        """Become the master again if the other master died before this broker started.
+
+        Name servers list a dead broker for a while. If the other master answers, or is still listed after `STALE_S`, this broker stays
+        replaced.
+        """
         broker = self._broker
         while trio.current_time() < self._began + STALE_S and not await is_master(broker.remoting, broker.config, self._replication.newer):
             if await vacant(broker.remoting, broker.config, broker.registration.broker_addr):
@@ -171,7 +183,7 @@ class ManualMaster(MasterRole):
                 name = address.rpartition(":")[0]
                 known[name] = known.get(name) or await ips_of(self._broker.host, name) or self._slave_ips.get(name, [])
                 for ip in known[name]:
-                    # A name server still lists a trmq slave that has just died. A stranger at another IP must not ack in its place.
+                    # A name server still lists a trmq slave that has just died. An unknown peer must not ack in its place.
                     if address not in self._identified or ip in self._replication.replicas.unidentified:
                         counts[ip] = counts.get(ip, 0) + 1
         self._slave_ips = known

@@ -70,6 +70,7 @@ class MasterRole(ABC):
             self._reader.move_to(self._changes.applied_below(self._broker.store.confirm))
 
     def _members_changed(self) -> None:
+        """A slave has come or gone: compare the clocks soon, and note the slaves in the group file."""
         self._broker.clock_keeper.compare_soon()
         self._broker.group_file.note_slaves(self._replication.replicas.present)
         if self._broker.group_file.unsaved:
@@ -87,11 +88,12 @@ class MasterRole(ABC):
         return RoleHandlers(handlers(), accepts_sends=True)
 
     def _refuse_from_now_on(self, refusal: Callable[[Request], Handler]) -> None:
+        """Refuse sends and the other requests that need a master, until the round ends."""
         self._refusal = refusal
         self._broker.use_handlers(self.handlers())
 
     async def start(self, nursery: trio.Nursery) -> None:
-        """Raises `ConfigError` if the HA port cannot be opened."""
+        """Start the writer of the changes and the features, and open the HA port. Raises `ConfigError` if it cannot be opened."""
         broker = self._broker
         config = self._broker.config
         self.master.sessions.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
@@ -115,11 +117,13 @@ class MasterRole(ABC):
 
     @abstractmethod
     def give_way(self, address: str) -> None:
-        """A name server knows a newer master, at this address."""
+        """Give up the master's role, because a name server knows a newer master at this address."""
 
     async def hand_over(self) -> None:
-        """Stop storing and delivering. Let the slaves copy the end of the log, the consumer offsets and the delay progress. A slave that
-        becomes the master without them would deliver messages twice."""
+        """Stop storing and delivering, and let the slaves copy the end of the log, the consumer offsets and the delay progress.
+
+        A slave that becomes the master without them would deliver messages twice.
+        """
         broker = self._broker
         if self._replication.newer or (not self._replication.replicas.connected and not self._replication.joined):
             return
@@ -139,6 +143,9 @@ class MasterRole(ABC):
         await self._log_copied(deadline)  # a send that was under way may have been stored and answered meanwhile
 
     async def _log_copied(self, deadline: float) -> None:
-        """Wait for the slaves' acks. Slaves that did not JOIN, such as Apache's, report nothing else."""
+        """Wait until the slaves have acknowledged the log's end, at most until `deadline`.
+
+        Slaves that did not JOIN, such as Apache's, report nothing else.
+        """
         with trio.move_on_at(deadline):
             await self.master.log_copied()

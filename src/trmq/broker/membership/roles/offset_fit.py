@@ -27,8 +27,9 @@ logger = logging.getLogger("trmq.broker")
 OPENING_BYTES = 32 << 10
 """Opening a queue takes about as long as reading this much of the log."""
 FEW_QUEUES = 64
-"""So many are opened sooner than the log's first piece is read."""
+"""Opening up to this many queues is faster than reading the first piece of the log."""
 Trusted = Literal["none", "unopened", "all"]
+"""The existing queues whose offsets need no comparison: none, those that are not open, or all."""
 
 
 async def lower_offsets(store: Store, table: OffsetTable, metadata: Metadata, *, trusted: Trusted, is_slave: bool) -> None:
@@ -52,7 +53,10 @@ async def lower_offsets(store: Store, table: OffsetTable, metadata: Metadata, *,
 
 
 async def compare_ahead(table: OffsetTable, indexes: QueueIndexSet) -> None:
-    """An elected slave calls this now and then. Its promotion then compares only the offsets that have changed since."""
+    """Compare the offsets with the known ends of the queues now, so that a promotion has less to do.
+
+    An elected slave calls this now and then. Its promotion then compares only the offsets that have changed since.
+    """
     if table.uncompared is None or table.uncompared.removed_queues != indexes.removed:
         table.uncompared = offsets.Uncompared(set(table.table), indexes.removed)
     keys = table.uncompared.keys
@@ -63,6 +67,10 @@ async def compare_ahead(table: OffsetTable, indexes: QueueIndexSet) -> None:
 
 
 async def _lower_all(store: Store, table: OffsetTable, trusted: Trusted, maybe_new: set[tuple[str, int]]) -> int:
+    """Compare all offsets that are not trusted with their queues. Returns how many were lowered.
+
+    `maybe_new` has the queues that may have begun after the table was written. If one has, its offsets become 0.
+    """
     written_at = table.log_end
     ends = store.indexes.ends_by_topic()
     if trusted == "all":
@@ -101,6 +109,7 @@ async def _may_begin_after(store: Store, phy: int) -> set[tuple[str, int]]:
 
 
 def _begun_by(records: Scanned | ScannedRun) -> Iterator[tuple[str, int]]:
+    """The queues whose first message, at queue offset 0, is among these records."""
     if isinstance(records, ScannedRun):
         yield from ((topic.decode(), queue_id) for topic, queue_id, first, _, _, _ in records.units if not first)
     elif not records.queue_offset:
@@ -108,6 +117,7 @@ def _begun_by(records: Scanned | ScannedRun) -> Iterator[tuple[str, int]]:
 
 
 def _end_of(store: Store, topic: str, queue_id: int) -> int | None:
+    """Open a queue and return its end: 0 if it does not exist, and None if it cannot be read."""
     try:
         queue = store.queue(topic, queue_id)
     except UNUSABLE:

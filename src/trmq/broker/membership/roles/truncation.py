@@ -51,8 +51,9 @@ logger = logging.getLogger("trmq.replica")
 
 FOR_EVER = 1 << 63
 RETRY_S = 60.0
+"""The pause after a failed truncation."""
 ELECTED_RETRY_S = 2.0
-"""Under elections a diverged slave serves no consumers whom an attempt could disturb, and its group lacks a replica meanwhile."""
+"""The pause for a diverged slave under elections. It has no consumers to disturb, and its group lacks a replica meanwhile."""
 IF_UNREADABLE = "if that lasts, stop this broker and run `trmq store resync --master-too` on its store"
 
 
@@ -81,6 +82,7 @@ def note_damage(broker: Truncating, cut: TruncationNeeded) -> None:
 
 
 def _lose_tail(broker: Truncating, at: int) -> None:
+    """Note that the log is about to lose its records from `at` on, so that the broker does not become the master without them."""
     if broker.failover is None:
         broker.lost_tail.note(at, 0, broker.store.max_phy)
     else:
@@ -123,9 +125,11 @@ async def truncate_log(broker: Truncating, cut: TruncationNeeded) -> None:
 
 
 def _is_forced(broker: Truncating, cut: TruncationNeeded) -> bool:
-    """Whether the tail may have acknowledged records. Within a generation, each master has all of them.
+    """Whether the tail is of an earlier generation, so that a forced switch has cut it off.
 
-    A slave takes its master's epochs only after the truncation, so the answer is the same after a crash."""
+    Only such a tail may have acknowledged records: within a generation, each master has all of them. A slave takes its master's epochs only
+    after the truncation, so the answer is the same after a crash.
+    """
     failover = broker.failover
     if failover is None or not cut.diverged or not broker.config.enable_dleger_commit_log:
         return False
@@ -133,6 +137,7 @@ def _is_forced(broker: Truncating, cut: TruncationNeeded) -> bool:
 
 
 async def _drop_log(broker: Truncating, cut: NewCopyNeeded) -> None:
+    """Save that this broker loses its whole log, and then ask for the store to be opened without it."""
     _lose_tail(broker, 0)
     await broker.lost_tail.save()
     broker.group_file.note_queues(knows_all=False)
@@ -153,6 +158,7 @@ async def end_tables(broker: Truncating, at: int) -> None:
     first_offsets = await _first_offsets(broker.store.log, at)
 
     def end_of(topic: str, queue_id: int) -> int | None:
+        """Where the queue will end after the truncation. If it cannot be read, its first record in the tail tells that, or nothing."""
         try:
             queue = broker.store.queue(topic, queue_id)
             return 0 if queue is None else queue.max_offset if queue.end_phy <= at else queue.find(at)

@@ -50,28 +50,33 @@ class ConnectionUsers:
 
 
 class Guard:
+    """Authenticates and authorizes the requests of one broker, and counts the refusals."""
+
     def __init__(self, host: Host, config: BrokerConfig, users: UserTable) -> None:
         self._users = users
         self._authenticator = Authenticator(host, needs_stamp=config.signature_nonce_required)
         self.authenticates = config.authentication_enabled
         self.authorizes = config.authorization_enabled
         self.unsigned_codes = parse_codes(config.authentication_whitelist)
+        """The request codes that need no authentication."""
         self.open_codes = parse_codes(config.authorization_whitelist)
+        """The request codes that need no authorization."""
         self.sessions: dict[Connection, ConnectionUsers] = {}
         self.client_ids = ClientIds()
         self.marks_requests = config.bind_replies_to_user
         self._refused = Counter[str]()
         self._untold = Counter[str]()
+        """The refusals of each kind since its last log line."""
         self._quiet_until: dict[str, float] = {}
         self.of_groups = GroupRefusals()
         users.on_loss = self._disconnect
 
     def warn_of_idle_policies(self) -> None:
-        """Call it when the users are loaded."""
+        """Warn if users have policies while authorization is off. Call it when the users are loaded."""
         if not self.authorizes and any(user.entries for user in self._users.table.values()):
             logger.warning("the stored %s", NOT_AUTHORIZING)
 
-    # --- who
+    # --- authentication
 
     def nonce(self, conn: Connection) -> str:
         return self._authenticator.nonce(conn)
@@ -104,7 +109,7 @@ class Guard:
         name = checked_user(command)
         return None if name is None else self._users.account(name)
 
-    # --- what
+    # --- authorization
 
     def require(
         self,
@@ -117,8 +122,11 @@ class Guard:
         ip: str = "",
         group: str = "",
     ) -> None:
-        """Raises `RemoteProtocolError`. A `hidden` resource is one that the request did not name, so the answer does not either. `ip` is
-        that of the caller, if a slave has passed the request on. `group` is the consumer group that the request's body has named."""
+        """Raise `RemoteProtocolError` unless the user has the right `need`.
+
+        A `hidden` resource is one that the request did not name, so the answer does not name it either. `ip` is that of the caller, if a
+        slave has passed the request on. `group` is the consumer group that the request's body has named.
+        """
         if not allows(account, need, conn, ip):
             resource = "the topic of that message" if hidden else need.resource[:300]
             what = "be a Super user" if need is SUPER else f"have {' or '.join(need.actions)} on {resource}"
@@ -135,19 +143,28 @@ class Guard:
         return self.authorizes and command.code not in self.open_codes and not ((one := self.caller(command)) and one.user.is_super)
 
     def check_topic(self, conn: Connection, command: Command, topic: str, *actions: str, hidden: bool = True) -> None:
-        """For a handler that finds the real topic itself, as in a record. Raises `RemoteProtocolError`."""
+        """Raise `RemoteProtocolError` unless the caller may do one of `actions` on `topic`.
+
+        This is for a handler that finds the real topic itself, for example in a record.
+        """
         if self.limits(command):
             self.require(conn, command, self.caller(command), on_topic(actions, topic), hidden=hidden)
 
     def check_change(
         self, conn: Connection, command: Command, on: Callable[[tuple[str, ...], str], Need], name: str, old: object, new: object
     ) -> None:
-        """A new topic or group needs Create, and a change needs Update. Either may repeat what is. Raises `RemoteProtocolError`."""
+        """Raise `RemoteProtocolError` unless the caller may change the topic or group `name` from `old` to `new`.
+
+        A new one needs Create, and a change needs Update. A request that changes nothing passes. `on` is `on_topic` or `on_group`.
+        """
         if old != new and self.limits(command):
             self.require(conn, command, self.caller(command), on(("Create" if old is None else "Update",), name))
 
     def may_be_told(self, conn: Connection, topic: str, *actions: str) -> bool:
-        """For a request of the broker that shows a client a message of `topic`."""
+        """Whether the broker may show this client a message of `topic` in a request of its own, such as a transaction check.
+
+        One of the connection's `subscribers` must have one of `actions` on the topic.
+        """
         if not self.authorizes:
             return True
         names = self.sessions[conn].subscribers if conn in self.sessions else ()
@@ -168,6 +185,7 @@ class Guard:
         return granted
 
     def _disconnect(self, name: str, passwords: Set[bytes]) -> None:
+        """Close the connections on which this user is a subscriber and has signed with one of these passwords."""
         for conn, session in self.sessions.items():
             if name in session.subscribers and any((name, password) in conn.state_of(Proofs).signers for password in passwords):
                 conn.close_soon(f"the rights of {name} have changed", logging.DEBUG)
@@ -175,6 +193,7 @@ class Guard:
     # --- refusals
 
     def _count(self, kind: str, conn: Connection, command: Command, reason: str) -> None:
+        """Count a refusal, and log it unless one of its kind was logged within `QUIET_S`."""
         self._refused[kind] += 1
         self._untold[kind] += 1
         if (now := trio.current_time()) >= self._quiet_until.get(kind, -math.inf):
@@ -188,4 +207,5 @@ class Guard:
 
 
 def allows(account: Account | None, need: Need, conn: Connection, ip: str = "") -> bool:
+    """Whether this user is enabled and has the right. The address that counts is `ip`, or else that of the connection."""
     return account is not None and account.user.enabled and (account.user.is_super or account.policy.allows(need, ip or conn.peer[0]))

@@ -26,15 +26,17 @@ SOURCE_IPS_MAX = 100
 DETOUR_TOPICS = frozenset({SCHEDULE_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, CHECK_MAX_TOPIC})
 REGION_TRACE_PREFIX = f"{SYSTEM_TOPIC_PREFIX}TRACE_DATA_"
 NEVER_ASKED = {"Namespace:": "Topic:NAMESPACE%* and Group:NAMESPACE%*", f"Topic:{RETRY_PREFIX}": "Group:NAME, which owns its retry topic"}
-"""No request needs these resources. Each comes with the one that is meant."""
+"""The prefixes of the resources that no request needs. Each maps to the resource that an operator should name instead."""
 ASKED = {"Topic": "Pub Sub Create Update Delete Get List", "Group": "Sub Create Update Delete Get List", "Cluster": "Update Get"}
 """The actions that some request needs on each kind of resource."""
 
 
 class Need(NamedTuple):
-    """One of `actions` on `resource`, such as `Topic:orders`. `Topic:*` stands for the list of all topics.
+    """The right that a request needs: one of `actions` on `resource`, such as `Topic:orders`.
 
-    Each action in `implied_by` is enough too. It is judged alone, so a Deny of it refuses nothing that `actions` allow."""
+    `Topic:*` stands for the list of all topics. Each action in `implied_by` is enough too. It is judged alone, so a Deny of it refuses
+    nothing that `actions` allow.
+    """
 
     actions: tuple[str, ...]
     resource: str
@@ -42,7 +44,7 @@ class Need(NamedTuple):
 
 
 SUPER = Need((), "")
-"""No entry allows this."""
+"""The need that only a Super user meets. No entry allows it."""
 
 
 def is_internal(topic: str) -> bool:
@@ -51,7 +53,10 @@ def is_internal(topic: str) -> bool:
 
 
 def on_topic(actions: tuple[str, ...], topic: str) -> Need:
-    """A retry topic belongs to its group, and only the group's consumers send to it."""
+    """The right that these actions on a topic need. An internal topic needs a Super user.
+
+    A retry topic belongs to its group, and only the group's consumers send to it. So it needs the right to the group, with Sub for Pub.
+    """
     if topic.startswith(RETRY_PREFIX):
         return on_group(tuple("Sub" if action == "Pub" else action for action in actions), topic[len(RETRY_PREFIX) :].partition("+")[0])
     return SUPER if is_internal(topic) else Need(actions, f"Topic:{topic}")
@@ -62,6 +67,8 @@ def on_group(actions: tuple[str, ...], group: str) -> Need:
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
+    """One rule of a policy: it allows or denies actions on a resource. Without `source_ips`, it applies to every address."""
+
     resource: str
     actions: tuple[str, ...]
     allows: bool
@@ -74,6 +81,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
         return self.is_default, self.resource
 
     def fits(self, actions: tuple[str, ...], ip: str) -> bool:
+        """Whether the entry covers one of these actions from this address. The resource is not compared."""
         if not any(action in self.actions or "All" in self.actions for action in actions):
             return False
         return not self.source_ips or any(_address(ip) in _network(text) for text in self.source_ips)
@@ -83,11 +91,15 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Policy:
-    """The cost of a decision does not grow with the number of entries."""
+    """The entries of one user, indexed for decisions.
+
+    The cost of a decision does not grow with the number of entries.
+    """
 
     def __init__(self, entries: Iterable[Entry]) -> None:
         self._entries = {entry.key: entry for entry in entries}
         self._prefixes = sorted({len(resource) - 1 for _, resource in self._entries if resource.endswith("*")}, reverse=True)
+        """The lengths of the prefixes in the entries that end with `*`, the longest first."""
 
     def allows(self, need: Need, ip: str) -> bool:
         if self._decide(need.actions, need.resource, ip):
@@ -95,6 +107,7 @@ class Policy:
         return any(self._decide((action,), need.resource, ip) for action in need.implied_by)
 
     def _decide(self, actions: tuple[str, ...], resource: str, ip: str) -> bool:
+        """The decision of the best entry that fits. Without one, only the sending of traces is allowed."""
         for is_default in (False, True):
             if (entry := self._entries.get((is_default, resource))) is not None and entry.fits(actions, ip):
                 return entry.allows
@@ -105,7 +118,7 @@ class Policy:
 
 
 def may_have_lost(old: Iterable[Entry], new: Iterable[Entry]) -> bool:
-    """False if `new` surely allows all that `old` did."""
+    """Whether this change of a policy may have taken a right away. False if `new` surely allows all that `old` did."""
     before = set(old)
     after = set(new)
     return any(entry.allows for entry in before - after) or any(not entry.allows for entry in after - before)
@@ -135,6 +148,7 @@ def without_effect(entry: Entry, cluster: str) -> str | None:
 
 @lru_cache(maxsize=1024)
 def _address(ip: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    """Parse a peer's address without its IPv6 zone. An IPv4-mapped address becomes an IPv4 address."""
     found = ipaddress.ip_address(ip.partition("%")[0])
     return getattr(found, "ipv4_mapped", None) or found
 
@@ -148,11 +162,12 @@ def _network(text: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
 
 
 def invalid(remark: str) -> RemoteProtocolError:
-    """Apache answers a wrong user or policy with NO_PERMISSION too."""
+    """The error for a wrong user or policy in a request. Apache answers those with NO_PERMISSION too."""
     return RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
 
 
 def one_of(words: tuple[str, ...], text: str | None, field: str) -> str:
+    """The one of `words` that equals `text`, in any letter case. Raises `RemoteProtocolError`, which names `field`."""
     for word in words:
         if word.lower() == (text or "").lower():
             return word
@@ -164,6 +179,7 @@ def is_default_type(policy_type: str | None) -> bool:
 
 
 def checked_resource(text: str | None) -> str:
+    """Check the form of a resource, and return it with its type in the standard spelling. Raises `RemoteProtocolError`."""
     if text == "*":
         return text
     kind, _, name = (text or "").partition(":")
@@ -173,7 +189,7 @@ def checked_resource(text: str | None) -> str:
 
 
 def checked_entry(info: PolicyEntryInfo, policy_type: str | None) -> Entry:
-    """Raises `RemoteProtocolError` naming the field that is wrong."""
+    """Build an entry from that of a request. Raises `RemoteProtocolError` naming the field that is wrong."""
     if not 0 < len(info.actions) <= len(ACTIONS):
         raise invalid(f"actions has {len(info.actions)} items: give some of {', '.join(ACTIONS)}")
     if len(info.source_ips) > SOURCE_IPS_MAX:

@@ -25,9 +25,9 @@ class Copies(NamedTuple):
     lacks_slave: bool = False
     """A slave that is connected or registered has not confirmed it."""
     lacks_quorum: bool = False
-    """A send would have needed more."""
+    """A send would have needed more copies."""
     lacks_minimum: bool = False
-    """They are fewer than `minInSyncReplicas`. Apache's slaves confirm nothing, so they count as copies here."""
+    """The copies are fewer than `minInSyncReplicas`. Apache's slaves confirm nothing, so they count as copies here."""
 
     @property
     def warning(self) -> str | None:
@@ -36,10 +36,10 @@ class Copies(NamedTuple):
 
 
 class Changes:
-    """One per round."""
+    """Waits for the changes of tables, in one round. This base class waits only for the broker's own disk."""
 
     commits_first = False
-    """A change that no truncation could undo, such as a deletion, is committed before it is carried out."""
+    """Whether a change that no truncation could undo, such as a deletion, is committed before it is carried out."""
 
     def __init__(self, tables: Tables, deleted: DeletedTopics, metadata: Metadata) -> None:
         self._tables = tables
@@ -87,20 +87,23 @@ class Changes:
         return False
 
     def applied_below(self, end: int) -> int:
-        """The tables have each change that the log records below the result. That is `end`, unless a deletion is under way."""
+        """A log offset such that the tables have each change recorded below it. That is `end`, unless a deletion is under way."""
         return end
 
     # --- changes that cannot be undone
 
     async def check(self) -> None:
-        """Call this before such a change. Raises `RemoteProtocolError` if it could not be committed now."""
+        """Raise `RemoteProtocolError` if a change could not be committed now. Call this before a change that cannot be undone."""
 
     def hide(self, name: str, end: int) -> None:
         """Enter a purge or an expiry into the table of deletions."""
         self._deleted.note(name, end)
 
     def deleting(self, topic: str, end: int | None = None) -> AbstractAsyncContextManager[None]:
-        """The block deletes this topic, or its records below the log offset `end`. Raises `RemoteProtocolError` if it must not."""
+        """A context for the code that deletes this topic, or its records below the log offset `end`.
+
+        Raises `RemoteProtocolError` if the deletion must not take place.
+        """
         return nullcontext()
 
     # --- consumers and slaves
@@ -116,7 +119,7 @@ class Changes:
 
     @property
     def records_locks(self) -> bool:
-        """Whether the next two methods must be called."""
+        """Whether queue locks are recorded in the log. Then `locks_granted` and `locks_released` must be called."""
         return False
 
     async def locks_granted(self, group: str, client: str, queues: list[MessageQueue]) -> None:

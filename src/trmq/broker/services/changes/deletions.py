@@ -27,7 +27,7 @@ DELETIONS_A_STEP = 1_000
 
 @attrs.define(slots=False, eq=False)
 class DeletionCopy:
-    """`hide` applies purges and expiries to the open queues."""
+    """Removes the queues, offsets and statistics of deleted topics and groups. `hide` applies purges and expiries to the open queues."""
 
     _store: Store
     _offsets: OffsetTable
@@ -42,13 +42,17 @@ class DeletionCopy:
     """Deleted topics whose queues are not removed yet, for example because no file descriptor was free."""
 
     async def forget(self, deleted: Mapping[str, int]) -> None:
-        """Delete these topics and groups at the given log offsets. A later local deletion stays: this broker was the master at that time.
+        """Delete these topics and groups at the given log offsets.
+
+        A later local deletion stays: this broker was the master at that time.
 
         The consumer offsets leave the disk first, as on the master. Otherwise, after a kill and a promotion, they would skip messages of a
-        re-created topic."""
+        re-created topic.
+        """
         table = self._deleted.table
         store = self._store
         low = self._store.min_phy
+        # The deletions that are new to this broker, and that cover a part of its log.
         late = {name: end for name, end in deleted.items() if end > low and end > table.get(name, 0)}
         if late:
             self._offsets.unwritten.update(late)
@@ -85,6 +89,7 @@ class DeletionCopy:
             remove_offsets = await finished(self._offsets.removal(of_any(some)))
             for name, end in some.items():
                 self._deleted.heard(name, end, self._store.now_ms())
+            # Wake the pulls that are held on the deleted topics.
             for name, queue_id in self._holds.holds.queues_of(some):
                 self._holds.arrived(name, queue_id, 0)
             remove_offsets()

@@ -1,4 +1,7 @@
-"""The rule of a manual group: a change needs the master's disk, but neither its record nor a slave. The handler hears who lacks it."""
+"""`ManualChanges`: how the master of a manual group confirms a change of a table.
+
+A change needs the master's disk, but neither its record in the log nor a slave. The handler learns whether copies are missing (`Copies`).
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,10 @@ LOCK_S = client_times.LOCK_TIMEOUT_S / 2
 
 
 class _Appointment:
-    """An operator's master leads until it hears of a newer one. `lost_from` are the log offsets at which it may have lost records."""
+    """The `Leadership` of a master that an operator has chosen. It lasts until the master hears of a newer one.
+
+    `lost_from` has the log offsets at which this master may have lost records.
+    """
 
     def __init__(self, store: Store, replication: Replication, group_file: GroupFile, lost_from: Container[int]) -> None:
         self._store = store
@@ -36,8 +42,12 @@ class _Appointment:
         return bool(self._replication.newer)
 
     def refusal(self) -> str | None:
-        """After a power cut, a slave may have messages beyond this log. Records of offsets would make this log the longer one. The operator
-        would be told to keep it, and Apache's slave would pass for its copy. So they wait for a message, or until all slaves fit."""
+        """Why this master must not write records of changes now, or None.
+
+        After a power cut, a slave may have messages beyond this log. Records of offsets would make this log the longer one. The operator
+        would be told to keep it, and Apache's slave would seem to be its copy. So those records wait until a message is stored, or until
+        all known slaves follow.
+        """
         if self.over:
             return DEPOSED
         if self._store.max_phy not in self._lost_from:
@@ -63,6 +73,7 @@ class ManualChanges(MasterChanges):
         return self._replication.replicas.present < self._group_file.known.slaves
 
     async def at_slaves(self, path: str, within_s: float) -> Copies:
+        """Wait at most `within_s` for the slaves to confirm the table, and say whether copies are missing."""
         confirmed = await self.notices.confirmations(path, within_s)
         replication = self._replication
         policy = self._replication.policy
@@ -79,11 +90,14 @@ class ManualChanges(MasterChanges):
         return LOCK_S
 
     async def locks_granted(self, group: str, client: str, queues: list[MessageQueue]) -> None:
-        """The record is dispatched like a message: under SYNC_MASTER, when the connected slaves have it."""
+        """Record the locks, and wait at most `LOCK_S` for that. A failure does not refuse the locks.
+
+        The record is dispatched like a message: under SYNC_MASTER, when the connected slaves have it.
+        """
         if not self.journal.renew_silently(group, client, queues):
             with trio.move_on_after(LOCK_S), suppress(RemoteProtocolError):
                 await self.journal.granted(group, client, queues)
 
     def slave_joined(self) -> None:
-        """A broker writes records from its first slave on. The snapshots of that slave have the earlier changes."""
+        """Begin to write records of changes, as a broker does from its first slave on. That slave's snapshots have the earlier changes."""
         self.writer.begin()

@@ -27,7 +27,7 @@ from .base import Changes
 from .notices import SlaveNotices
 
 WRITE_S = 0.25
-"""How long a notice waits for its records. After that it lets the slaves copy the table."""
+"""How long a notice to the slaves waits for the records of its changes. After that, the slaves copy the whole table instead."""
 
 
 class MasterParts(NamedTuple):
@@ -44,7 +44,10 @@ class MasterParts(NamedTuple):
 
 
 class MasterChanges(Changes):
-    """One per round of a master. `locks` must be empty, and unused until `start` has returned."""
+    """Owns the writer of the changes, the journal of the locks and the notices to the slaves, for one round of a master.
+
+    `parts.locks` must be empty, and unused until `start` has returned.
+    """
 
     def __init__(self, parts: MasterParts, leadership: Leadership) -> None:
         super().__init__(parts.tables, parts.deleted, parts.metadata)
@@ -85,7 +88,10 @@ class MasterChanges(Changes):
         return self.writer.has_begun
 
     async def locks_released(self, group: str, client: str, queues: list[MessageQueue]) -> None:
-        """Nothing waits for the slaves. If the record is lost, the lock only lasts until it expires."""
+        """Record that the client has released these locks.
+
+        Nothing waits for the slaves. If the record is lost, the lock only lasts until it expires.
+        """
         with trio.move_on_after(self._lock_wait_s), suppress(RemoteProtocolError):
             await self.journal.released(group, client, queues)
 
@@ -94,6 +100,10 @@ class MasterChanges(Changes):
         return self._config().slave_timeout / 1000
 
     async def _recorded_below(self, path: str) -> int | None:
+        """Write the due records, and return the log offset below which the log has all changes of the table at `path`.
+
+        None if the log does not have them all in time, or the table has no records. The slaves must then copy the table.
+        """
         table = self._tables.by_path.get(path)  # the deletions have no table of their own
         has_records = (table is None or table.kinds) and self.writer.has_begun
         if has_records and self._leadership.refusal() is None:
