@@ -102,7 +102,10 @@ def is_compacted(config: TopicConfig | None) -> bool:
 
 
 def takes_retention(config: TopicConfig) -> bool:
-    """Compaction and lite topics serve messages that are not in their queues, and have their own ways to expire."""
+    """Whether the topic may have a retention rule, or be purged.
+
+    Compaction and lite topics may not. They serve messages that are not in their queues, and have their own ways to expire.
+    """
     return not is_compacted(config) and config.attributes.get("message.type") != "LITE"
 
 

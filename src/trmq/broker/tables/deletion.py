@@ -57,7 +57,11 @@ def removal(topic: str, first: int) -> str:
 
 
 class DeletedTopics:
-    """Topic -> the log's end at its last deletion, oldest first. A deleted group's key is `GROUP` plus its name."""
+    """The deletion offsets. `table` maps each topic to the log's end at its last deletion, oldest first.
+
+    Keys with a prefix stand for other events: `GROUP` for a deleted group, `QUEUES` for removed queues, `PURGED` for a purge, and `AGED`
+    for messages that have expired by the topic's own time.
+    """
 
     def __init__(self, changed: Callable[[], None]) -> None:
         self.table: dict[str, int] = {}
@@ -71,6 +75,7 @@ class DeletedTopics:
         self.on_deletion: Callable[[str, int], None] | None = None
 
     def note(self, topic: str, log_end: int) -> None:
+        """Record a deletion at this log offset, as the newest entry. `topic` may be any key of the table."""
         self.table.pop(topic, None)
         self.table[topic] = log_end
         self.changes += 1
@@ -92,7 +97,10 @@ class DeletedTopics:
         self._changed()
 
     def expire(self, min_phy: int) -> None:
-        """Forget the deletions up to `min_phy`, the new start of the log. That of a `Sweep` may wait behind a higher one."""
+        """Forget the oldest deletions up to `min_phy`, the new start of the log.
+
+        This stops at the first higher offset. So the entry of a `Sweep`, which may stand behind a higher one, can stay longer.
+        """
         for topic in [topic for topic, _ in takewhile(lambda deleted: deleted[1] <= min_phy, self.table.items())]:
             del self.table[topic]
             self.seen.pop(topic, None)
@@ -121,6 +129,7 @@ class DeletedTopics:
         return max(self.table.get(PURGED + topic, 0), self.table.get(AGED + topic, 0))
 
     def with_hidden_messages(self) -> set[str]:
+        """The topics that have purged or expired messages."""
         return {name[1:] for name in self.table if name.startswith(HIDING)}
 
     def drops_retry(self, topic: str, phy: int) -> bool:
@@ -137,7 +146,7 @@ class DeletedTopics:
         return found
 
     def known(self, topic: str, group: str, min_phy: int) -> dict[str, str]:
-        """The fields that a slave adds to a commit that it forwards."""
+        """The fields that a slave adds to a commit that it forwards: the last deletion offsets of topic and group, at least `min_phy`."""
         names = {TOPIC_DELETED: topic, GROUP_DELETED: f"{GROUP}{group}"}
         return {field: str(max(min_phy, self.table.get(name, 0))) for field, name in names.items()}
 
@@ -186,8 +195,11 @@ def without_deleted(pull: Pull, deleted: DeletedTopics) -> Pull:
 
 
 async def remove_deleted_queues(store: Store, deleted: Mapping[str, int]) -> None:
-    """Remove the units of deleted topics, and the queues that have no others. A slave may index new messages of the topic between two
-    steps, so each queue is checked in the step that removes it."""
+    """Remove the units of deleted topics, and the queues that have no other units.
+
+    `deleted` maps each topic to its deletion offset. A slave may index new messages of the topic between two steps, so each queue is
+    checked in the step that removes it.
+    """
     pace = Pace()
     for topic, ids in store.indexes.of_topics(deleted).items():
         is_former = partial(_is_former, store, topic, end=deleted[topic])

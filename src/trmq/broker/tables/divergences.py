@@ -23,7 +23,7 @@ from .table import Key, Table
 
 PATH = "trmq/divergences.json"
 LOSSES_MAX = 16
-"""Beyond that the two oldest become one, as in a loop of crashes."""
+"""The most divergences of one kind. Beyond that, as in a loop of crashes, the two oldest are merged."""
 READERS_MAX = 100_000
 """The most entries, one for each queue and reader; and the most names in `made_at`. The oldest is forgotten first."""
 ANY_MEMBER = ""
@@ -66,7 +66,10 @@ class DivergenceFile(Body):
 
 
 class Divergences(Table):
-    """`changed` is called after every change, to have it saved and copied."""
+    """The table of the divergences, and of the readers that were checked since.
+
+    `changed` is called after every change, to have the table saved and copied.
+    """
 
     path = PATH
     kinds = ()
@@ -93,11 +96,15 @@ class Divergences(Table):
 
     @property
     def may_reuse_offsets(self) -> bool:
-        """Whether a record counts without further evidence, at least for some queues."""
+        """Whether a divergence is known that makes offsets doubtful without further evidence, at least in some queues."""
         return any(not one.is_new_store for one in self.known)
 
     def add(self, new: Divergence) -> None:
-        """Its time always grows. After the clock is set back, no earlier `Reading` may seem to follow it."""
+        """Record a divergence. A new store replaces the earlier record of a new store.
+
+        Its time is raised above that of all earlier divergences. Otherwise, after the clock is set back, an earlier `Reading` would seem to
+        follow it.
+        """
         new = replace(new, ms=max(new.ms, self.latest_ms + 1))
         known = [one for one in self.known if not (one.is_new_store and new.is_new_store)]
         if len(alike := [one for one in known if not one.is_new_store and one.is_loss == new.is_loss]) >= LOSSES_MAX:
@@ -109,7 +116,7 @@ class Divergences(Table):
         self.keep([*known, new])
 
     def keep(self, known: list[Divergence]) -> None:
-        """Replace the records."""
+        """Replace the list of divergences."""
         if known == self.known:
             return
         self.added += any(one not in self.known for one in known)
@@ -118,7 +125,7 @@ class Divergences(Table):
         self._changed()
 
     def reading(self, queue: str, name: str, offset: int) -> Reading:
-        """The last check of this reader, as far as it speaks for `offset`."""
+        """The last check of this reader. `NEVER_READ` if it has none, or if that check has rewound it from this very `offset`."""
         found = self.readers.get(queue, {}).get(name, NEVER_READ)
         return NEVER_READ if found.rewound_from == offset else found
 
@@ -136,13 +143,14 @@ class Divergences(Table):
             self._changed()
 
     def note_made(self, name: str, log_end: int) -> None:
+        """Note the log's end at the creation of a topic or group; see `made_at`."""
         self.made_at[name] = log_end
         if len(self.made_at) > READERS_MAX:
             del self.made_at[next(iter(self.made_at))]
         self._changed()
 
     def forget_readers(self) -> None:
-        """Call this when no change is left for which they could count."""
+        """Empty `readers` and `made_at`. Call this when no divergence or deletion is left for which they could count."""
         if self.readers or self.made_at:
             self._take_readers(DivergenceFile())
             self._changed()
@@ -154,6 +162,7 @@ class Divergences(Table):
             self._take_readers(found)
 
     def replace(self, text: bytes) -> Steps[None]:
+        """Take over a copy of the master's table."""
         found = yield from decode_table(text, DivergenceFile)
         if found.latest_ms >= self.latest_ms:  # else the copy is from a former master, and a JOIN has overtaken it
             self.keep(found.known)
@@ -171,5 +180,5 @@ class Divergences(Table):
         return body_pieces(DivergenceFile(self.known, self.latest_ms, self.readers, self.made_at))
 
     def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
-        """The log has none."""
+        """Yield nothing, because this table is not written into the log."""
         return iter(())

@@ -1,10 +1,10 @@
 """`ForcedTails`: the tail files with messages that a forced switch has lost.
 
-    trmq/tail-<from>-<to>-lost-<messages>.log       it counts
+    trmq/tail-<from>-<to>-lost-<messages>.log       its messages count as lost
     trmq/tail-<from>-<to>-resent.log                the master has acknowledged all its messages
     trmq/tail-<from>-<to>-given-up.log              an operator does not want them
 
-The name is the whole state. The file gets it in one rename before the log is truncated, so no crash parts a tail from its mark.
+The name is the whole state. The file gets it in one rename before the log is truncated, so no crash leaves a tail unmarked.
 """
 
 from __future__ import annotations
@@ -25,11 +25,14 @@ from trmq.wire.tails import PIECE_BYTES, ForcedTail, TailReader
 
 NAME = re.compile(r"tail-(\d+)-(\d+)-lost-(\d+)(?:-\d+)?\.log")
 REMEMBERED_MAX = 50_000
-"""A count forgets the earlier records after this many. A message with records on both sides then counts twice."""
+"""`lost_label` forgets the earlier records after this many. A message with records on both sides then counts twice."""
 
 
 async def lost_label(log: CommitLog, at: int) -> str:
-    """The label for the file of the tail from `at` on. Raises `Unreadable`, `OffsetOutOfRange`."""
+    """Count the messages from log offset `at` on, and return the label `-lost-<messages>` for their tail file.
+
+    Raises `Unreadable`, `OffsetOutOfRange`.
+    """
     reader = TailReader()
     lost = LostMessages()
     more = 0
@@ -45,12 +48,15 @@ async def lost_label(log: CommitLog, at: int) -> str:
         reader.finish()
     except Unreadable:
         raise
-    except CorruptRecord:  # the rest is unknown, and must not pass for nothing
+    # The rest of the tail cannot be decoded. It counts as one message, so that the tail does not look empty.
+    except CorruptRecord:
         more += 1
     return f"-lost-{lost.count + more}"
 
 
 class ForcedTails:
+    """The tail files of this store whose messages count as lost, by file name."""
+
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self.tails: dict[str, ForcedTail] = {}
@@ -60,18 +66,22 @@ class ForcedTails:
             self.note(name)
 
     def note(self, path: str) -> None:
-        """This file exists. Any but a forced tail is ignored."""
+        """Add an existing file to `tails`, if its name is that of a forced tail."""
         if found := NAME.fullmatch(path.removeprefix("trmq/")):
             self.tails[found[0]] = ForcedTail(found[0], int(found[1]), int(found[2]), int(found[3]))
 
     @property
     def lost_messages(self) -> int:
-        """A crash inside a truncation can leave the first part of a tail in the log. It is saved again, and counts once."""
+        """The number of lost messages in all tails.
+
+        A crash inside a truncation can leave the first part of a tail in the log. That part is saved again, so of the tails with the same
+        start only the largest counts.
+        """
         most = {tail.start: tail.messages for tail in sorted(self.tails.values(), key=lambda tail: tail.messages)}
         return sum(most.values())
 
     async def read(self, name: str, position: int) -> bytes:
-        """Raises `RemoteProtocolError`."""
+        """Read up to `PIECE_BYTES` of a tail file from `position` on. Raises `RemoteProtocolError`."""
         with closing(self._disk.open_read(self._path(name))) as file:
             size = min(PIECE_BYTES, file.size - position)
             if position < 0 or size <= 0:
@@ -79,7 +89,7 @@ class ForcedTails:
             return await loaded(self._disk, lambda: bytes(file.read_at(position, size)))
 
     async def settle(self, name: str, *, given_up: bool) -> None:
-        """Raises `RemoteProtocolError`, `DiskFull`, `DiskFailed`."""
+        """Rename a tail file as resent or given up, so that it counts no more. Raises `RemoteProtocolError`, `DiskFull`, `DiskFailed`."""
         await self._disk.ready()
         path = self._path(name)
         tail = self.tails[name]
@@ -89,6 +99,7 @@ class ForcedTails:
         await self._disk.sync_directory("trmq")
 
     def _path(self, name: str) -> str:
+        """The path of a known tail file. Raises `RemoteProtocolError` if there is no such file."""
         if name not in self.tails or not self._disk.exists(f"trmq/{name}"):
             self.tails.pop(name, None)  # an operator has removed the file
             raise RemoteProtocolError(f"this broker has no tail {name[:80]!r} now: repeat the command", ResponseCode.INVALID_PARAMETER)

@@ -46,6 +46,7 @@ class QueueLocks:
         self.lease_ms = lease_ms
         self._groups: dict[str, dict[MessageQueue, QueueLock]] = {}  # each group's locks, oldest first
         self._count = 0
+        """The sum of the weights of all locks, also of expired ones."""
         self._sweep_at = 1000
         self._swept_ms = -SWEEP_MS
 
@@ -64,6 +65,7 @@ class QueueLocks:
                 continue
             weight = _weight(group, queue, client_id)
             if self._count + weight - held.weight > LOCKS_MAX:
+                # The table is full, so this lock is refused. Make a sweep due, because expired locks may fill the table.
                 self._sweep_at = min(self._sweep_at, self._count)
                 continue
             self._count += weight - held.weight
@@ -80,7 +82,7 @@ class QueueLocks:
         return taken
 
     def restore(self, group: str, queues: Iterable[MessageQueue], client_id: str, taken_ms: int) -> None:
-        """An earlier master granted these locks, so neither a holder nor the limit stands in the way. Restore the oldest locks first."""
+        """Enter locks that an earlier master has granted. Neither a holder nor the limit prevents that. Restore the oldest locks first."""
         for queue in queues:
             table = self._groups.setdefault(group, {})
             if (former := table.pop(queue, None)) is not None:
@@ -103,7 +105,10 @@ class QueueLocks:
         return wanted
 
     def count(self, now_ms: int) -> int:
-        """What counts against `LOCKS_MAX`. Expired locks are removed first if that matters, because no request may come to do it."""
+        """The weight of all locks, which counts against `LOCKS_MAX`.
+
+        Above half of the limit, expired locks are removed first, because no request may come to do it.
+        """
         if self._count > LOCKS_MAX // 2 and now_ms - self._swept_ms >= SWEEP_MS:
             self._sweep(now_ms)
         return self._count

@@ -21,7 +21,10 @@ from trmq.wire.headers.replica import MetadataChanged
 
 
 class SlaveNotices:
-    """One per round of a master. `recorded_below` gives the log offset below which records have each change of a table, or None."""
+    """Sends the notices of changed tables to the slaves. Each round of a master has its own.
+
+    `recorded_below` takes the path of a table. It returns the log offset below which records have each change of that table, or None.
+    """
 
     def __init__(self, store: Store, replication: Replication, recorded_below: Callable[[str], Awaitable[int | None]]) -> None:
         self._store = store
@@ -31,6 +34,7 @@ class SlaveNotices:
         self._due = Signal()
 
     def table_changed(self, path: str) -> None:
+        """Have `run` send a notice about this table. Several changes may share one notice."""
         if self._replication.joined:
             self._changed[path] = None
             self._due.set()
@@ -50,7 +54,7 @@ class SlaveNotices:
                         conn.oneway(RequestCode.TRMQ_METADATA_CHANGED, notice)
 
     async def confirmations(self, path: str, within_s: float) -> int:
-        """How many slaves have saved the changes of this table in time."""
+        """Notify the slaves of a change of this table. Returns how many confirm within `within_s` that they have saved it."""
         confirmed: list[Connection] = []
 
         async def ask(conn: Connection, notice: MetadataChanged) -> None:

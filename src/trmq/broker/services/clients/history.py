@@ -25,7 +25,10 @@ class Served(NamedTuple):
 
 
 class ConnectionHistory:
-    """Queues are named by their number, which changes if their topic is deleted and created again."""
+    """The offsets and pulls that this broker has answered on one connection.
+
+    Queues are named by their number, which changes if their topic is deleted and created again.
+    """
 
     __slots__ = ("corrected", "given", "heartbeat_due", "number", "served", "trail_groups")
 
@@ -66,7 +69,7 @@ class ConnectionHistory:
 
 
 def remember(table: dict[K, V], key: K, value: V) -> None:
-    """Set an entry of a history. At the limit the oldest goes, and its consumer is checked again."""
+    """Set an entry in a table of a history. At `HISTORY_MAX` the oldest entry is dropped, and its consumer is checked again."""
     table[key] = value
     if len(table) > HISTORY_MAX:
         del table[next(iter(table))]

@@ -1,4 +1,4 @@
-"""`Holders`: the push consumers of gRPC whose leases go on for as long as they live. No Trio: times are plain numbers.
+"""`Holders`: tracks which gRPC push consumers are alive, so that their leases last. No Trio: times are plain numbers.
 
 Such a client names no invisible time and renews nothing, and each of its calls may reach another endpoint. So the broker keeps its leases:
 
@@ -18,14 +18,14 @@ from collections.abc import Container
 from trmq.wire.keeping import ALIVE_MS, KEPT_MS_MAX
 
 FORGOTTEN_A_CALL = 2
-"""More than a call adds, so the table shrinks to the holders that live."""
+"""The old entries that one call may remove. A call adds at most one, so the table shrinks to the holders that are alive."""
 REMEMBERED_S = ALIVE_MS / 1000
 """How long a holder stays known after a pop, and after its last sign of life has ended. The endpoint of its confirmation may not have
 heard from it for a while, and another one reports it only now and then."""
 
 
 class Holders:
-    """A holder is a number that stands for one client in one group."""
+    """The signs of life of all holders at one broker. A holder is a number that stands for one client in one group."""
 
     def __init__(self) -> None:
         self._alive_until: OrderedDict[tuple[str, int], float] = OrderedDict()
@@ -38,20 +38,24 @@ class Holders:
         the ack, the holder has dropped the message, and an orderly queue would stand still for hours."""
 
     def inherit(self, now: float, in_journal: Container[tuple[str, int]]) -> None:
-        """A new master has heard from no endpoint yet. For one lifetime, all holders in its journal count as alive."""
+        """Count the holders in the journal as alive for `ALIVE_MS`, because a new master has heard from no endpoint yet."""
         self._inherited = in_journal
         self._inherited_until = now + ALIVE_MS / 1000
 
     def may_hold(self, group: str, holder: int, now: float) -> bool:
+        """Whether the holder may have kept leases: an endpoint has reported it, or it was inherited a short time ago."""
         key = group, holder
         return key in self._alive_until or (now < self._inherited_until and key in self._inherited)
 
     def holds_nothing(self, group: str, holder: int, now: float) -> bool:
-        """Whether it has no lease that is kept or may still become so. A holder that has had a kept one counts while it lives."""
+        """Whether the holder has no lease that is kept, or that may still become kept.
+
+        False for a holder that has had a kept lease, as long as it is alive.
+        """
         return not self.may_hold(group, holder, now) and self._lent_at.get((group, holder), -math.inf) < now - REMEMBERED_S
 
     def lent(self, group: str, holder: int, now: float) -> None:
-        """A pop has made leases for it."""
+        """Note that a pop has made leases for this holder."""
         table = self._lent_at
         key = (group, holder)
         if key in table:
@@ -61,19 +65,27 @@ class Holders:
         table[key] = now
 
     def heard(self, group: str, holder: int, now: float, alive_ms: int) -> None:
-        """Another endpoint may have heard from it later than this one."""
+        """Note a sign of life that counts for `alive_ms`.
+
+        It never shortens the holder's time, because another endpoint may have heard from the holder later than this one.
+        """
         table = self._alive_until
         key = (group, holder)
         _forget_old(table, now)
         table[key] = max(table.pop(key, -math.inf), now + alive_ms / 1000)
 
     def kept_until(self, group: str, now_ms: int, holder: int, pop_ms: int) -> float:
+        """The time until which a kept lease of this holder lasts, on the clock of `now` in the other methods.
+
+        `now_ms` and `pop_ms` are wall times. `KEPT_MS_MAX` after its pop, a lease ends even if its holder is alive.
+        """
         if now_ms > pop_ms + KEPT_MS_MAX:
             return -math.inf
         return max(self._inherited_until, self._alive_until.get((group, holder), -math.inf))
 
 
 def _forget_old(times: OrderedDict[tuple[str, int], float], now: float) -> None:
+    """Remove a few entries from the front of `times`, if they are older than `REMEMBERED_S`."""
     for _ in range(FORGOTTEN_A_CALL):
         if times and next(iter(times.values())) < now - REMEMBERED_S:
             times.popitem(last=False)

@@ -31,7 +31,7 @@ HISTORIES_MAX = 2_000_000
 
 
 class ClientHousekeeping:
-    """`run` must be running to finish large clean-ups."""
+    """Removes the state of closed connections, and checks the open ones. `run` must be running to finish large clean-ups."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class ClientHousekeeping:
         self._work = Signal()
 
     def ended(self, conn: Connection) -> None:
-        """Do the first step of the clean-up, and leave the rest to `run`."""
+        """Begin the clean-up after a closed connection: do the first step, and leave the rest to `run`."""
         self.histories.pop(conn, None)
         if not self._forget_some(conn):
             self._unfinished.append(conn)
@@ -71,7 +71,7 @@ class ClientHousekeeping:
         return held < AT_ONCE and conn not in self._clients
 
     async def run(self) -> None:
-        """Never returns."""
+        """Finish the clean-ups that need more than one step. Never returns."""
         while True:
             while self._unfinished:  # first, because the previous round may have left some
                 await trio.lowlevel.checkpoint()

@@ -27,11 +27,11 @@ logger = logging.getLogger("trmq.broker")
 PAUSE_S = 0.2
 PAUSE_PER_NOTICE_S = 0.001
 LOGGED_MAX = 20
-"""Groups that one round names in the log."""
+"""The most groups that one pass of `run` names in the log."""
 
 
 class RebalanceNotifier:
-    """Sends the notices while `enabled` returns True. Broadcasting groups get none."""
+    """Sends the rebalance notices while `enabled` returns True. Broadcasting groups get none."""
 
     def __init__(self, clients: Clients[Connection], enabled: Callable[[], bool]) -> None:
         self._clients = clients
@@ -40,11 +40,12 @@ class RebalanceNotifier:
         self._work = Signal()
 
     def changed(self, group: str) -> None:
-        """Members or topics of `group` changed. Cheap, never waits."""
+        """Note that the members or topics of `group` have changed, so that `run` notifies it. This is cheap, and never waits."""
         self._changed[group] = None
         self._work.set()
 
     def _members(self, group: str) -> list[Connection]:
+        """The connections that get a notice about this group."""
         known = self._clients.consumers.get(group)
         return [] if known is None or known.broadcasting or not self._enabled() else list(known.members)
 
@@ -56,7 +57,7 @@ class RebalanceNotifier:
             logger.info("%d more consumer groups have changed", len(groups) - LOGGED_MAX)
 
     async def run(self) -> None:
-        """Never returns."""
+        """Notify the members of all changed groups, pause, and repeat. Never returns."""
         while True:
             await self._work.wait()
             groups = self._changed

@@ -1,4 +1,4 @@
-"""`OffsetWatch`: since when each consumer offset stands still, and how fast groups advance. No Trio: times are plain numbers.
+"""`OffsetWatch` measures how long each consumer offset has stood still, and how fast groups advance. No Trio: times are plain numbers.
 
 It compares the offsets at an interval, so that a commit records only its key.
 """
@@ -20,10 +20,11 @@ from .registry import Clients
 from .subscription import Subscription
 
 RATE_S = 60.0
+"""Rates are averages over about this time."""
 STOPPED_S = 60.0
 """A group that has no member for longer was stopped. Shorter gaps are those of a member that keeps dying at one message."""
 FEW_TRACKS = 200
-"""With more, a sample visits only the keys that are in use."""
+"""With more tracks than this, a sample visits only the keys that are in use."""
 
 
 class Totals(NamedTuple):
@@ -44,7 +45,7 @@ class Age(NamedTuple):
 
 
 class Unwanted(NamedTuple):
-    """Offsets of a queue whose messages a subscription rejects. With `is_whole`, it selects the next one."""
+    """A range of a queue's offsets whose messages a subscription rejects. With `is_whole`, it selects the message behind the range."""
 
     queue_number: int
     subscription: Subscription
@@ -53,19 +54,22 @@ class Unwanted(NamedTuple):
 
 
 class Track(Struct, gc=False):
-    """Of one group in one topic."""
+    """What the samples have shown about one group in one topic."""
 
     began: float
+    """When the track was created."""
     offsets: dict[int, int]
+    """Queue id -> the committed offset at the last sample."""
     totals: list[Totals]
     """The samples of about the last minute."""
     is_left: bool = False
     """The group did not subscribe to the topic any more when it was last online."""
     moved: dict[int, float] = field(default_factory=dict)
+    """Queue id -> the time of the last sample that found a new offset."""
     ages: dict[tuple[int, bool], Age] = field(default_factory=dict)
     """By queue id, and by whether the message is the oldest unfetched one. So a group that stands still costs no reads."""
     unwanted: dict[int, Unwanted] = field(default_factory=dict)
-    """By queue id: what follows the group's offset, and is no lag."""
+    """By queue id: the messages behind the group's offset that its filter rejects. They do not count as lag."""
     online_at: float = -inf
     resumed_at: float = -inf
     """When the group came back from its last stop."""
@@ -81,28 +85,31 @@ class Track(Struct, gc=False):
 
 
 class OffsetWatch:
+    """Keeps a `Track` for each `topic@group`, and updates the tracks in `sample`."""
+
     def __init__(self, offsets: OffsetTable, clients: Clients[Any]) -> None:
         self._offsets = offsets
         self._clients = clients
         self._tracks: dict[str, Track] = {}
         self._keys_of: dict[str, set[str]] = {}
-        """Those of the tracks, by group."""
+        """Group -> the keys of its tracks."""
         self._times: list[float] = []
-        """Of the finished samples of about the last minute."""
+        """The times of the finished samples of about the last minute."""
 
     def begin_again(self) -> None:
-        """For a new role. The log may have been truncated, and consumers need time to find their broker."""
+        """Forget all samples, for a new role. The log may have been truncated, and consumers need time to find their broker."""
         self._tracks = {}
         self._keys_of = {}
         self._times = []
 
     def track(self, key: str, now: float) -> Track:
-        """`key` is `topic@group`."""
+        """Return the track of `key`, which is `topic@group`. A missing track is created."""
         if (track := self._tracks.get(key)) is None:  # the next sample drops it, unless the group has begun to consume the topic
             track = self._tracks[key] = Track(now, dict(self._offsets.table.get(key, {})), [self._totals(key, now)])
             self._keys_of.setdefault(key.rpartition("@")[2], set()).add(key)
             self._offsets.touched.add(key)
-        elif self._times and (last := track.totals[-1]).at < self._times[-1]:  # it has rested, and gets the samples of that time
+        # Samples have skipped this track, because nothing changed (`_rests`). Its last totals were true at those times too.
+        elif self._times and (last := track.totals[-1]).at < self._times[-1]:
             missed = [last._replace(at=at) for at in self._times if at > last.at]
             track.totals = [one for one in track.totals if one.at >= self._times[-1] - RATE_S] + missed
         return track
@@ -115,6 +122,7 @@ class OffsetWatch:
         return max(0, passed) / max(1.0, now - first.at)
 
     def sample(self, now: float) -> Steps[None]:
+        """Compare the offsets with the last sample, in steps. Drop the tracks whose keys have left the offset table."""
         table = self._offsets.table
         began = self._offsets.began
         pace = Pace()
@@ -132,6 +140,11 @@ class OffsetWatch:
         self._times = [*(at for at in self._times if at >= now - RATE_S), now]
 
     def _to_visit(self) -> Iterator[list[str]]:
+        """Yield lists of the keys that a sample must visit. A key may be in several lists.
+
+        The first sample, and one with few tracks, visits all keys. Any other visits those that have changed, were pulled, or belong to a
+        group that is online.
+        """
         offsets = self._offsets
         touched = offsets.touched
         offsets.touched = set()
@@ -158,6 +171,7 @@ class OffsetWatch:
         return last.fetched == (last.committed if pulled is None else sum((track.offsets | pulled).values()))
 
     def _compare(self, key: str, track: Track, now: float) -> None:
+        """Add a sample to one track, and note the queues whose offsets have moved."""
         topic, _, group = key.rpartition("@")
         if group in self._clients.consumers:
             track.note_online(now)

@@ -19,6 +19,7 @@ from trmq.sql92 import BadSelector, read_selector
 from trmq.wire.codes import ResponseCode
 
 SHORT_CHARS_MAX = 200
+"""Longer expressions have their own, smaller cache."""
 SEARCHED_NAMES_MAX = 8
 """Up to this many properties are searched one by one. That is faster than decoding all."""
 RECORD_COST = 8
@@ -26,7 +27,10 @@ RECORD_COST = 8
 
 
 def sql_filter(kind: str, expression: str) -> Filter:
-    """Raises code 23, with the position and the reason. Filters are cached, because each pull repeats its expression."""
+    """Return the filter of an expression. Filters are cached, because each pull repeats its expression.
+
+    Raises SUBSCRIPTION_PARSE_FAILED (code 23), with the position and the reason.
+    """
     if kind != SQL92:
         raise RemoteProtocolError(f"expressionType {kind[:20]!r} is unknown: give TAG or {SQL92}", ResponseCode.SUBSCRIPTION_PARSE_FAILED)
     return (_short if len(expression) <= SHORT_CHARS_MAX else _long)(expression)
@@ -39,6 +43,7 @@ def switched_off(kind: str) -> RemoteProtocolError:
 
 
 def _compile(expression: str) -> Filter:
+    """Parse an expression, and build a filter that uses the kernel if there is one."""
     try:
         selector = read_selector(expression)
     except BadSelector as error:
@@ -58,6 +63,7 @@ def _compile(expression: str) -> Filter:
         if not kernel.compiled:
             return in_python(records)
         verdicts = list(map(program().accepts, map(bytes, records)))
+        # The kernel returns None for a record that it does not judge. Python judges those.
         left = in_python([record for record, verdict in zip(records, verdicts, strict=True) if verdict is None])
         return (next(left) if verdict is None else verdict for verdict in verdicts)
 
@@ -68,7 +74,10 @@ def _compile(expression: str) -> Filter:
 
 
 def _searched(texts: list[bytes], marks: dict[str, bytes]) -> list[dict[str, str]]:
-    """Only the named properties of each text. An empty value is a missing one."""
+    """Extract only the properties in `marks` from each text. An empty value counts as a missing one.
+
+    `marks` has the bytes that stand before each property's value.
+    """
     rows: list[dict[str, str]] = [{} for _ in texts]
     for name, mark in marks.items():
         for row, text in zip(rows, texts, strict=True):

@@ -26,27 +26,34 @@ REMEMBERED_CHARS_MAX = 200
 TAG_CHARS_MAX = 32_767
 """The limit for all properties of a message, and so for its tag."""
 
-# The number of characters that one step hashes, and the overhead of one tag in characters.
 HASHED_A_STEP = 32_768
+"""The number of characters that one step hashes."""
 TAG_COST = 16
+"""The overhead of hashing one tag, in characters."""
 
 
 @attrs.frozen
 class Subscription:
-    """Admin commands show `data`."""
+    """The messages of one topic that a consumer wants. `data` is the form on the wire, which admin commands show."""
 
     topic: str
     version: int
     kind: str
+    """The type of the expression: TAG or SQL92."""
     tags: Filter | None
+    """The filter of a TAG expression. None if it selects all messages, and for other kinds."""
     data: SubscriptionData
 
     @property
     def filter(self) -> Filter | None:
-        """None for all messages. Raises code 23 for a bad expression: a heartbeat may have thousands, so it does not read them."""
+        """The filter to apply, or None for all messages.
+
+        Raises code 23 for a bad SQL92 expression. A heartbeat may have thousands of expressions, so they are not parsed on its arrival.
+        """
         return self.tags if self.kind == TAG else sql_filter(self.kind, self.data.sub_string)
 
     def selects_like(self, other: Subscription) -> bool:
+        """Whether both subscriptions have the same tag codes, or the same SQL92 text."""
         if self.kind != other.kind:
             return False
         return self.tags == other.tags if self.kind == TAG else self.data.sub_string == other.data.sub_string

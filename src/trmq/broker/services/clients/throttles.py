@@ -27,24 +27,35 @@ from trmq.wire.limits import NO_LIMIT, TURN_S, TURN_WAIT_S, GroupLimit
 from .holds import Hold, HoldDriver, QueueKey
 
 BURST_S = 0.25
-"""What a group saves while it takes nothing. It makes up for a late timer, or for a client that is slow to ask again."""
+"""An idle group saves up the messages of this time. That makes up for a late timer, or for a client that is slow to ask again."""
 PLACE_KEPT_S = 60.0
 """How long a place in the line waits for its client's next request."""
 RECHECK_S = 5.0
-"""A pause ends by the wall clock, which may step."""
+"""The longest time between two alarms of a line. A pause ends by the wall clock, which may step."""
 ANY_COUNT = 1 << 30
+"""The allowance of a group without a rate."""
 SWEEP_MIN = 64
+"""Ended holds are swept out of a line only if it is longer than this."""
 
 Reader: TypeAlias = tuple[Address, QueueKey]
+"""A client's address, and the queue that it reads."""
 
 
 class KeptPlace(NamedTuple):
+    """A position in the line, reserved for a client's next request until the time `until`."""
+
     place: int
     until: float
 
 
 class Throttle:
-    """Of one group. A handler asks for its `allowance`. With none, it holds the request and calls `line_up`."""
+    """The rate limit and the pause of one group, with its line of waiting requests.
+
+    A handler asks for the request's `allowance`. If that is 0, it holds the request and calls `line_up`. Otherwise it reports the delivered
+    messages with `took`.
+
+    Here a *place* is a position in the line. A lower number comes first.
+    """
 
     def __init__(self, driver: HoldDriver[Connection], now_ms: Callable[[], int], places: Iterator[int]) -> None:
         self._driver = driver
@@ -94,12 +105,13 @@ class Throttle:
         return self.share if place <= first.place else 0
 
     def took(self, conn: Connection, key: QueueKey, messages: int) -> None:
+        """Charge delivered messages to the rate. The client has had its turn, so its kept place ends."""
         self._kept.pop((conn.peer, key), None)
         if self._bucket is not None:
             self._bucket.take(messages, trio.current_time())
 
     def line_up(self, hold: Hold[Connection]) -> None:
-        """At its turn, the request's `look` is called."""
+        """Park a held request in the line, at its client's kept place or else at the end. At its turn, its `look` is called."""
         if hold.parked:
             return
         if not hold.place:
@@ -108,13 +120,17 @@ class Throttle:
             self.waits += 1
         self._driver.holds.park(hold)
         heapq.heappush(self._line, (hold.place, next(self._places), hold))
-        if len(self._line) > self._sweep_at:  # nobody leaves the front of a paused group's line
+        # No request leaves the front of a paused group's line, so ended holds would pile up in it.
+        if len(self._line) > self._sweep_at:
             self._line = sorted(entry for entry in self._line if entry[2].alive)
             self._sweep_at = SWEEP_MIN + 2 * len(self._line)
         self._set_alarm()
 
     def hold_back(self, hold: Hold[Connection], *, final: bool) -> None:
-        """A held request has no allowance. `final`: its deadline has come before its turn, so it is answered without messages."""
+        """Handle a held request that has no allowance: put it into the line.
+
+        With `final`, its deadline has come before its turn. It is answered without messages, and its client keeps the place.
+        """
         if final:
             self._keep_place(hold)
         else:
@@ -129,16 +145,19 @@ class Throttle:
             self._kept[reader] = KeptPlace(hold.place, now + PLACE_KEPT_S)
 
     def _first(self) -> Hold[Connection] | None:
+        """The first hold in the line that has not ended. Ended ones before it are removed."""
         while self._line and not self._line[0][2].alive:
             heapq.heappop(self._line)
         return self._line[0][2] if self._line else None
 
     def _opens_at(self) -> float:
+        """The Trio time from which the group may have messages again."""
         if self.is_paused:
             return trio.current_time() + (self.limit.paused_until_ms - self._now_ms() + 1) / 1000
         return -math.inf if self._bucket is None else self._bucket.open_at
 
     def _set_alarm(self) -> None:
+        """Have `_ring` called when the next turn is due, unless an earlier alarm is set."""
         if not self._line:
             return
         now = trio.current_time()
@@ -158,7 +177,10 @@ class Throttle:
 
 
 class Throttles:
-    """`table` has the groups with a rate or a pause. Without one, it is empty, and nothing here runs for a message."""
+    """The throttles of all groups. It updates them when a group's attributes change.
+
+    `table` has the groups with a rate or a pause. Without such a group it is empty, and nothing here runs for a message.
+    """
 
     def __init__(self, groups: GroupTable, driver: HoldDriver[Connection], now_ms: Callable[[], int]) -> None:
         self._groups = groups
@@ -170,9 +192,11 @@ class Throttles:
         groups.on_attributes = self._follow
 
     def get(self, group: str) -> Throttle | None:
+        """The group's throttle, or None if the group has neither a rate nor a pause now."""
         throttle = self.table.get(group)
         if throttle is not None and not throttle.limit.rate and not throttle.is_paused:
-            self.table.pop(group).set_limit(NO_LIMIT)  # its pause has ended, and its alarm lets the line go
+            # The pause has ended. The throttle's alarm still releases the requests in its line.
+            self.table.pop(group).set_limit(NO_LIMIT)
             return None
         return throttle
 
@@ -186,7 +210,7 @@ class Throttles:
         return max(0, self._now_ms() - changed_ms)
 
     def _follow(self, group: str) -> None:
-        """The group's attributes may have changed."""
+        """Create, update or remove the group's throttle, after its attributes may have changed."""
         config = self._groups.get(group)
         throttle = self.table.get(group)
         limit = NO_LIMIT if config is None else GroupLimit.of(config.attributes)

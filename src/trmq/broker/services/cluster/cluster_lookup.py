@@ -1,4 +1,4 @@
-"""A broker's queries about its own replica group, and the check for a duplicate broker.
+"""A broker's queries about its own broker group, and the check for a duplicate broker.
 
 Two brokers with the same name and id would each get a part of the messages, because name servers keep the latest registration. So a broker
 does not start if its name and id are registered at another address, and that broker answers.
@@ -32,8 +32,10 @@ DESCRIBING = re.compile(
 
 
 async def refuse_duplicate_broker(host: Host, config: BrokerConfig, own: str | None) -> None:
-    """Raises `ConfigError` if another running broker has this broker's name and id. `own` is this broker's "ip:port", or None if it is not
-    known yet. A name server that does not answer within a second is ignored."""
+    """Raise `ConfigError` if another running broker has this broker's name and id.
+
+    `own` is this broker's "ip:port", or None if it is not known yet. A name server that does not answer within a second is ignored.
+    """
     if not config.namesrv_addresses:
         return
     found: list[str] = []
@@ -54,6 +56,7 @@ async def refuse_duplicate_broker(host: Host, config: BrokerConfig, own: str | N
 
 
 async def _find_duplicate(client: RemotingClient, name_server: str, config: BrokerConfig, own: str | None, found: list[str]) -> None:
+    """Add to `found` the other broker that this name server lists with this name and id, if that broker confirms both."""
     info = await cluster_info(client, name_server)
     group = info.broker_addr_table.get(config.broker_name) if info is not None else None
     address = group.broker_addrs.get(config.broker_id) if group is not None else None
@@ -118,7 +121,7 @@ async def _about(client: RemotingClient, address: str, code: int) -> bytes:
 
 
 async def slaves_registered(client: RemotingClient, config: BrokerConfig, name_servers: Sequence[str]) -> dict[int, str] | None:
-    """broker id -> address of the slaves of this broker's group, as far as any name server knows; None if none answers."""
+    """Broker id -> address, for the slaves of this broker's group that any name server lists. None if no name server answers."""
     found: dict[int, str] | None = None
     fields = {"clusterName": config.broker_cluster_name, "brokerName": config.broker_name}
     for name_server in name_servers:
@@ -134,14 +137,17 @@ async def slaves_registered(client: RemotingClient, config: BrokerConfig, name_s
 
 
 async def registered_master(client: RemotingClient, config: BrokerConfig, name_server: str) -> str | None:
+    """The address of this group's master at one name server. None if it lists none, or does not answer."""
     info = await cluster_info(client, name_server)
     group = info.broker_addr_table.get(config.broker_name) if info is not None else None
     return group.broker_addrs.get(0) if group is not None and group.cluster == config.broker_cluster_name else None
 
 
 async def newer_master(client: RemotingClient, config: BrokerConfig, own: str, state_version: int) -> str | None:
-    """The address of a master of this group that was promoted later than this one, or None. trmq's name servers report such a master by
-    themselves. Apache's only list the latest registration."""
+    """The address of a master of this group that was promoted later than this one, or None.
+
+    trmq's name servers report such a master by themselves. Apache's only list the latest registration.
+    """
     for name_server in config.namesrv_addresses:
         address = await registered_master(client, config, name_server)
         if address and own and address != own and await _state_version(client, address) > state_version:
@@ -171,7 +177,7 @@ async def _state_version(client: RemotingClient, address: str) -> int:
 
 
 async def _runtime_info(client: RemotingClient, address: str) -> dict[str, str]:
-    """Empty if the broker does not answer."""
+    """The runtime info of the broker at an address. Empty if the broker does not answer."""
     try:
         return (await finished(decode_in_steps(await _about(client, address, RequestCode.GET_BROKER_RUNTIME_INFO), KVTable))).table
     except (RemoteProtocolError, ValueError):

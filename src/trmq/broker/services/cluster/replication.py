@@ -24,7 +24,7 @@ from trmq.wire.codes import ResponseCode
 
 
 class Replication:
-    """Each round has its own. The round's role sets `master` or `slave`."""
+    """The replication state of one round. The round's role sets `master` or `slave`."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class Replication:
         self.linked = Signal()
         """Set when this slave has connected to a master."""
         self.confirmed = Broadcast()
-        """Consumers may be able to read more."""
+        """Notified when consumers may be able to read more."""
 
     # --- before and after the append
 
@@ -58,6 +58,7 @@ class Replication:
         """Let consumers read up to `WritePolicy.confirm_limit`, and serve the pulls that waited for it."""
         if not self.policy.sync:
             return
+        # The held pulls are served right below, so the new messages need not wake the task that serves them.
         self._holds.quiet = True
         try:
             self.policy.confirm(self._store)
@@ -67,7 +68,10 @@ class Replication:
         self.confirmed.notify_all()
 
     def recount(self) -> None:
-        """Other replicas count now, or the master's own copy has grown: answer the sends and serve the pulls that this allows."""
+        """Answer the sends and serve the pulls that have enough copies now.
+
+        Call this when the set of replicas that count has changed, or when the master's own copy has grown.
+        """
         self._on_recount()
         self.confirm()
 
@@ -89,7 +93,10 @@ class Replication:
         return {conn: slave for conn, slave in self.joined.items() if slave.broker_id not in self.replicas.standbys}
 
     def slave_joined(self, conn: Connection, identity: SlaveIdentity) -> None:
-        """A slave gets its notices over the connection of its last JOIN. So the master keeps at most one connection for each slave."""
+        """Note the connection of a slave's JOIN, and forget those of slaves that are not admitted any more.
+
+        A slave gets its notices over the connection of its last JOIN. So the master keeps at most one connection for each slave.
+        """
         assert self.master is not None
         self.master.forget_refusal(f"{identity.address} (id {identity.broker_id})")
         others = self.master.sessions.admitted() - {identity}

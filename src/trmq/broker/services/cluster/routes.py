@@ -1,5 +1,6 @@
-"""A cache of topic routes from the name servers. The broker needs them to assign queues to consumers, and to find the parts of a
-static topic.
+"""A cache of topic routes from the name servers.
+
+The broker needs routes to assign queues to consumers, and to find the parts of a static topic.
 
 The members of a group ask one after the other. The cache gives them all the same route.
 Source: `TopicRouteInfoManager` of Apache's broker.
@@ -46,10 +47,11 @@ class Queues:
         self.masters = {group.broker_name: group.broker_addrs.get(0) for group in route.broker_datas}
 
     def any_of_each_broker(self) -> list[MessageQueue]:
-        """Queue id -1 lets a pop take messages from any queue."""
+        """One entry with queue id -1 for each broker group. That id lets a pop take messages from any queue."""
         return [MessageQueue(self._topic, name, -1) for name in self._brokers]
 
     def at(self, place: int) -> MessageQueue:
+        """The queue at this position, in the order of broker name and queue id."""
         number = bisect_right(self._firsts, place) - 1
         return MessageQueue(self._topic, self._brokers[number], place - self._firsts[number])
 
@@ -60,7 +62,7 @@ class _Kept(NamedTuple):
 
 
 class Routes:
-    """Readable queues by topic."""
+    """The cached routes by topic, and the state of the checks that a master makes for static topics."""
 
     def __init__(self) -> None:
         self._kept: dict[str, _Kept] = {}
@@ -72,10 +74,13 @@ class Routes:
         self.sends_wait_until = float("-inf")
         """Until this time a send to such a topic waits for the check. Later it is refused, since it holds up its connection."""
         self.moving: set[str] = set()
-        """Those that have a task to finish their remapping; see `remapping`."""
+        """The static topics for which a task is finishing a remapping; see `remapping`."""
 
     def forget(self, topics: Iterable[str]) -> None:
-        """Call this when their mappings change. An older route may name a deposed master, which lacks the last messages of its part."""
+        """Drop the cached routes of these topics. Call this when their mappings change.
+
+        An older route may name a deposed master, which lacks the last messages of its part.
+        """
         for topic in topics:
             self._kept.pop(topic, None)
 
@@ -97,7 +102,11 @@ class Routes:
         return queues
 
     async def _ask(self, client: RemotingClient, name_servers: tuple[str, ...], topic: str) -> Queues | None:
-        """A name server that has answered is preferred only for a while, so that all brokers return to the same one."""
+        """Ask the name servers in turn for a topic's route. Returns the first one found, or None.
+
+        With standbys, the name server that has answered last is asked first. It is preferred only for a while, so that all brokers return
+        to the same one.
+        """
         found: list[Queues] = []
         first = self._preferred if self.has_standbys and trio.current_time() < self._preferred_until else ""
 

@@ -1,7 +1,8 @@
-"""From the slow calls of a disk to its measures. Overload must not look like a slow disk, so it raises the limits.
+"""Computes the `Measures` of a disk (see `rule`) from the times of its calls. A call that takes longer than its limit is *late*.
 
-A process that waits for a processor also waits inside its calls. The delay of its event loop shows by how much. And a disk that gets much
-work done is busy: the readers that keep it so would follow the role.
+Overload must not look like a slow disk, so it raises the limits in two ways. A process that waits for a processor also waits inside its
+calls, and the delay of its event loop shows by how much. And a disk that gets much work done is only busy: its readers would follow the
+master's role to the next broker.
 """
 
 from __future__ import annotations
@@ -15,12 +16,15 @@ from trmq.common.disk_meter import DiskMeter, TimedCall, Work
 from .rule import HANGS_S, WINDOW_S, Measures, Timing
 
 LIMITS_S = {Work.WRITE: 0.09, Work.FLUSH: 0.18, Work.READ: 0.18, Work.SAVE: 0.9}
+"""The limit for one call of each kind, without overload."""
 BACKGROUND_FLUSH_S = 0.9
 """The limit under ASYNC_FLUSH, where no send waits for a flush."""
 BUSY_PIECES_PER_S = 20
+"""A disk that does this much bulk work (`DiskMeter.bulk_since`) is busy."""
 BUSY_FACTOR = 5
+"""The limits of a busy disk are this many times as high."""
 LOOP_DELAYS = 3
-"""A call may wait for a processor this often."""
+"""A call may wait for a processor this often. So each limit grows by this many delays of the event loop."""
 ENDED_S = 0.75
 """Lateness has ended if no late call has run for this long."""
 REMEMBERED_S = 60.0
@@ -28,6 +32,7 @@ REMEMBERED_S = 60.0
 
 
 def disk_measures(meter: DiskMeter, loop_delay_s: float, *, sync_flush: bool) -> Measures:
+    """Compute the fields of `Measures` that describe the disk. The other fields keep their defaults."""
     now = meter.clock()
     excused_s = LOOP_DELAYS * loop_delay_s
     is_busy = meter.bulk_since(now - WINDOW_S) >= BUSY_PIECES_PER_S * WINDOW_S
@@ -38,14 +43,15 @@ def disk_measures(meter: DiskMeter, loop_delay_s: float, *, sync_flush: bool) ->
         timings[work], calls = _timing(meter, work, limit_s * (BUSY_FACTOR if is_busy else 1) + excused_s, now)
         late += calls
     stalled_s = max((now - call.began - excused_s for call in late if call.ended > now), default=0.0)
-    if not (sync_flush or timings[Work.FLUSH].always_late_s or stalled_s >= HANGS_S):  # one flush may have had much to write
+    # One background flush may have had much to write. So late ones count only if they repeat, or if a call hangs.
+    if not (sync_flush or timings[Work.FLUSH].always_late_s or stalled_s >= HANGS_S):
         late = [call for call in late if call.work is not Work.FLUSH]
     goes_on = any(call.ended > now - ENDED_S for call in late)
     return Measures(timings=timings, late_s=covered_s(late, now - WINDOW_S, now) if goes_on else 0.0, stalled_s=stalled_s)
 
 
 def _timing(meter: DiskMeter, work: Work, limit_s: float, now: float) -> tuple[Timing, list[TimedCall]]:
-    """Also returns the late calls of the window."""
+    """Summarise the calls of one kind. Also returns the late calls of the window."""
 
     def took_s(call: TimedCall) -> float:
         return min(now, call.ended) - call.began
@@ -57,9 +63,11 @@ def _timing(meter: DiskMeter, work: Work, limit_s: float, now: float) -> tuple[T
     noted = meter.noted(work)
     recent = [call for call in noted + running if call.ended > now - WINDOW_S]
     late = list(filter(is_late, recent))
+    # The row has the late calls since the last call that was in time.
     row = [*filter(is_late, running), *takewhile(is_late, noted[::-1][: meter.in_a_row[work]])]
     if work is not Work.WRITE:  # quick calls of the event loop end no row, so its scattered stalls would add up
         row = [call for call in row if not call.blocks_loop]
+    # One call has begun after another had ended. Calls that all overlap may have met a single stall.
     is_repeated = bool(row) and min(call.ended for call in row) <= max(call.began for call in row)
     always_late_s = covered_s(row, now - REMEMBERED_S, now) if is_repeated else 0.0
     counted = row if is_repeated else late

@@ -29,29 +29,39 @@ CHANGE_S = 10.0
 
 
 class Reserve:
+    """Releases the reserved descriptors and disk space when the broker needs them, and takes them back afterwards.
+
+    To *lend* the descriptors is to close them, so that files and sockets can be opened in their place. The space is the file `PATH`.
+    """
+
     def __init__(self, host: Host, rounds: Transitions) -> None:
         self._host = host
         self._rounds = rounds
         self._lent_until = -inf
 
     def lend_for_vote(self) -> None:
-        """Call this just before the save. Clients that wait to be accepted would take the descriptors."""
+        """Release the reserves that are needed to save a vote.
+
+        Call this just before the save. Otherwise clients that wait to be accepted would take the descriptors.
+        """
         self.free_space()
         if self._host.descriptors.are_short():
             self.lend_for_role()
 
     def lend_for_role(self) -> None:
-        """The role is about to change."""
+        """Release the reserves for a change of the role that is about to begin."""
         self._lent_until = trio.current_time() + CHANGE_S
         self._host.descriptors.lend_reserve()
         if not self._rounds.closes_store:  # another program could take the space before the next start
             self.free_space()
 
     def lend_for_cleaning(self) -> None:
+        """Release the descriptors if they are short, so that the cleaner can work. New connections do not get them."""
         if not self._is_changing() and self._host.descriptors.are_short():
             self._host.descriptors.lend_reserve(only_for_files=True)
 
     def keep_descriptors(self) -> None:
+        """Take the descriptors back, unless a change of the role may still need them."""
         if self._rounds.serving and not (self._is_changing() and self._host.descriptors.are_short()):
             self._host.descriptors.keep_reserve()
 
@@ -59,7 +69,10 @@ class Reserve:
         return not self._rounds.serving or trio.current_time() < self._lent_until
 
     async def with_descriptors(self, step: Callable[[], Awaitable[None]]) -> None:
-        """Repeat a step between two rounds for which even the reserve is too small. Raises `TooManyFiles` if the broker is stopping."""
+        """Run a step between two rounds, and repeat it while it lacks descriptors even with the reserve.
+
+        Raises `TooManyFiles` if the broker is stopping.
+        """
         told = False
         while True:
             try:
@@ -73,13 +86,13 @@ class Reserve:
             await trio.sleep(SPACE_RETRY_S)  # no event reports a free descriptor
 
     async def keep_space(self) -> None:
-        """Raises `DiskFull`."""
+        """Create the reserve file, if it is missing and the disk has ample room. Raises `DiskFull`."""
         disk = self._host.disk
         if not disk.exists(PATH) and disk.space("")[1] > 4 * SPACE_BYTES:
             await replace_file(disk, PATH, shake_128().digest(SPACE_BYTES))  # a file system would compress zeros
 
     def free_space(self) -> None:
-        """Only if the few bytes of an election find no other room."""
+        """Remove the reserve file, but only if the disk has no other room for the few bytes of an election."""
         disk = self._host.disk
         if disk.exists(PATH) and disk.space("")[1] < ELECTION_BYTES:
             with suppress(DiskFull):  # some file systems need room even for that

@@ -1,4 +1,4 @@
-"""The rule of fitness: pure functions of what brokers measure.
+"""Decides whether a broker is unfit, and which broker should get the master's role instead. These are pure functions of `Measures`.
 
 An *ailment* is a reason why clients are served badly. It moves no role by itself, because the other brokers may have it too. The role moves
 to a broker that is *clearly better*: that one has just shown that it is free of the ailment, and it is worse in nothing that matters more.
@@ -19,11 +19,13 @@ from trmq.common.disk_meter import Work
 WINDOW_S = 6.0
 """The measures cover this time."""
 
-# A disk is slow if all calls of one kind have been late for the first time, or if late calls fill the second time of the window.
 ALWAYS_LATE_S = 3.0
+"""A disk is slow if all calls of one kind have been late for this long."""
 MOSTLY_LATE_S = 4.0
+"""A disk is also slow if late calls fill this much of the window."""
 
 HANGS_S = 5.0
+"""A disk hangs if a call has been running for this long."""
 CLEARLY = 3
 """A better disk does its slowest call this many times as fast as the slow disk does a usual one."""
 PAUSE_MIN_S = 15.0
@@ -33,7 +35,7 @@ OUTAGE_PAUSE_MAX_S = 120.0
 
 
 class Ailment(StrEnum):
-    """The values are the labels of the metric, and go over the wire."""
+    """A reason why a broker is unfit. The values are the labels of the metric, and go over the wire."""
 
     NO_NAME_SERVER = "no_name_server"
     FEWER_NAME_SERVERS = "fewer_name_servers"
@@ -53,11 +55,12 @@ OF_NAME_SERVERS = frozenset({Ailment.NO_NAME_SERVER, Ailment.FEWER_NAME_SERVERS}
 OUTAGES = frozenset({Ailment.NO_NAME_SERVER, Ailment.NO_DESCRIPTORS, Ailment.HANGING_DISK})
 """Any other ailment is better than one of these."""
 CERTAIN = frozenset({Ailment.NO_ROOM, Ailment.UNREADABLE})
-"""These need no probe, and do not follow the role. The heartbeats tell of them, and the elector itself hands over to a broker without."""
+"""These need no probe, and do not move with the role. Heartbeats report them, and the elector itself hands over to a broker that is free of
+them."""
 
 
 class Timing(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One kind of work. A call is *late* if it takes longer than `lateness` allows."""
+    """The durations of one kind of disk call. A call is *late* if it takes longer than `lateness` allows."""
 
     longest_s: float = 0.0
     usual_late_s: float = 0.0
@@ -67,13 +70,13 @@ class Timing(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Measures(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The defaults are those of a sound broker that has made no probe."""
+    """What one broker has measured about itself. The defaults are those of a sound broker that has made no probe."""
 
     name_servers: int = 0
     name_servers_missing: int = 0
-    """Those that do not list the broker, or do not answer it."""
+    """The name servers that do not list the broker, or do not answer it."""
     name_servers_proven: int = 0
-    """Those that list it, and have answered each probe of the window quickly."""
+    """The name servers that list the broker, and have answered each probe of the window quickly."""
     lacks_descriptors: bool = False
     timings: dict[Work, Timing] = {}
     late_s: float = 0.0
@@ -104,7 +107,7 @@ def ailments(measures: Measures) -> frozenset[Ailment]:
 
 
 def cured(own: Measures, other: Measures) -> frozenset[Ailment]:
-    """The ailments of one broker of which the other has shown to be free."""
+    """The ailments in `own` that the other broker has proved not to have. Empty if it has made no probe."""
     if not other.is_probed:
         return frozenset()
     is_listed_better = other.name_servers_proven > own.name_servers - own.name_servers_missing
@@ -120,6 +123,7 @@ def cured(own: Measures, other: Measures) -> frozenset[Ailment]:
 
 
 def _longest_late_s(measures: Measures) -> float:
+    """The longest call among the kinds of work that have late calls, or 0."""
     return max((timing.longest_s for timing in measures.timings.values() if timing.usual_late_s), default=0.0)
 
 
@@ -128,11 +132,12 @@ def gain(own: Measures, other: Measures) -> frozenset[Ailment]:
     ended = cured(own, other)
     theirs = ailments(other)
     new = theirs - ailments(own)
-    if theirs & CERTAIN and Ailment.HANGING_DISK not in ended:  # it would hand the role back at once
+    # The other broker would hand the role back at once.
+    if theirs & CERTAIN and Ailment.HANGING_DISK not in ended:
         return frozenset()
     if ended & OUTAGES:
         return frozenset() if new & OUTAGES else ended
-    # It may have been probing for too short a time to have an ailment.
+    # The other broker may have a slower disk, but have been probing for too short a time to show an ailment.
     has_slower_disk = other.late_s > 0 and _longest_late_s(other) > CLEARLY * _longest_late_s(own)
     return frozenset() if new or has_slower_disk or other.name_servers_missing > own.name_servers_missing else ended
 
@@ -155,7 +160,10 @@ def delaying_acks(*, sync_flush: bool) -> frozenset[Ailment]:
 
 
 class Backoff(msgspec.Struct, frozen=True):
-    """The group's last moves, as long as they have not helped. It has an age and no time, so that brokers can pass it on."""
+    """The pause between two moves of the master's role. It doubles with each move, as long as the moves do not help.
+
+    It has an age instead of a time, so that brokers can pass it on. `causes` has the ailments for which the moves were made.
+    """
 
     pause_s: float = 0.0
     age_s: float = 0.0
@@ -167,12 +175,16 @@ class Backoff(msgspec.Struct, frozen=True):
         return self.pause_s - self.age_s
 
     def aged(self, seconds: float) -> Backoff:
-        """A move has helped if no other was needed for a good while after its pause."""
+        """The state `seconds` later. It is reset once no move was needed for a good while after the pause: the last move has helped."""
         age_s = self.age_s + seconds
         return Backoff() if age_s > 2 * self.pause_s + PAUSE_MIN_S else Backoff(self.pause_s, age_s, self.causes)
 
     def allows(self, causes: Set[Ailment]) -> bool:
-        """Moves that did not help against slow reads must not keep a master whose disk hangs."""
+        """Whether the role may move now because of these ailments.
+
+        A new ailment does not wait: moves that did not help against slow reads must not keep a master whose disk hangs. For an outage, the
+        pause has a lower maximum.
+        """
         longest_s = PAUSE_MIN_S if Ailment.HANGING_DISK in causes else OUTAGE_PAUSE_MAX_S if causes & OUTAGES else PAUSE_MAX_S
         return self.age_s >= min(self.pause_s, longest_s) or not causes <= self.causes
 
@@ -180,7 +192,10 @@ class Backoff(msgspec.Struct, frozen=True):
         return Backoff(min(max(PAUSE_MIN_S, 2 * self.pause_s), PAUSE_MAX_S), 0.0, self.causes.union(causes))
 
     def merged(self, other: Backoff) -> Backoff:
-        """A broker that has restarted, or has missed a move, learns it from the others."""
+        """The state with the longer pause, or else with the later move.
+
+        So a broker that has restarted, or has missed a move, learns of it from the others.
+        """
         return other if other.pause_s > self.pause_s or (other.pause_s == self.pause_s and other.age_s < self.age_s - 1) else self
 
 

@@ -24,7 +24,7 @@ from trmq.wire.names import check_topic
 
 @attrs.frozen
 class Admission:
-    """One per round."""
+    """The checks before a message is stored. One per round."""
 
     _config: Callable[[], BrokerConfig]
     _topics: TopicTable
@@ -82,6 +82,9 @@ class Admission:
             raise WouldBlock(self._service.keys_indexed)
 
     def cover_log(self) -> int:
-        """The log offset that an answer must wait for if it vouches for records that were stored before its request."""
+        """Return the log's end, as the offset for which an answer must wait if it confirms records of an earlier request.
+
+        It also tells the `AckService`, so that a new slave that skips the older log does not count for this answer.
+        """
         end = self._acks.repeats_end = self._service.store.log.next_phy
         return end

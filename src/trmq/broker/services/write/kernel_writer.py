@@ -21,17 +21,18 @@ if TYPE_CHECKING:
 
 
 class PlainTopic(NamedTuple):
-    """A topic that takes any message as it is."""
+    """What the kernel needs to know of a topic that takes any message as it is."""
 
     write_queues: int
     read_queues: int
     deleted_below: int
-    """The log offset of its last deletion. It may have been lowered since. Python then gets more messages than it must."""
+    """The log offset of the topic's last deletion. That may have been lowered since, and then Python only gets more messages than it
+    must."""
     is_batch_topic: bool
 
 
 class PlainTopics(dict[str, PlainTopic | None]):
-    """Remembers the plain topics. Other names are not kept, because clients can invent them."""
+    """A cache of the plain topics, filled on lookup. Any other name gives None, and is not kept, because clients can invent names."""
 
     def __init__(self, topics: TopicTable, deleted: DeletedTopics, not_sendable: Container[str]) -> None:
         self._topics = topics
@@ -42,7 +43,8 @@ class PlainTopics(dict[str, PlainTopic | None]):
         config = self._topics.table.get(topic)
         if config is None or not config.perm & WRITE or config.topic_filter_type == "MULTI_TAG":
             return None
-        if SEND_RATE in config.attributes:  # the kernel counts nothing
+        # The kernel does not count sends against a rate limit.
+        if SEND_RATE in config.attributes:
             return None
         if topic[:1] == "%" or topic in self._topics.mappings or topic in self._not_sendable or is_compacted(config):
             return None
@@ -53,7 +55,10 @@ class PlainTopics(dict[str, PlainTopic | None]):
 
 
 class KernelWriter:
-    """It lives for one round. `stamp` gives what the broker adds to messages under the store's present configuration."""
+    """Connects the kernel to the store for one round.
+
+    `stamp` returns what the broker adds to messages under the store's present configuration.
+    """
 
     def __init__(
         self,
@@ -76,7 +81,11 @@ class KernelWriter:
         self._deletions = deleted.changes
 
     def target(self) -> Target[Queue] | None:
-        """It is valid until the next append or change of a table. None while the store takes no records: Python then words the reason."""
+        """Describe where and how the kernel must encode the next records.
+
+        The result is valid until the next append or change of a table. It is None while the store takes no records: a Python handler then
+        words the reason.
+        """
         store = self._store
         try:
             store_ms = store.group_ms()
@@ -92,7 +101,7 @@ class KernelWriter:
         return self._stamp, store.log.next_phy, store.log.room, store_ms, self._plain, store.opened_queue
 
     def append(self, encoded: Records[Queue]) -> None:
-        """`encoded` must have a record."""
+        """Add the kernel's records to the log's next write, and count them. `encoded` must have at least one record."""
         records, checks, units, keys, ends, sizes = encoded
         self._store.append_run(records, checks, units, keys, ends)
         stats = self._stats

@@ -63,7 +63,10 @@ class PutRequest(msgspec.Struct, frozen=True):
 
     @classmethod
     def copy_of(cls, message: StoredMessage, topic: str, queue_id: int, properties: Mapping[str, str], **changes: int) -> PutRequest:
-        """A stored message for another queue. It keeps its body, flags, born time and host, and retry count, unless `changes` name them."""
+        """Build the request that copies a stored message to another queue.
+
+        The copy keeps the body, flags, born time and host, and retry count, unless `changes` name them.
+        """
         times = min(changes.pop("reconsume_times", message.reconsume_times), RECONSUME_TIMES_MAX)
         kept = cls(
             topic,
@@ -81,7 +84,7 @@ class PutRequest(msgspec.Struct, frozen=True):
         return replace(kept, **changes) if changes else kept
 
     def via(self, topic: str, queue_id: int, properties: Mapping[str, str]) -> PutRequest:
-        """The message for a system queue. REAL_TOPIC and REAL_QID name its own queue."""
+        """Redirect the message to a system queue. The added REAL_TOPIC and REAL_QID name its own queue."""
         real = {REAL_TOPIC: self.topic, REAL_QID: str(self.queue_id)}
         return replace(self, topic=topic, queue_id=queue_id, properties={**properties, **real})
 
@@ -120,13 +123,14 @@ class PutHooks:
     def __init__(self) -> None:
         self._hooks: list[PutHook] = []
         self.properties = self._of_copies = frozenset[str]()
-        """No hook sees a message without one of them."""
+        """The properties that ask for a hook. No hook sees a message without one of them."""
         self.alone = frozenset({LITE_TOPIC, LITE_SINCE, INNER_NUM})
         """Properties that no message of a batch may have."""
         self.rare = self.alone | {LITE_QUEUE, POP_CK, PRIORITY, CLUSTER, MSG_REGION, TRACE_ON}
         """Properties that take a send off the fast path."""
 
     def add(self, hook: PutHook, properties: frozenset[str]) -> None:
+        """Register a hook, with the properties of the messages that it wants to see."""
         self._hooks.append(hook)
         self.properties |= properties
         self._of_copies = self.properties - {TRAN_MSG}  # a committed message keeps it
@@ -134,7 +138,7 @@ class PutHooks:
         self.rare |= properties
 
     def apply(self, request: PutRequest, but: PutHook | None = None) -> PutRequest:
-        """The message that is to be stored."""
+        """Offer the message to each hook except `but`. Returns the first replacement, or else the message itself."""
         if request.again and TIMER_OUT_MS in request.properties and DELAY not in request.properties:
             return request  # a timer has delivered it
         if not (self._of_copies if request.again else self.properties).isdisjoint(request.properties):
@@ -166,15 +170,20 @@ class RealTopics:
         return True
 
     def was_deleted(self, message: StoredMessage) -> bool:
-        """Whether the message's topic was deleted since it was stored. Ask before it is copied: the copy lies behind the deletion."""
+        """Whether the message's real topic was deleted since the message was stored.
+
+        Ask this about the original, not about a copy: the copy lies behind the deletion in the log.
+        """
         topic = message.properties.get(REAL_TOPIC, "")
         if topic.startswith(RETRY_PREFIX) and self._deleted.drops_retry(message.properties.get(RETRY_TOPIC, topic), message.phy_offset):
             return True
         return self._deleted.covers(topic, message.phy_offset)
 
     def read_queue(self, topic: str, queue_id: int) -> int:
-        """A queue that consumers read. The topic may have fewer queues by now, or be in no table because the broker died just after the
-        message had come."""
+        """Map `queue_id` to a queue of the topic that consumers read.
+
+        The topic may have fewer queues by now. It may also be in no table, because the broker died just after the message had come.
+        """
         config = self._topics.get(topic) or self._topics.adopt(topic, queue_id + 1)
         count = 0 if config is None else config.read_queue_nums
         return queue_id % count if count else queue_id

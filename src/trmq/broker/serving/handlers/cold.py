@@ -59,8 +59,9 @@ def waits_for_the_disk(handler: HandlerOf[R]) -> HandlerOf[R]:
 
 
 def after_load(handler: HandlerOf[R], broker: R, conn: Connection, command: Command, missing: NotInMemory) -> Job:
-    """The job that runs the handler again. Raises `Crowded`."""
-    missing.__traceback__ = None  # its frames get the job, and that cycle would keep all requests of their read in memory
+    """Return the job that loads the `missing` data and runs the handler again. Raises `Crowded` if the connection has too many jobs."""
+    # The traceback's frames will refer to the job. That cycle would keep all requests of the same socket read in memory.
+    missing.__traceback__ = None
     job = Job(lambda: run_after(partial(broker.store.disk.load, missing), handler, broker, conn, command))
     if len(conn.jobs) >= WAITING_MAX:
         raise Crowded(conn, job)
@@ -76,6 +77,7 @@ def waits_in_order(handler: HandlerOf[R]) -> HandlerOf[R]:
 async def run_after(
     wait: Callable[[], Awaitable[None]], handler: HandlerOf[R], broker: R, conn: Connection, command: Command
 ) -> bytes | None:
+    """Await `wait`, and then run the handler until it finds its data in memory and is not blocked. Returns its answer."""
     disk = broker.store.disk
     await wait()
     while True:

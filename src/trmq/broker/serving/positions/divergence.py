@@ -1,4 +1,7 @@
-"""When a divergence is recorded in `tables.divergences`, and when it is taken back.
+"""Decides when a broker records a divergence in `tables.divergences`, and when it removes one.
+
+A *divergence* is a point from which this log may differ from a log that consumers have read. The first three events below record one, and
+the last removes one:
 
     a new master may lack messages        it was a slave, has lost power, or has won an election that could not vouch for its log
     a new master may lack emptied queues  it copied the log after retention had taken their messages, and begins them at 0 again
@@ -29,11 +32,11 @@ from trmq.replica.standing.identity import CLEAN, Identity
 from trmq.wire.headers.replica import JoinResponse
 
 KEPT_MIN_MS = 3_600_000
-"""A change counts for fileReservedTime, but at least so long: the last file of the log stays even if that time is 0."""
+"""A divergence or deletion counts for fileReservedTime, but at least this long: the log's last file stays even if that time is 0."""
 EARLIER_RELEASE_MS = 600_000
 """Earlier releases keep one divergence in `trmq/role.json`, for so long."""
 NO_LOSS = 1 << 62
-"""Their word for a promotion that has lost nothing."""
+"""The offset with which earlier releases say that a promotion has lost nothing."""
 
 
 def age_ms(store: Store, phy: int, ms: int) -> int:
@@ -46,6 +49,7 @@ def kept_ms(store: Store) -> int:
 
 
 def has_expired(store: Store, one: Divergence) -> bool:
+    """Whether retention has passed the divergence, or it is older than `kept_ms`."""
     return one.end < store.min_phy or age_ms(store, one.end, one.ms) > kept_ms(store)
 
 
@@ -62,6 +66,7 @@ class LogHistory(Protocol):
 
 
 def _drop_expired(broker: LogHistory) -> None:
+    """Remove the expired divergences. If no divergence and no deletion is left, forget which readers were checked."""
     table = broker.divergences
     table.keep([one for one in table.known if not has_expired(broker.store, one)])
     if not table.known and not broker.deleted.table:
@@ -79,8 +84,11 @@ class NewMaster(LogHistory, Protocol):
 
 
 def note_new_master(broker: NewMaster) -> bool:
-    """For a broker that becomes the master: at its start, by a promotion, or by an election. Returns whether it may lack messages or
-    queues. The caller must then save the role, which saves the record too, before the broker serves."""
+    """Record the divergences of a broker that becomes the master: at its start, by a promotion, or by an election.
+
+    Returns whether it may lack messages or queues. The caller must then save the role, which saves the record too, before the broker
+    serves.
+    """
     identity = broker.identity
     failover = broker.failover
     end = broker.store.max_phy
@@ -103,6 +111,7 @@ def note_new_master(broker: NewMaster) -> bool:
 
 
 def _succeeds_another_master(broker: NewMaster) -> bool:
+    """Whether another broker may have been the master just before this one."""
     identity = broker.identity
     failover = broker.failover
     if failover is None:
@@ -111,6 +120,7 @@ def _succeeds_another_master(broker: NewMaster) -> bool:
 
 
 def _may_lack_messages(broker: NewMaster) -> bool:
+    """Whether consumers may have read messages that this new master's log lacks."""
     identity = broker.identity
     failover = broker.failover
     if failover is None:
@@ -128,8 +138,11 @@ def _may_lack_messages(broker: NewMaster) -> bool:
 
 
 def note_lacking_messages(broker: LogHistory, slave_end: int | None = None) -> None:
-    """The master of a manual group has learned that another broker has, or had, messages that this log lacks. `slave_end` is the
-    end of a slave's log, if that has shown it."""
+    """Record a divergence, because another broker has, or had, messages that this log lacks.
+
+    Only the master of a manual group does so, and only if no known loss explains it. `slave_end` is the end of the slave's log, if a slave
+    has shown the difference.
+    """
     table = broker.divergences
     start = broker.phy_at_start
     is_older_tail = slave_end is not None and slave_end <= start
@@ -143,7 +156,11 @@ def note_lacking_messages(broker: LogHistory, slave_end: int | None = None) -> N
 
 
 def note_whole_former_master(broker: LogHistory, end: int) -> None:
-    """The former master follows with all that it has ever stored, up to `end`. It cannot speak for a second loss at the same offset."""
+    """Remove the divergence of a promotion that has turned out to lose nothing.
+
+    The former master follows with all that it has ever stored, up to `end`. If two losses are recorded at that offset, both stay, because
+    it cannot speak for the second one.
+    """
     table = broker.divergences
     losses = [one for one in table.losses if one.end == end]
     if len(losses) == 1 and losses[0].at == end:
@@ -159,7 +176,7 @@ def _add(broker: LogHistory, new: Divergence) -> None:
 
 
 def with_divergences(broker: LogHistory, answer: JoinResponse) -> JoinResponse:
-    """A master's answer to a JOIN."""
+    """Add the known divergences to a master's answer to a JOIN. `parted_at` is for slaves of earlier releases."""
     known = msgspec.json.encode(broker.divergences.known).decode()
     return msgspec.structs.replace(answer, divergences=known, parted_at=_recent_point(broker))
 
@@ -174,7 +191,10 @@ def follow_divergences(broker: LogHistory, told: JoinResponse) -> None:
 
 
 async def adopt_earlier_releases_doubt(broker: LogHistory) -> None:
-    """Such a release keeps a recent loss in the role's file, and finds a forced switch in the epochs."""
+    """Record the divergences that an earlier release has left in this store.
+
+    Such a release keeps a recent loss in the role's file, and finds a forced switch in the epochs.
+    """
     saved = broker.identity
     store = broker.store
     table = broker.divergences
@@ -186,15 +206,18 @@ async def adopt_earlier_releases_doubt(broker: LogHistory) -> None:
 
 
 def _adopt(broker: LogHistory, at: int, ms: int) -> None:
+    """Record a loss that an earlier release has reported, unless it is known already."""
     if at != NO_LOSS and all(one.at != at for one in broker.divergences.losses):
         broker.divergences.add(Divergence(at, max(at, broker.store.max_phy), ms))
 
 
 def _recent_point(broker: LogHistory) -> int | None:
+    """The lowest log offset of the losses within `EARLIER_RELEASE_MS`, or None."""
     return min((one.at for one in broker.divergences.losses if one.ms > broker.store.now_ms() - EARLIER_RELEASE_MS), default=None)
 
 
 def _note_in_role_file(broker: LogHistory) -> None:
+    """Copy the recent loss into the fields of the role's file that earlier releases read. This does not write the file."""
     saved = broker.identity
     at = _recent_point(broker)
     saved.parted_at = saved.whole_below = at or 0

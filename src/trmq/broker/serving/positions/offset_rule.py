@@ -72,13 +72,13 @@ class Change(NamedTuple):
     age_ms: int
     is_deletion: bool
     is_new_store: bool
-    """The log began then, and may have replaced another one."""
+    """The log began with this change, and may have replaced another one."""
     has_expired: bool
-    """Retention has passed it, or it is older than the time for which the broker keeps messages."""
+    """Retention has passed the change, or the change is older than the time for which the broker keeps messages."""
     trail_is_newer: bool
-    """A matching message of the trail was stored after it."""
+    """A matching message of the trail was stored after the change."""
     group_is_newer: bool
-    """The consumer group was created after it."""
+    """The consumer group was created after the change."""
     client_has_read: bool
     """A master has served this queue to this client id since, and did not rewind it from this very offset."""
     group_has_read: bool
@@ -86,6 +86,8 @@ class Change(NamedTuple):
 
 
 class Plain(Enum):
+    """The verdicts without an offset: accept the consumer's offset, or judge it again after the client's heartbeat."""
+
     ACCEPT = auto()
     AWAIT_HEARTBEAT = auto()
 
@@ -132,25 +134,36 @@ def may_precede(facts: Facts, change: Change) -> bool:
 
 
 def _shows_an_earlier_store(facts: Facts, change: Change) -> bool:
+    """Whether the consumer shows that this new store has replaced an earlier one, from which it may have its offset."""
     # A clustering member may have such an offset from an operator. One that pulls before its heartbeat has brought it along.
     has_own_offset = facts.broadcasting or not (facts.is_member or facts.is_commit)
     return 0 < facts.subscribed_ms < change.ms or (facts.is_push and has_own_offset and _is_beyond_the_end(facts))
 
 
 def _is_newer(facts: Facts, change: Change) -> bool:
-    """Whether the consumer or its group came after a deletion, as in the next test of a suite. After a loss that shows nothing: the
-    failover renews subscriptions, and the entry of an older group may be lost too."""
+    """Whether the change is a deletion, and the consumer or its group came after it, as in the next test of a suite.
+
+    After a loss of messages, a later time proves nothing: the failover renews subscriptions, and the entry of an older group may be lost
+    too.
+    """
     has_subscribed_since = facts.is_member and not facts.broadcasting and 0 < change.ms <= facts.subscribed_ms
     return change.is_deletion and (has_subscribed_since or (change.group_is_newer and shares_offsets(facts, change.ms)))
 
 
 def _is_beyond_the_end(facts: Facts) -> bool:
-    """No such offset comes from this log. The usual move, to the end, would skip all that was stored since the change."""
+    """Whether the offset lies beyond the end of a master's queue.
+
+    No such offset comes from this log. The usual move, to the end, would skip all that was stored since the change.
+    """
     return facts.offset > facts.end and not facts.is_slave
 
 
 def judge_offset(facts: Facts, changed_at: int | None) -> Verdict:
-    """`changed_at` is the offset of the first message after the earliest change that `may_precede` names. None if it names none."""
+    """Decide whether the offset of a pull or commit is accepted, and if not, from where the consumer must go on.
+
+    `changed_at` is the offset of the first message after the earliest change for which `may_precede` is true. None if there is no such
+    change.
+    """
     # Go's push consumer may pull at its old offset once more, without its application's will.
     insists = (facts.chosen and not facts.chosen_too_early) or (facts.repeated and not facts.is_push)
     if (insists and not _is_beyond_the_end(facts)) or (safe := _safe_offset(facts, changed_at)) == facts.offset:

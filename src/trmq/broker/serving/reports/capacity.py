@@ -58,7 +58,7 @@ class Limited(Protocol):
 
 
 def usages(broker: Limited) -> list[Usage]:
-    """A slave has none: its tables are its master's."""
+    """How full each limit of this broker is. Empty for a slave, because its tables are its master's."""
     return [] if broker.config.is_slave else [*_of_tables(broker), *_of_clients(broker), *_of_messages(broker)]
 
 
@@ -74,7 +74,8 @@ def _of_tables(broker: Limited) -> Iterator[Usage]:
 def _of_clients(broker: Limited) -> Iterator[Usage]:
     config = broker.config
     clients = broker.clients
-    running = sum(map(broker.groups.is_automatic, clients.consumers))  # the others make room
+    # Only running groups count. An automatic group without members is removed when a new one needs room.
+    running = sum(map(broker.groups.is_automatic, clients.consumers))
     advice = "new groups are refused: raise autoCreateSubscriptionGroupMax"
     yield Usage("running_automatic_groups", running, config.auto_create_subscription_group_max, advice)
     yield Usage("group_members", clients.member_count, registry.MEMBERS_MAX, f"new members are refused: {SPREAD}")
@@ -96,7 +97,7 @@ def _of_messages(broker: Limited) -> Iterator[Usage]:
 
 
 def report(broker: Limited) -> dict[str, str]:
-    """For GET_BROKER_RUNTIME_INFO."""
+    """The keys of GET_BROKER_RUNTIME_INFO that name the full and the nearly full limits."""
     texts: dict[str, list[str]] = {}
     for usage in usages(broker):
         if usage.share >= NEARLY_FULL:

@@ -95,7 +95,7 @@ def with_key(
 
 
 def due_ms(store: Store, message: StoredMessage) -> int:
-    """Of a record in the schedule topic or the timer topic, by the present clock."""
+    """The time at which a record of the schedule topic or the timer topic is due, by the present clock."""
     if message.topic == SCHEDULE_TOPIC:
         named_ms = delivery_ms(message.properties, message.store_ms, store.config.delay_levels_ms) or message.store_ms
     else:
@@ -142,5 +142,8 @@ def detour_of(broker: WaitingSource, records: Sequence[StoredMessage]) -> Detour
 
 
 def _has_rolled_back(store: Store, outcome: int | None) -> bool:
-    """A new master knows only that the transaction has ended. A commit would lie later in the log, and the key index shows none."""
+    """Whether the transaction of a message that is not in its topic was rolled back.
+
+    A new master knows only that the transaction has ended. But a commit would lie later in the log, and the key index shows none.
+    """
     return outcome == State.ROLLED_BACK or (outcome == State.ENDED and store.index is not None)

@@ -37,7 +37,11 @@ from trmq.wire.retention import RetentionRule
 
 
 class Owed(NamedTuple):
-    """Of one queue. `oldest` is the offset of the first unfinished message, and `unfetched` that of the first one never fetched."""
+    """A group's lag in one queue.
+
+    `oldest` is the offset of the first unfinished message, and `unfetched` that of the first one never fetched. `popped` is the group's pop
+    state, if the numbers come from it.
+    """
 
     oldest: int
     unfetched: int
@@ -71,6 +75,7 @@ def known_topics(offsets: OffsetTable, topics: TopicTable, only: str | None = No
 
 
 def _kept_for(topics: TopicTable, topic: str) -> tuple[str, ...]:
+    """The groups for which the topic's retention rule keeps messages until they are read."""
     config = topics.get(topic)
     return () if config is None else RetentionRule.of(config.attributes).groups
 
@@ -102,12 +107,16 @@ def consumed_topics(broker: LagSource, group: str, known: Iterable[str]) -> list
 
 
 def _has_left(clients: Clients[Connection], topics: TopicTable, group: str, topic: str) -> bool:
-    """A pop needs no subscription to retries. A group that the topic is kept for may subscribe with its next release."""
+    """Whether the group has stopped subscribing to the topic, so that it has no lag there.
+
+    Retry topics are an exception, because a pop needs no subscription to them. So is a topic that is kept for the group, which may
+    subscribe with its next release.
+    """
     return clients.has_left(group, topic) and not topic.startswith(RETRY_PREFIX) and group not in _kept_for(topics, topic)
 
 
 def owed(broker: LagSource, group: str, topic: str, queue: Queue) -> Owed:
-    """It may read the disk for a group with a filter, or without an offset in the queue."""
+    """Compute the group's lag in one queue. This may read the disk for a group with a filter, or without an offset in the queue."""
     queue_id = queue.queue_id
     end = queue.index.max_offset
     is_kept = is_kept_for(broker.topics, group, topic)
@@ -128,9 +137,10 @@ def owed(broker: LagSource, group: str, topic: str, queue: Queue) -> Owed:
 
 
 def _unwanted(broker: LagSource, group: str, queue: Queue, fetched: range) -> Unwanted | None:
-    """The first of the `fetched` messages, as far as the group's filter rejects them. Each call reads as much as one pull.
+    """Find the messages at the start of `fetched` that the group's filter rejects. Each call reads as much as one pull.
 
-    Java's lite pull consumer commits only behind a message that it has returned, so its offset stays before these."""
+    Java's lite pull consumer commits only behind a message that it has returned, so its offset stays before these.
+    """
     by_queue = broker.housekeeping.offset_watch.track(f"{queue.topic}@{group}", trio.current_time()).unwanted
     known = by_queue.get(queue.queue_id)
     online = broker.clients.consumers.get(group)
@@ -162,7 +172,10 @@ def _has_filter(subscription: Subscription) -> bool:
 
 
 def _start(broker: LagSource, group: str, topic: str, queue: Queue) -> int:
-    """A group without an offset gets all of a young queue, and of another one the messages since it has subscribed."""
+    """The offset at which a group without a committed offset would begin.
+
+    It gets all of a young queue (`YOUNG_BYTES`). Of another queue, it gets the messages since it has subscribed.
+    """
     index = queue.index
     since_ms = reads_since_ms(broker.topics, broker.offsets, group, topic)
     first = index.unit(0) if index.min_offset == 0 else None

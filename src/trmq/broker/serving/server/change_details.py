@@ -1,4 +1,4 @@
-"""What a broker's line in the audit log says of a change: the fields of its header, and the names and settings in its body."""
+"""Builds the details of a change for the broker's audit log: the fields of its header, and the names and settings in its body."""
 
 from __future__ import annotations
 
@@ -28,10 +28,12 @@ LISTED_MAX = 100
 
 
 def _listed(names: Iterable[str], count: int) -> str:
+    """The count, followed by the first `LISTED_MAX` names."""
     return f"{count}: {', '.join(islice(names, LISTED_MAX))}"
 
 
 def _of_user(info: UserInfo) -> dict[str, str]:
+    """The settings of a user that the request has. Passwords are hidden."""
     told = {"userType": info.user_type, "userStatus": info.user_status, "password": info.password and "(hidden)"}
     told["trmqAddedPassword"] = info.trmq_added_password and "(hidden)"
     told["trmqOldPassword"] = "false" if info.trmq_old_password is False else None
@@ -85,7 +87,7 @@ IN_BODY: dict[int, tuple[type, Callable[[Any], dict[str, str]]]] = {
 
 
 def with_audit(handler: Handler, header: type[Header] | None) -> Handler:
-    """Wrap the handler of a change, so that each request leaves its line."""
+    """Wrap the handler of a change, so that each request leaves a line in the audit log."""
     names = (*(() if header is None else (wire_name for _, wire_name in header_fields(header))), ON_BEHALF_OF, CALLERS_IP)
 
     return lambda broker, conn, command: _audited(broker.guard, conn, command, names, partial(handler, broker, conn, command))
@@ -101,6 +103,7 @@ def _audited(guard: Guard, conn: Connection, command: Command, names: tuple[str,
 
 
 def _with_body(change: Change, run: Callable[[], Answer]) -> HandlerSteps:
+    """Add the details from the request's body (`IN_BODY`), which is decoded in steps. Then run the handler under the audit."""
     kind, describe = IN_BODY[change.command.code]
     with suppress(RemoteProtocolError):  # the handler refuses such a body
         change = change._replace(details={**change.details, **describe((yield from decode_in_steps(change.command.body, kind)))})

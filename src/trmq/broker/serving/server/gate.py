@@ -1,4 +1,4 @@
-"""`Gate`: stands before a port, and lets a request pass when its user may send it there.
+"""`Gate`: the access control of a port. It passes a request on only if its user may send it to this port.
 
 Source: `AuthenticationPipeline`, `AuthorizationPipeline`. Upholds P-ACC-1, P-ACC-2.
 """
@@ -33,7 +33,10 @@ EVERYWHERE = ("0.0.0.0", "::")
 
 
 def is_admin(request: Request) -> bool:
-    """The requests of operators that change something, and all about users. Slaves and controllers keep the usual port."""
+    """Whether this is an operator's request that changes something, or a request about users.
+
+    Slaves and controllers keep the usual port.
+    """
     return is_change(request) or request.code.name.startswith("AUTH_")
 
 
@@ -57,7 +60,10 @@ class Guarded(Protocol):
 
 
 class Gate:
-    """A `remoting.Service` around `port`. It refuses the requests that are served `elsewhere`."""
+    """A `remoting.Service` that checks each request's user and rights, and then passes it to `port`.
+
+    It refuses the request codes in `elsewhere`, which only the admin listener serves.
+    """
 
     def __init__(self, broker: Guarded, port: Service, runs: Runs | None, elsewhere: frozenset[int]) -> None:
         self._runs = runs
@@ -78,6 +84,8 @@ class Gate:
         # With a white list, a client without a user may be a real one.
         conn.needs_user = self._guard.authenticates and not self._guard.unsigned_codes
         self._port.opened(conn)
+        # Runs do not pass `handle`. So they are switched off if this port must refuse one of their codes, and with authentication
+        # each request of a run must pass `_permits`.
         if not RUN_CODES.isdisjoint(self._elsewhere):
             conn.decoder.cut_run = None
         elif self._guard.authenticates:
@@ -88,6 +96,7 @@ class Gate:
         self._port.closed(conn)
 
     def _tell_nonce(self, conn: Connection, command: Command) -> bytes:
+        """Answer TRMQ_NONCE with this connection's nonce and the broker's name."""
         config = self._broker.config
         fields = {NONCE: self._guard.nonce(conn), BROKER_NAME: config.broker_name}
         if config.console_login_required:
@@ -95,6 +104,7 @@ class Gate:
         return encode_response(command, 0, fields)
 
     def handle(self, conn: Connection, command: Command) -> Answer:
+        """Authenticate a request, check its user's rights, and serve it. The `Guard` raises the refusals."""
         guard = self._guard
         code = command.code
         if guard.authenticates and code not in self._unsigned:
@@ -127,7 +137,8 @@ class Gate:
         account = guard.identify(conn, command)
         if isinstance(account, str):
             return False
-        if code in SEND_CODES and self._broker.send_limits.limited_sender(command) is not None:  # the kernel counts nothing
+        # The kernel does not count sends against a user's rate limit.
+        if code in SEND_CODES and self._broker.send_limits.limited_sender(command) is not None:
             return False
         if guard.marks_requests and code in SEND_CODES and may_be_request(command):  # the kernel would store it without its user's mark
             return False
@@ -142,10 +153,12 @@ class Gate:
         return self._rules.get(code)
 
     def _note_subscriber(self, conn: Connection, code: int, account: Account) -> None:
+        """If the request is one that needs the right Sub, note its user as a subscriber on this connection."""
         if code in self._subscribing:
             self._guard.sessions[conn].subscribers.add(account.user.name)
 
     def _check_body(self, conn: Connection, command: Command) -> HandlerSteps:
+        """Check the rights for a request that names its resources in the body, and then serve it. The body is decoded in steps."""
         check_body_size(command, self._broker.config.request_body_bytes_max)
         rule = self._rules[command.code]
         assert rule.body is not None
@@ -164,6 +177,10 @@ class Gate:
         return answer
 
     def _serve(self, conn: Connection, command: Command) -> Answer:
+        """Pass a request to the port, or refuse it if only the admin listener serves it.
+
+        The refusal names the admin port, if that listens on the address which the client has used.
+        """
         if command.code not in self._elsewhere:
             return self._port.handle(conn, command)
         config = self._broker.config

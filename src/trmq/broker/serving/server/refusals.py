@@ -36,7 +36,10 @@ OF_POPS = frozenset(
 
 
 def as_slave(request: Request) -> Handler:
-    """Producers and consumers get the response codes that Apache's slaves give them. A change of a user goes on to the master."""
+    """Return the handler that a slave uses for a master-only request.
+
+    Producers and consumers get the response codes that Apache's slaves give them. A change of a user goes on to the master.
+    """
     if request.code in OF_POPS:
         return lambda broker, conn, command: (request.handler if stands_in(broker) else _refuse_change)(broker, conn, command)
     if request.code == RequestCode.CONSUMER_SEND_MSG_BACK:
@@ -79,6 +82,7 @@ def _refuse_write(broker: Refusing, conn: Connection, command: Command) -> Answe
 
 
 def _send_back_at_slave(broker: Refusing, conn: Connection, command: Command) -> Answer:
+    """Refuse a send-back. If its client would take the refusal for a success (`is_blind_send_back`), pass it to the master."""
     master = broker.replication.followed
     # A slave with only haMasterAddress knows its master by the HA port, which takes no requests.
     if master is not None and is_blind_send_back(command) and parse_address(master.name) != master.ha_address:
@@ -97,6 +101,7 @@ def _refuse_change(broker: Refusing, conn: Connection, command: Command) -> Answ
 
 
 def _refuse_replaced(broker: Refusing, conn: Connection, command: Command) -> Answer:
+    """Refuse a request, and name the new master. A send-back whose client ignores refusals is passed to that master."""
     name = broker.config.broker_name
     there = broker.replication.newer
     if is_blind_send_back(command):

@@ -1,4 +1,6 @@
-"""What each line of the request table needs from its user. No Trio.
+"""Computes the rights that each request needs, from its line in the request table. No Trio.
+
+The line's `resource` decides what the user needs:
 
     anyone              nothing, not even a signature
     super               a Super user
@@ -55,7 +57,8 @@ OF_A_POP = ("ACK_MESSAGE", "CHANGE_MESSAGE_INVISIBLETIME")
 TOPIC_SPELLINGS = ("topic", "Topic")
 """Handlers accept these from old clients, in place of a header's own name for its required topic."""
 NOTHING_NAMED = "UNREGISTER_CLIENT VIEW_MESSAGE_BY_ID END_TRANSACTION RESUME_CHECK_HALF_MESSAGE"
-"""A client leaves only with its user's connections. The other handlers check the topic of the record that they find (ref:features#T9)."""
+"""Requests that need no right at the gate. A client unregisters only its own user's connections. The other handlers check the topic of the
+record that they find (ref:features#T9)."""
 ALSO_WITH = {
     "Sub": "GET_MAX_OFFSET GET_MIN_OFFSET SEARCH_OFFSET_BY_TIMESTAMP GET_EARLIEST_MSG_STORETIME GET_TOPIC_CONFIG QUERY_MESSAGE "
     "CONSUME_MESSAGE_DIRECTLY GET_SUBSCRIPTIONGROUP_CONFIG",
@@ -128,7 +131,10 @@ LIST_MAX = 1_000
 
 
 class Rule(NamedTuple):
-    """`needs` takes the decoded `body`, or the header's fields if that is None."""
+    """Says which rights one kind of request needs.
+
+    `needs` takes the request's body, decoded as the type `body`. If that is None, it takes the header's fields.
+    """
 
     needs: Callable[[Any], Iterable[Need]]
     body: type | None = None
@@ -138,6 +144,7 @@ ONLY_SUPER = Rule(lambda _: (SUPER,))
 
 
 def rule_of(request: Request, cluster: str) -> Rule:
+    """Build the rule for one line of the request table: `_own_rule`, with the special cases and `IMPLIED_BY`."""
     rule = _own_rule(request, cluster)
     name = request.code.name
     if name == "GET_ALL_SUBSCRIPTIONGROUP_CONFIG":
@@ -152,11 +159,15 @@ def rule_of(request: Request, cluster: str) -> Rule:
 
 
 def _checks_own_signature(fields: Mapping[str, str]) -> bool:
-    """The proxy beside an application asks this while the two have different passwords of one user."""
+    """Whether a user only asks the broker to check a gRPC signature of that same user.
+
+    The proxy beside an application asks this while the two have different passwords of one user.
+    """
     return GRPC_SIGNATURE in fields and fields.get("username", "") == fields.get(ACCESS_KEY)
 
 
 def _own_rule(request: Request, cluster: str) -> Rule:
+    """The rule that follows from the line's resource and action. A request that no list here names needs a Super user."""
     name = request.code.name
     actions = (request.action, *(action for action, names in ALSO_WITH.items() if name in names.split()))
     if request.resource == "super":
@@ -176,12 +187,15 @@ def _own_rule(request: Request, cluster: str) -> Rule:
 
 
 def _as_popped(fields: Mapping[str, str]) -> Mapping[str, str]:
+    """The fields, with a pop's retry topic replaced by the topic that the consumer has popped. See `OF_A_POP`."""
     topic = fields.get("topic", "")
     asked = asked_topic(topic, fields.get("consumerGroup", ""))
     return fields if asked == topic else {**fields, "topic": asked}
 
 
 class _Field(NamedTuple):
+    """A header field that names a topic or a group. `spellings` are its names on the wire."""
+
     spellings: tuple[str, ...]
     need: Callable[[Actions, str], Need]
     required: bool
@@ -196,7 +210,11 @@ def _fields(header: type[msgspec.Struct]) -> Iterator[_Field]:
 
 
 def _from_header(actions: Actions, wanted: list[_Field], fields: Mapping[str, str]) -> list[Need]:
-    """All spellings are checked, whichever the handler reads. A request that lacks a name needs a Super user."""
+    """The rights that are needed for the topics and groups in a header.
+
+    All spellings are checked, whichever the handler reads. A request that lacks a name needs a Super user, and so does a list of more than
+    `LIST_MAX` topics.
+    """
     needs = []
     for spellings, need, required, is_list in wanted:
         names = [fields[one] for one in spellings if one in fields and (required or fields[one])]

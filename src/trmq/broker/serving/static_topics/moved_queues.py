@@ -36,6 +36,7 @@ SENDS_WAIT_S = 1.5
 
 
 async def watch_mappings(broker: Remapper) -> None:
+    """Compare the mappings with those of the other groups: often while a topic is unchecked, later at `PERIOD_S`. Never returns."""
     unchecked = broker.routes.unchecked
     while True:
         async with trio.open_nursery() as nursery:
@@ -45,7 +46,10 @@ async def watch_mappings(broker: Remapper) -> None:
 
 
 async def _check(broker: Remapper, topic: str) -> None:
-    """All name servers are asked, because one that has just started may not know the leader."""
+    """Compare one topic's mapping with the groups that have a higher epoch. Sends may begin when all of them have answered.
+
+    All name servers are asked, because one that has just started may not know the leader.
+    """
     led = {broker.config.broker_name}
     found = [await _newer_groups(broker, name_server, topic, led) for name_server in broker.config.namesrv_addresses]
     newer = sorted({address for addresses in found for address in addresses or ()})
@@ -58,7 +62,7 @@ async def _check(broker: Remapper, topic: str) -> None:
 
 
 async def _are_all_groups(broker: Remapper, topic: str, names: set[str]) -> bool:
-    """Whether the roster has no further group that may have the topic."""
+    """Whether `names` has each group that may have the topic, according to the name servers' roster. False without a roster."""
     listed = set[str]()
     for name_server in broker.config.namesrv_addresses:
         with suppress(TrmqError, OSError):

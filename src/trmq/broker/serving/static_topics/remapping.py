@@ -1,4 +1,7 @@
-"""A master confirms a change of a mapping, and finishes a remapping that `mqadmin` has left.
+"""A master confirms a change of a static topic's mapping, and finishes a remapping that `mqadmin` has left unfinished.
+
+A logical queue is a sequence of *parts*, each a physical queue of one broker group. The group with the last part is the *leader*. A
+*remapping* moves the queue by adding a part. Here an *epoch* is the version of a mapping.
 
 Consumers leave a part only when the next one has logical offsets. It gets them after the former leader has confirmed that it stores no
 more. So a slave that lacks this change may be promoted: the new leader tells it again before it reads the part's end.
@@ -56,7 +59,10 @@ async def mapping_confirmed(broker: Remapper) -> None:
 
 
 def watch_remapping(broker: Remapper, topic: str, *, is_inherited: bool = False) -> None:
-    """Call this on a master for each mapping that it gets, or starts with (`is_inherited`)."""
+    """Start a task that finishes the topic's remapping, if one is unfinished and has no task yet.
+
+    Call this on a master for each mapping that it gets, or starts with (`is_inherited`).
+    """
     # An earlier master may have finished a move, and ended before all groups had the new epoch.
     untold = is_inherited and bool(_moved_here(broker, topic))
     if topic not in broker.routes.moving and (untold or _undecided(broker, topic)):
@@ -77,7 +83,10 @@ def _undecided(broker: Remapper, topic: str) -> set[tuple[int, int]]:
 
 
 async def _finish(broker: Remapper, topic: str, untold: bool) -> None:
-    """`untold`: other groups may lack the mapping's epoch."""
+    """Try at intervals to finish the moves of the topic's queues, and then give the mapping's epoch to the other groups.
+
+    `untold` says that other groups may lack that epoch even if no move is left to finish.
+    """
     try:
         while (waiting := _undecided(broker, topic)) or untold:
             await trio.sleep(PAUSE_S)
@@ -93,7 +102,10 @@ async def _finish(broker: Remapper, topic: str, untold: bool) -> None:
 
 
 async def _try_to_finish(broker: Remapper, mapping: QueueMapping, number: int, failed: set[str]) -> bool:
-    """Returns whether it has finished the move. `failed` has the former leaders that this pass need not ask again."""
+    """Close the former part of one moved queue, and give its last part logical offsets. Returns whether it has done so.
+
+    `failed` has the former leaders that this pass need not ask again.
+    """
     topic = mapping.topic
     parts = mapping.hosted_queues[number]
     if parts[-1].logic_offset >= 0 or parts[-2].bname in failed:
@@ -105,6 +117,7 @@ async def _try_to_finish(broker: Remapper, mapping: QueueMapping, number: int, f
         failed.add(parts[-2].bname)
         logger.warning("consumers of queue %d of the static topic %s wait for its move from %s: %s", number, topic, parts[-2].bname, error)
         return False
+    # The queue's parts have changed while this task waited, so the computed offset may be out of date.
     if (now := broker.topics.mappings[topic]).hosted_queues[number] != parts:
         return False
     hosted = now.hosted_queues | {number: [*parts[:-1], replace(parts[-1], logic_offset=offset)]}
@@ -114,7 +127,10 @@ async def _try_to_finish(broker: Remapper, mapping: QueueMapping, number: int, f
 
 
 async def _spread_epoch(broker: Remapper, topic: str) -> bool:
-    """`mqadmin` refuses a topic whose groups differ in their epochs. Returns whether all groups in the route have this one."""
+    """Give this mapping's epoch to the groups in the route that have a lower one. Returns whether none is left to tell.
+
+    `mqadmin` refuses a topic whose groups differ in their epochs.
+    """
     route = await broker.routes.queues(broker.remoting, broker.config.namesrv_addresses, topic)
     if (own := broker.topics.mappings.get(topic)) is None or route is None:
         return own is None
@@ -156,12 +172,13 @@ async def _close_part(broker: Remapper, mapping: QueueMapping, number: int, part
 
 
 async def config_at(broker: Remapper, address: str | None, topic: str, *, timeout: float = ASK_S) -> TopicConfigAndQueueMapping:
+    """Ask the broker at an address for the topic's configuration and mapping. Raises like `ask`."""
     body = await ask(broker, address, RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"}, timeout=timeout)
     return await finished(decode_in_steps(body, TopicConfigAndQueueMapping))
 
 
 async def _tell(broker: Remapper, address: str | None, there: TopicConfigAndQueueMapping, told: QueueMapping, *, force: bool) -> None:
-    """The group keeps the queues that `told` leaves out."""
+    """Send the mapping `told` to another group, with that group's own settings (`there`). It keeps the queues that `told` leaves out."""
     header = CreateTopic(
         told.topic,
         AUTO_CREATE_TOPIC,
@@ -177,7 +194,7 @@ async def _tell(broker: Remapper, address: str | None, there: TopicConfigAndQueu
 
 
 async def ask(broker: Remapper, address: str | None, code: int, fields: dict[str, str], body: bytes = b"", timeout: float = ASK_S) -> bytes:
-    """The body of the answer. Raises `TrmqError` unless its code is SUCCESS."""
+    """Send a request, and return the body of the answer. Raises `TrmqError` unless its code is SUCCESS."""
     if address is None:
         raise RemoteProtocolError("that group has no master now")
     answer = await broker.remoting.request(address, code, fields, body, timeout=timeout)

@@ -38,11 +38,12 @@ FORWARDED = frozenset({RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, Re
 WAIT_S = client_times.master_wait_s()
 """How long a send waits for a master at least. The steps of a hand-over fit into this time, whatever `clientSendTimeoutMs` is."""
 AGAIN_S = 0.02
+"""The pause before each search for the successor."""
 NO_MASTER = "service not available now: this broker has handed over, and no master takes sends yet; nothing was stored"
 TASK_BYTES = 16 << 10
 """A waiting send counts with this size besides its own. That bounds their number too."""
 BUFFER_SHARE = 8
-"""The waiting sends may have this fraction of bufferBytesMax."""
+"""The waiting sends may use bufferBytesMax divided by this."""
 
 
 class FormerMaster(Protocol):
@@ -64,6 +65,8 @@ def forwards(broker: FormerMaster) -> bool:
 
 
 class Waiting(NamedTuple):
+    """A send that is to be forwarded. `number` is its position in the order of arrival, and `size` what it counts against the limit."""
+
     number: int
     conn: Connection
     command: Command
@@ -83,7 +86,8 @@ class Forwarder:
         self._bytes = self._asked = 0
         self._running = False
         self._master: Connection | None = None
-        """Its peer was seen to be the master. A slave would close it at its promotion, and leave the outcome of a send unknown."""
+        """The connection to the successor, once its peer was seen to be the master. A slave would close it at its promotion, and leave the
+        outcome of a send unknown."""
         self._master_epoch = 0
         self._answered = Broadcast()
 
@@ -91,17 +95,20 @@ class Forwarder:
         """Whether this request of `FORWARDED` is for the successor. It must have passed the access control. Raises `WouldBlock`."""
         broker = self._broker
         if not (broker.rounds.between or forwards(broker)) or command.language == OWN_LANGUAGE:
-            if conn in broker.rounds.forwarded:  # it must not overtake them
+            # Earlier sends of this connection are still being forwarded. This one must not overtake them.
+            if conn in broker.rounds.forwarded:
                 raise WouldBlock(partial(self._wait_while, lambda: conn in broker.rounds.forwarded))
             return False
-        return command.code != RequestCode.END_TRANSACTION or not broker.guard.limits(command)  # its topic is in the half message
+        # A commit needs the right to its half message's topic, and the successor sees only this broker's user. So a commit is not
+        # forwarded if policies apply to it.
+        return command.code != RequestCode.END_TRANSACTION or not broker.guard.limits(command)
 
     def forward(self, conn: Connection, command: Command) -> None:
-        """The answer is posted later. Raises `WouldBlock` while too many sends wait."""
+        """Put a send into the line for the successor. The answer is posted later. Raises `WouldBlock` while too many sends wait."""
         if self._is_full():
             raise WouldBlock(partial(self._wait_while, self._is_full))
-        # The header's own names begin so. Others are the client's signature, or would come before this broker's stamp.
         sender = self._broker.send_limits.limited_sender(command)  # the successor sees only this broker's user
+        # The header's own names begin in lower case. Others are the client's signature, or would come before this broker's stamp.
         command.fields = {name: value for name, value in command.ext.items() if name[:1].islower() and name != SENDER}
         command.fields[FORWARDED_FOR] = command.language
         command.fields[FORWARDED_FROM] = conn.born_host.hex()
@@ -120,12 +127,14 @@ class Forwarder:
             await self._answered.wait()
 
     def _line_up(self, send: Waiting) -> None:
+        """Put a send into the line, and start `_run` unless it is running."""
         heapq.heappush(self._line, send)
         if not self._running:
             self._running = True
             self._nursery.start_soon(self._run)
 
     async def _run(self) -> None:
+        """Forward the sends in order until the line is empty. Refuse those whose deadline has passed, or whose sender has gone."""
         failover = self._broker.failover
         assert failover is not None
         while self._line:
@@ -143,6 +152,7 @@ class Forwarder:
         self._running = False
 
     async def _find_master(self) -> None:
+        """Try once to reach the successor. Sets `_master` if the broker that the election names answers as the master."""
         broker = self._broker
         assert broker.failover is not None
         await self._wait_while(lambda: self._asked > 0)  # the sends under way may return to the line
@@ -160,7 +170,10 @@ class Forwarder:
             broker.remoting.abandon(assignment.master)  # the connection may lead to a dead machine whose name the successor has taken
 
     async def _ask(self, master: Connection, send: Waiting, *, task_status: trio.TaskStatus[None]) -> None:
-        """A send returns to the line only if it has certainly stored nothing."""
+        """Send one request to the successor, and pass its answer to the client.
+
+        If the master is changing or cannot be reached, the send returns to the line, but only if it has certainly stored nothing.
+        """
         config = self._broker.config
         command = send.command
         answer_s = WAIT_S + max(config.slave_timeout, config.sync_flush_timeout) / 1000
@@ -190,6 +203,7 @@ class Forwarder:
             self._answer(send, frame)
 
     def _answer(self, send: Waiting, frame: bytes | None) -> None:
+        """Stop counting a send as waiting, and post its answer if it has one."""
         forwarded = self._broker.rounds.forwarded
         if left := forwarded.pop(send.conn, 1) - 1:
             forwarded[send.conn] = left

@@ -35,9 +35,10 @@ from .forwarding import AGAIN_S, WAIT_S
 
 logger = logging.getLogger("trmq.replica")
 
-# How long the log pauses for a slow slave, and for the election. Together they are less than the time of a waiting send.
 COPY_S = 0.5
+"""How long the log pauses for a slow slave."""
 ELECTION_S = 1.0
+"""How long the log pauses for the election. Together with `COPY_S`, this is less than the time for which a send waits."""
 
 OWN_CLIENTS_S = 1.0
 """trmq's clients have the new route after this time."""
@@ -57,7 +58,9 @@ class Leader(Protocol):
 
 
 async def transfer(broker: Leader, broker_id: int, *, is_urgent: bool = False, needs_whole_log: bool = False) -> None:
-    """Returns when the elector has begun to move the role to this slave. It must run within the master's round. Raises `TrmqError`.
+    """Hand the master's role over to the slave `broker_id`. Returns when the elector has begun to move the role.
+
+    It must run within the master's round. Raises `TrmqError`.
 
     An urgent transfer hardly waits for this broker's disk. So sends may fail, and consumers may repeat the last second, as after a crash.
     With `needs_whole_log`, it fails unless the slave copies the rest of the log in time.
@@ -97,7 +100,7 @@ async def transfer(broker: Leader, broker_id: int, *, is_urgent: bool = False, n
 
 
 async def _resume(rule: CommitRule, broker_id: int) -> None:
-    """The round ends first, unless the transfer fails."""
+    """End the pause of the log if the slave has not taken over in time. After a successful transfer, the round ends first."""
     await trio.sleep(ELECTION_S)
     if not rule.over:
         logger.warning("slave %d has not taken over within %g s, so this broker remains the master: see its log", broker_id, ELECTION_S)
@@ -124,7 +127,10 @@ class StoppingLeader(Leader, Protocol):
 
 
 async def drain(broker: StoppingLeader) -> None:
-    """Call this before a stop. Returns when no producer needs this broker any more, or when no other broker can serve them."""
+    """Before a stop, hand the role over and keep forwarding the sends of producers with an old route.
+
+    Returns when no producer needs this broker any more, or when no other broker can serve them.
+    """
     if broker.failover is None or not (drain_s := _drain_s(broker)):
         return
     broker.replica.stop_began()
@@ -142,6 +148,10 @@ async def drain(broker: StoppingLeader) -> None:
 
 
 async def _linger(broker: StoppingLeader, client: RemotingClient, drain_s: float) -> None:
+    """Wait until `drain_s` after the hand-over, while the broker forwards sends.
+
+    Returns earlier if forwarding has been useless for `WAIT_S`: no producer needs it, or no master answers.
+    """
     assert broker.failover is not None
     useful_at = trio.current_time()
     # A client that only announces its producer later has a new route: it is a consumer too, and sends its heartbeats to the slaves.
@@ -154,7 +164,10 @@ async def _linger(broker: StoppingLeader, client: RemotingClient, drain_s: float
 
 
 async def _try_each_slave(broker: StoppingLeader, rule: CommitRule, tried: trio.Event) -> None:
-    """The end of the round cancels this."""
+    """Try a transfer to each slave that counts for the quorum, the one with the longest log first.
+
+    A successful transfer ends the round, which cancels this task. `tried` is set in any case.
+    """
     try:
         with trio.move_on_after(2 * WAIT_S):
             for slave in sorted(broker.replication.slaves(), key=lambda slave: -slave.acked):

@@ -37,7 +37,7 @@ NO_ROOM = "the disk has no room to save a new role: free some space, or stop thi
 
 
 class RoleCandidate(Protocol):
-    """The parts that may object to a new role."""
+    """What `request_change` uses of the broker to check a new role."""
 
     compaction: Compaction
     config: BrokerConfig
@@ -62,6 +62,7 @@ async def request_change(broker: RoleCandidate, change: RoleChange) -> None:
         raise ConfigError(f"this master was replaced by the one at {newer}: make it a slave first")
     if not config.is_slave and (refusal := broker.replica.refusal_to_lead):
         raise ConfigError(refusal)
+    # The broker has this role already, and no other change is under way.
     if config == broker.config and broker.rounds.change is None:
         change.done.set()
         return
@@ -81,7 +82,7 @@ async def request_change(broker: RoleCandidate, change: RoleChange) -> None:
 
 
 class RoleHolder(Protocol):
-    """The parts that keep the role."""
+    """What `apply_change` uses of the broker to set and save a new role."""
 
     config: BrokerConfig
     config_version: DataVersion
@@ -97,10 +98,14 @@ class RoleHolder(Protocol):
 
 
 async def apply_change(broker: RoleHolder, change: RoleChange) -> None:
-    """Call this between two rounds. The end of the last one may have shown damage: then a slave stays a slave.
+    """Set the new role in the configuration, and save it. Call this between two rounds.
 
-    A change that the disk refuses is undone, or a restart would leave the group with two masters or none. A wait for room might never
-    end: between two rounds nobody consumes, and a slave removes no file. It does wait for a descriptor, as the later steps do."""
+    The end of the last round may have shown damage: then a slave stays a slave.
+
+    A change that the disk refuses is undone, or a restart would leave the group with two masters or none. This does not wait for room,
+    which might never come: between two rounds nobody consumes, and a slave removes no file. It does wait for a descriptor, as the later
+    steps do.
+    """
     if change.role != "SLAVE" and (refusal := broker.replica.refusal_to_lead):
         logger.error("%s", refusal)
         return
@@ -125,6 +130,7 @@ def _set_role(broker: RoleHolder, change: RoleChange) -> None:
 
 
 def _with_role(config: BrokerConfig, change: RoleChange) -> tuple[BrokerConfig, dict[str, str]]:
+    """Return the configuration with the new role, and the changed keys. Raises `ConfigError` for an invalid role or id."""
     if change.role not in ROLES:
         raise ConfigError(f"{change.role[:40]!r} is not a role: use one of {', '.join(ROLES)}")
     config, keys = changed(config, f"brokerRole={change.role}\nbrokerId={change.broker_id}", "admin command")
@@ -134,6 +140,9 @@ def _with_role(config: BrokerConfig, change: RoleChange) -> tuple[BrokerConfig, 
 
 
 async def _check_ha_port(broker: RoleCandidate) -> None:
-    """A slave does not listen on its HA port, so another process may have it. A master without that port would have to stop."""
+    """Listen on the HA port for a moment, to see that it is free.
+
+    A slave does not listen on its HA port, so another process may have it. A master without that port would have to stop.
+    """
     for listener in await broker.host.listen((broker.config.bind_address, broker.config.ha_listen_port), key="haListenPort"):
         await trio.aclose_forcefully(listener)

@@ -38,7 +38,7 @@ AGAIN_S = 1.0
 
 
 class StandIn(Protocol):
-    """What a slave uses to miss its master, and to serve pops."""
+    """What a slave uses to notice that its master is gone, and to serve pops."""
 
     config: BrokerConfig
     failover: Failover | None
@@ -50,7 +50,10 @@ class StandIn(Protocol):
 
 
 def stands_in(broker: StandIn) -> bool:
-    """Whether this slave takes a request of pop consumption. The first one begins the work, and waits for it in `Pops.check`."""
+    """Whether this slave serves pops, acks and related requests now.
+
+    The first such request starts `_stand_in`, and waits for it in `Pops.check`.
+    """
     if not _lacks_master(broker):
         return False
     pops = broker.pops
@@ -66,7 +69,10 @@ def _lacks_master(broker: StandIn) -> bool:
 
 
 async def _master_answers(broker: StandIn) -> bool:
-    """A slave also has no link while it starts, and while its master refuses it."""
+    """Whether the last known master answers as a master.
+
+    A missing link does not prove that it is gone. A slave also has no link while it starts, and while its master refuses it.
+    """
     if (known := broker.registration.master) is not None:
         with trio.move_on_after(ANSWER_S):
             return await is_master(broker.remoting, broker.config, known[0])
@@ -74,6 +80,7 @@ async def _master_answers(broker: StandIn) -> bool:
 
 
 async def _stand_in(broker: StandIn) -> None:
+    """If the master is gone, read the journal and let the slave serve pops until it has a link again."""
     linked = broker.replication.linked
     try:
         if await _master_answers(broker):

@@ -36,8 +36,9 @@ PAUSE_MIN_S = 1.0
 ENTRIES_A_SECOND = 2_000
 """The pause after a sweep has one second for so many entries. That keeps sweeps at about a hundredth of a core."""
 INTERVAL_MAX_S = 3600.0
-"""Finds what an earlier master or release has left."""
+"""The longest time between two sweeps. A sweep without a reason finds what an earlier master or release has left."""
 LOOKS_AN_EXPIRY = 10
+"""The number of sweeps within idleGroupExpirySec."""
 
 
 class Watched(Protocol):
@@ -58,7 +59,10 @@ class Watched(Protocol):
 
 
 class Leftovers:
-    """One per round. `new_sweep` takes the groups that this master has inherited."""
+    """Starts the sweeps of one round, one at a time.
+
+    `new_sweep` creates a sweep. It takes the groups that existed when the round began.
+    """
 
     def __init__(
         self,
@@ -84,7 +88,7 @@ class Leftovers:
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Use it inside the round's nursery."""
+        """Set the broker's callbacks to this object while the block runs. Use it inside the round's nursery."""
         self._connect(self._scan, self._topics_changed, self._group_removed)
         try:
             yield
@@ -102,7 +106,7 @@ class Leftovers:
             self._deleted.add(group)
 
     def _topics_changed(self) -> None:
-        """A burst of new groups must not wait for the next scan."""
+        """Start a sweep at once if the topic table is nearly full. A burst of new groups must not wait for the next scan."""
         if not self._broker.config.is_slave:
             self._log.note([usage := topic_usage(self._broker.config, self._broker.topics)])
             if usage.share >= NEARLY_FULL:
@@ -112,6 +116,7 @@ class Leftovers:
         return self._broker.groups.is_at_limit or topic_usage(self._broker.config, self._broker.topics).share >= NEARLY_FULL
 
     def _scan(self) -> None:
+        """Log the limits that are nearly full. Start a sweep if one is due, or if it has a reason and `_state` has changed."""
         broker = self._broker
         self._log.note(self._usages())
         deleted = self._deleted
@@ -124,13 +129,14 @@ class Leftovers:
             self._start()
 
     def _state(self) -> object:
-        """While this stays the same, another sweep would find nothing."""
+        """A value that stands for all that a sweep depends on. While it stays the same, another sweep would find nothing."""
         broker = self._broker
         is_new_master = trio.current_time() < broker.rounds.serves_since + GRACE_S
         tables = broker.groups.version, broker.topics.version, broker.clients.changes, broker.deleted.changes
         return broker.store.min_phy, tables, is_new_master
 
     def _interval_s(self) -> float:
+        """The time after which a sweep runs without another reason."""
         if expiry_s := self._broker.config.idle_group_expiry_sec:
             return min(INTERVAL_MAX_S, expiry_s / LOOKS_AN_EXPIRY)
         return 0.0 if self._broker.groups.idle_since else INTERVAL_MAX_S
@@ -142,6 +148,7 @@ class Leftovers:
             self._broker.nursery.start_soon(self._run)
 
     async def _run(self) -> None:
+        """Run sweeps while one is wanted, with a pause after each."""
         broker = self._broker
         while self._is_wanted and self._may_sweep():
             self._is_wanted = False

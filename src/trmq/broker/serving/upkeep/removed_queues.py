@@ -1,4 +1,4 @@
-"""Queues that have messages, but that their topic's entry lacks. An operator has removed them, or the table is older than the log.
+"""Finds queues that have messages, but that their topic's entry lacks. An operator has removed them, or the table is older than the log.
 
 Apache's broker and earlier versions note no `removal`. For their tables it is inferred: a removal is a change after the last message.
 """
@@ -23,7 +23,10 @@ from trmq.wire.bodies.route import TopicConfig
 async def unlisted_queues(
     store: Store, deleted: DeletedTopics, topics: TopicTable, table: Mapping[str, TopicConfig]
 ) -> list[tuple[str, int, int]]:
-    """Those with messages after their last known removal: topic, queue id, and the log offset of that removal or 0."""
+    """Find the queues that `table` lacks, and that have messages after their last known removal.
+
+    Each result has the topic, the queue id, and the log offset of that removal or 0.
+    """
     removals = deleted.removals()
     found = list[tuple[str, int, int]]()
     widths = {topic: width(config) for topic, config in table.items() if topic not in topics.system}
@@ -38,9 +41,11 @@ async def unlisted_queues(
 async def inferred_removals(
     store: Store, deleted: DeletedTopics, topics: TopicTable, table: Mapping[str, TopicConfig], changed_ms: int, since: int = 0
 ) -> list[str]:
-    """The names for `DeletedTopics`. The table's master has changed it last at `changed_ms`.
+    """Infer which unlisted queues an operator has removed. Returns the names of these removals for `DeletedTopics`.
 
-    The log below offset `since` may be from another master. This table may never have had the queues that began there."""
+    The table's master has changed it last at `changed_ms`. The log below offset `since` may be from another master, and this table may
+    never have had the queues that began there.
+    """
     firsts = dict[str, int]()
     removed = set[str]()
     async for topic, queue_id, removed_at in paced(sorted(await unlisted_queues(store, deleted, topics, table))):
@@ -48,13 +53,14 @@ async def inferred_removals(
         if not inherited and await loaded(store.disk, partial(_ended_by, store, topic, queue_id, changed_ms)):
             removed.add(topic)
         else:
+            # This queue stays. A removal covers all ids from its first one on, so it can only begin behind this queue.
             firsts[topic] = queue_id + 1
             removed.discard(topic)
     return [removal(topic, firsts.get(topic, width(table[topic]))) for topic in sorted(removed)]
 
 
 def began_below(store: Store, topic: str, queue_id: int, end: int) -> bool:
-    """Whether the queue got a message below log offset `end`."""
+    """Whether the queue got a message below log offset `end`. True if the queue cannot be read."""
     with suppress(*UNUSABLE):
         queue = store.queue(topic, queue_id)
         return queue is not None and queue.holds_below(1, end)
@@ -62,6 +68,7 @@ def began_below(store: Store, topic: str, queue_id: int, end: int) -> bool:
 
 
 def _ends_after(store: Store, topic: str, queue_id: int, phy: int) -> bool:
+    """Whether the queue still has a message behind log offset `phy`. False if the queue cannot be read."""
     with suppress(*UNUSABLE):
         queue = store.queue(topic, queue_id)
         return queue is not None and queue.min_offset < queue.max_offset and queue.end_phy > max(phy, store.min_phy)
@@ -69,6 +76,7 @@ def _ends_after(store: Store, topic: str, queue_id: int, phy: int) -> bool:
 
 
 def _ended_by(store: Store, topic: str, queue_id: int, ms: int) -> bool:
+    """Whether the queue's last message was stored at or before `ms`. False if the queue cannot be read."""
     with suppress(*UNUSABLE):
         queue = store.queue(topic, queue_id)
         return queue is not None and (store.store_time(topic, queue_id, queue.max_offset - 1) or 0) <= ms

@@ -32,7 +32,7 @@ FAILURES = (RemoteProtocolError, DiskFull, ConfigError, OSError)
 
 
 class TopicRemover(Protocol):
-    """The parts that have something of a topic, and those that make its deletion last."""
+    """What a deletion uses of the broker: all that holds state of a topic, and all that makes the deletion durable."""
 
     batcher: WriteBatcher
     changes: Changes
@@ -63,9 +63,11 @@ async def delete_topics(broker: TopicRemover, names: Iterable[str], *, unused: b
 
 
 async def _delete_committed(broker: TopicRemover, names: list[str]) -> None:
-    """The offsets need not leave the disk first: after a crash, the record removes them again.
+    """Delete topics in a group that commits each deletion as a record of the log first.
 
-    The task belongs to the round. So it outlives the client's connection, and holds up no change of the role."""
+    The offsets need not leave the disk first: after a crash, the record removes them again. The work runs in a task of the round. So it
+    outlives the client's connection, and holds up no change of the role.
+    """
     done = trio.Event()
     errors = list[Exception]()
 
@@ -90,6 +92,7 @@ async def _delete_committed(broker: TopicRemover, names: list[str]) -> None:
 
 
 async def _delete_all(broker: TopicRemover, names: list[str], unused: bool) -> None:
+    """Write the offset file without these topics, and then delete them one by one. The caller holds `deleted.turn`."""
     with trio.CancelScope(shield=True):  # finish even if the client disconnects; each wait has its own timeout
         broker.offsets.unwritten.update(names)
         try:
@@ -104,6 +107,7 @@ async def _delete_all(broker: TopicRemover, names: list[str], unused: bool) -> N
 
 
 async def _delete(broker: TopicRemover, name: str, removal: Callable[[str], Steps[Callable[[], None]]], unused: bool) -> None:
+    """Delete one topic with its offsets. With `unused`, a topic that is in the table again stays."""
     await trio.lowlevel.checkpoint()  # there may be thousands
     remove_offsets = await finished(removal(name))
     with suppress(DiskFull):
@@ -155,6 +159,7 @@ async def end_with_log(store: Store, deleted: DeletedTopics, metadata: Metadata,
 
 
 async def _save_lowered(store: Store, metadata: Metadata) -> None:
+    """Save the lowered deletion offsets. On a full disk, remove their file instead."""
     metadata.mark(PATH)
     try:
         await metadata.write()

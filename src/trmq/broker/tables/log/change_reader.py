@@ -1,5 +1,6 @@
-"""`ChangeReader`: a broker applies the changes in its log (`changes`) to its tables. A slave does so as they arrive, and a new master for
-the rest of its log.
+"""`ChangeReader`: a broker applies the changes in its log (`changes`) to its tables.
+
+A slave does so as they arrive, and a new master for the rest of its log.
 
 **The tables have every change below `position`.** A truncation lowers it. The tables may then keep a change that got no answer, until the
 snapshot of the next link.
@@ -43,7 +44,7 @@ logger = logging.getLogger("trmq.replica")
 
 PATH = "trmq/tables-position"
 SAVE_S = 10.0
-"""A start applies the changes of about this time again."""
+"""The delay before a new position is saved. So a start applies the changes of about this time again."""
 LARGE_TABLE_S = 50.0
 """A position waits this much longer if a large offset table must be written whole for it (`offset_changes`)."""
 Forget = Callable[[Mapping[str, int]], Awaitable[object]]
@@ -51,7 +52,10 @@ Forget = Callable[[Mapping[str, int]], Awaitable[object]]
 
 
 class ChangeReader:
-    """Lives as long as the store is open. `from_apache`: Apache's broker has used the store last."""
+    """Applies the change records of `topic` to the tables, and saves how far it has come.
+
+    It lives as long as the store is open. `from_apache` says that Apache's broker has used the store last.
+    """
 
     def __init__(
         self,
@@ -83,19 +87,23 @@ class ChangeReader:
         self._writing = trio.Lock()
 
     def move_to(self, end: int) -> None:
-        """The tables have every change below `end`, and one of them is new."""
+        """Note that the tables have every change below `end`, and have `run` save that position. Call it only after a new change."""
         assert end <= self._store.max_phy
         self.position = end
         self._moved.set()
 
     def end_copies_with_log(self) -> None:
-        """Call this before another master may continue the log. No snapshot covers its records."""
+        """Lower `copied_below` to the log's end.
+
+        Call this before another master may continue the log, because no snapshot covers that master's records.
+        """
         self.copied_below = {path: min(below, self._store.max_phy) for path, below in self.copied_below.items()}
 
     async def fit_to_log(self) -> None:
-        """Lower the position to the log's end, durably. Call this between two rounds, or the next records would be skipped.
+        """Lower the position to the log's end, durably.
 
-        Raises `DiskFull` and `DiskFailed`."""
+        Call this between two rounds, or the next records would be skipped. Raises `DiskFull` and `DiskFailed`.
+        """
         end = self._store.max_phy
         self.position = min(self.position, end)
         self.applied_end = min(self.applied_end, end)
@@ -105,7 +113,10 @@ class ChangeReader:
                 await self._lower(self.position if self._saved is None else end)
 
     async def _lower(self, position: int) -> None:
-        """On a full disk the file is overwritten. That needs no room, and one sector is written whole or not at all."""
+        """Save a lower position.
+
+        On a full disk the file is overwritten in place. That needs no room, and one sector is written whole or not at all.
+        """
         disk = self._store.disk
         try:
             await self._write(position)
@@ -146,6 +157,8 @@ class ChangeReader:
                 await trio.lowlevel.checkpoint()
 
     async def _apply_all(self, changes: list[Change], phy: int, forget: Forget, only_deletions: bool) -> None:
+        """Apply the changes of the record at `phy`: first its deletions, then the changes that no newer snapshot has replaced."""
+
         def is_news(table: Table) -> bool:
             return not only_deletions and phy >= self.copied_below.get(table.path, 0)
 
@@ -197,7 +210,7 @@ async def forget_position(disk: Disk) -> None:
 
 
 def _load(disk: Disk) -> int | None:
-    """A damaged file counts as position 0."""
+    """Read the saved position. None if there is no file. A damaged file counts as position 0."""
     try:
         text = read_file(disk, PATH)
         return None if text is None else max(0, int(text))
@@ -206,6 +219,7 @@ def _load(disk: Disk) -> int | None:
 
 
 def _changes(decoder: ChangeDecoder, body: bytes | None, phy: int) -> list[Change]:
+    """Decode the changes in a record's body. A body of an unknown form is logged, and has none."""
     try:
         return [] if body is None else decoder.decode(body)
     except msgspec.DecodeError as error:

@@ -24,12 +24,13 @@ from trmq.wire.headers.replica import ChangeVoters, SwitchVoters, TransferMaster
 
 
 class Elected(Leader, Protocol):
-    """What the requests about elections use. A forced switch may have left it with tails."""
+    """What the requests about elections use of the broker. `forced_tails` has the tail files that a forced switch has left."""
 
     forced_tails: ForcedTails
 
 
 def _failover(broker: Elected) -> Failover:
+    """The broker's `Failover`. Raises `RemoteProtocolError` if its group has no elections."""
     if broker.failover is None:
         remark = f"no election chooses the master of {broker.config.broker_name}: it needs enableControllerMode or enableDLegerCommitLog"
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
@@ -37,12 +38,16 @@ def _failover(broker: Elected) -> Failover:
 
 
 def role_changed(broker: Elected, conn: Connection, command: Command) -> Answer:
-    """Any peer can send this notice. So the broker ignores its content, and asks the controller."""
+    """Handle the controller's notice of a new role.
+
+    Any peer can send this notice. So the broker ignores its content, and asks the controller.
+    """
     _failover(broker).wake.set()
     return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
 
 
 def epochs(broker: Elected, conn: Connection, command: Command) -> Answer:
+    """List the epochs of this broker's log, each with its range of log offsets."""
     config = broker.config
     entries = _failover(broker).epochs.entries
     listed = [EpochEntry(*epoch) for epoch in entries]
@@ -53,9 +58,13 @@ def epochs(broker: Elected, conn: Connection, command: Command) -> Answer:
 
 
 def transfer(broker: Elected, conn: Connection, command: Command) -> Answer:
-    """Answers when the transfer begins, because a transfer that succeeds may close this connection."""
+    """Hand the master's role over to the broker that the request names.
+
+    Answers when the transfer begins, because a transfer that succeeds may close this connection.
+    """
     broker_id = command.header(TransferMaster).broker_id
     failover = _failover(broker)
+    # The operator has chosen this broker itself. Note that, so that the spread does not move the role away in this epoch.
     if broker_id == failover.own_id and broker.config.master_spread_number > 0:
         failover.chosen_epoch = failover.serving.epoch
         return encode_response(command, ResponseCode.SUCCESS)
@@ -71,6 +80,7 @@ def transfer(broker: Elected, conn: Connection, command: Command) -> Answer:
 
 
 def change_voters(broker: Elected, conn: Connection, command: Command) -> Answer:
+    """Change the voters of a group in Raft mode to the request's `peers`."""
     peers = command.header(ChangeVoters).peers
 
     async def work() -> bytes:
@@ -93,6 +103,7 @@ def _sites(broker: Elected) -> Sites:
 
 @waits_for_the_disk
 def site_state(broker: Elected, conn: Connection, command: Command) -> Answer:
+    """Report this broker's `SiteState`, with the facts about its log and its standbys."""
     state = _sites(broker).state()
     return encode_response(
         command, ResponseCode.SUCCESS, body=encode_body(with_log_state(broker.store, broker.forced_tails, _failover(broker), state))
@@ -100,6 +111,7 @@ def site_state(broker: Elected, conn: Connection, command: Command) -> Answer:
 
 
 def switch_voters(broker: Elected, conn: Connection, command: Command) -> Answer:
+    """Begin a switch to other voters. TRMQ_FORCE_VOTERS makes it a forced switch."""
     header = command.header(SwitchVoters)
     sites = _sites(broker)
     if len(header.voters) > LIST_MAX:

@@ -34,7 +34,7 @@ TOO_FEW_COPIES = (
 
 
 class Purger(Protocol):
-    """The parts that hide a topic's messages, and those that make that last."""
+    """What a purge uses of the broker, to hide a topic's messages and to make that durable."""
 
     changes: Changes
     pops: Pops
@@ -56,6 +56,7 @@ def purge_topic(broker: Purger, conn: Connection, command: Command) -> Answer:
 
 
 async def _purge(broker: Purger, command: Command, config: TopicConfig) -> bytes:
+    """Hide the messages of the topic and of its pop retry topics. The answer says how many of the topic's own were hidden."""
     await broker.changes.check()
     before = await _first_offsets(broker.store, config)
     retry_topics = await finished(broker.pops.retries.of_topics({config.topic_name}))
@@ -72,7 +73,7 @@ async def _purge(broker: Purger, command: Command, config: TopicConfig) -> bytes
 
 
 async def _first_offsets(store: Store, config: TopicConfig) -> int:
-    """Their sum."""
+    """The sum of the first offsets of the topic's queues. Queues that cannot be read are left out."""
     total = 0
     async for queue_id in paced(range(width(config))):
         with suppress(*UNUSABLE):

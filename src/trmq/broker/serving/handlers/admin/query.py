@@ -1,4 +1,4 @@
-"""Finding single messages: by id (a physical offset), by key or UNIQ_KEY, and the raw units of a consume queue.
+"""Finding single messages: by id (a log offset), by key or UNIQ_KEY, and the raw units of a consume queue.
 
 Source: ref:client#11; `QueryMessageProcessor`, `AdminBrokerProcessor#queryConsumeQueue`.
 """
@@ -43,9 +43,10 @@ class Searched(RecordSource, Protocol):
 
 @waits_for_the_disk
 def view_message(broker: Searched, conn: Connection, command: Command) -> Answer:
-    """The record at a physical offset, as it is stored."""
+    """Return the record at a log offset, as it is stored."""
     header = command.header(ViewMessage)
-    compares_logs = bool(header.checked) and not broker.guard.limits(command)  # a slave asks, and any topic may be there
+    # A slave compares its log with this one. The record at that offset may be of any topic, also a hidden one.
+    compares_logs = bool(header.checked) and not broker.guard.limits(command)
     if compares_logs and broker.store.is_damaged(header.offset):
         remark = "it is damaged: stop this broker and run `trmq store check` on its store, or make an undamaged broker the master"
         raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
@@ -56,9 +57,11 @@ def view_message(broker: Searched, conn: Connection, command: Command) -> Answer
 
 
 def query_message(broker: Searched, conn: Connection, command: Command) -> Answer:
-    """Records with a key, newest first, in a time range. A query by UNIQ_KEY gets the configured number whatever it asks for.
+    """Return the records with a key in a time range, newest first.
 
-    A query that needs more than one step drops its results, waits for a free slot, and restarts. Its results may fill a frame."""
+    A query by UNIQ_KEY gets the configured number, whatever it asks for. A query that needs more than one step drops its results, waits for
+    a free slot, and restarts, because the results of each query may fill a frame.
+    """
     header = command.header(QueryMessage)
     broker.check_committed()
     count = broker.config.default_query_max_num if header.unique_key_query else header.max_num
@@ -103,6 +106,7 @@ def query_consume_queue(broker: Searched, conn: Connection, command: Command) ->
 
 
 def _units(broker: Searched, header: QueryConsumeQueue) -> tuple[QueryConsumeQueueResponseBody, str | None]:
+    """Build the body of the answer. Also returns a remark if `index` is outside the queue."""
     queue = None if header.topic is None or header.queue_id is None else broker.store.queue(header.topic, header.queue_id)
     if queue is None:
         raise RemoteProtocolError(f"{header.queue_id}@{header.topic} is not exist!", ResponseCode.SYSTEM_ERROR)

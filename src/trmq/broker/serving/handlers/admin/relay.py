@@ -38,7 +38,7 @@ CLIENT_TIMEOUT_S = 10.0
 STATUS_TIMEOUT_S = 5.0
 FIELDS_CHARS_MAX = 16_384
 CONNECTIONS_MAX = 32
-"""Of one client id, for one relayed request."""
+"""The most connections of one client id that a relayed request tries."""
 
 
 def _connections(members: Iterable[ClientMembership[Connection]]) -> list[ConnectionBody]:
@@ -56,7 +56,11 @@ class Relaying(RecordSource, Protocol):
 
 
 def consumer_connections(broker: Relaying, conn: Connection, command: Command) -> HandlerSteps:
-    """Apache's tools tell whether a group has consumed a message only for CONSUME_PASSIVELY. Its own consumers that pop have that type."""
+    """List the members and subscriptions of a consumer group.
+
+    A group that pops is shown as CONSUME_PASSIVELY, like Apache's own consumers that pop. Only for that type do Apache's tools tell whether
+    a group has consumed a message.
+    """
     group = command.header(GetConsumerConnectionList).consumer_group
     known = broker.clients.consumers.get(group)
     if known is None:
@@ -80,6 +84,7 @@ def producer_connections(broker: Relaying, conn: Connection, command: Command) -
 
 
 def all_producers(broker: Relaying, conn: Connection, command: Command) -> HandlerSteps:
+    """List the members of all producer groups, each with the wall time at which the broker last heard from it."""
     now_ms = broker.store.now_ms()
     now = trio.current_time()
     table = {}
@@ -137,6 +142,11 @@ def _check_size(fields: Mapping[str, str]) -> None:
 
 
 def _relay(broker: Relaying, command: Command, group: str, client_id: str, fields: Mapping[str, str], body: bytes) -> Job:
+    """Return a job that sends the request to one consumer, and answers with that consumer's answer.
+
+    A gRPC client may have a connection through each of several endpoints. They are tried in turn, within one deadline. Raises
+    `RemoteProtocolError` if the client is not online, or if the fields are too long.
+    """
     targets = [member.conn for member in broker.clients.find_consumers(group, client_id)[:CONNECTIONS_MAX]]
     if not targets:
         raise RemoteProtocolError(f"The Consumer <{group}> <{client_id}> not online", ResponseCode.SYSTEM_ERROR)
@@ -151,6 +161,7 @@ def _relay(broker: Relaying, command: Command, group: str, client_id: str, field
                         answer = await target.request(command.code, dict(fields), body, timeout=max(0.0, deadline - trio.current_time()))
                     except ConnectionLost as error:  # one of a gRPC client's endpoints restarts
                         may_be_consumed = command.code == RequestCode.CONSUME_MESSAGE_DIRECTLY and not error.definite
+                        # If the client may have got the message, a try on another connection could make it consume the message twice.
                         if may_be_consumed or target is targets[-1]:
                             raise
                         continue

@@ -46,7 +46,7 @@ class Joined(LogHistory, Protocol):
 
 @waits_for_the_disk
 def join(broker: Joined, conn: Connection, command: Command) -> Answer:
-    """Give the slave a token if its log is a prefix of this one. Otherwise return the reason."""
+    """Answer a slave that asks to follow this master. It gets a token if its log is a prefix of this one, and otherwise the reason."""
     header = command.header(Join)
     master = broker.replication.master
     if master is None:
@@ -59,8 +59,10 @@ def join(broker: Joined, conn: Connection, command: Command) -> Answer:
     if answer.token:
         broker.replication.slave_joined(conn, identity_of(header))
         broker.changes.slave_joined()
+        # The slave is the former master, and its log has lost nothing. That may show that the promotion has lost nothing either.
         if header.is_whole:
             note_whole_former_master(broker, header.max_offset)
+    # The slave has records that this log lacks, and consumers may have read them.
     elif answer.verdict in ("longer", "diverged"):
         note_lacking_messages(broker, header.max_offset)
     answer = replace(with_divergences(broker, answer), ha_address=broker.registration.ha_address, records_all=lacks_from is None)
@@ -75,6 +77,7 @@ class Replica(RoleCandidate, Protocol):
 
 
 def change_role(broker: Replica, conn: Connection, command: Command) -> Answer:
+    """Make a broker of a manual group a master or a slave. The remark of a promotion says what the group may lose by it."""
     header = command.header(ChangeRole)
 
     async def change() -> None:
@@ -91,7 +94,7 @@ def change_role(broker: Replica, conn: Connection, command: Command) -> Answer:
 
 
 def reset_flush_offset(broker: Replica, conn: Connection, command: Command) -> Answer:
-    """Apache's slave stores this offset, for acting as the master. A master ignores the request."""
+    """Refuse this request at a slave, and ignore it at a master. Apache's slave stores the offset, for acting as the master."""
     if broker.is_slave:
         remark = "a trmq slave keeps no flush offset of its master, because it never acts as the master: use `trmq ha promote`"
         raise RemoteProtocolError(remark, ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
@@ -138,7 +141,7 @@ def _master_status(config: BrokerConfig, replication: Replication, end: int) -> 
 
 
 def own_table(broker: Replica, conn: Connection, command: Command) -> HandlerSteps:
-    """A table that Apache lacks, for a slave. The request for the sealed users needs no `path`."""
+    """Send a slave the text of a table that Apache lacks. The request for the sealed users needs no `path`."""
     path = users.PATH if command.code == RequestCode.TRMQ_GET_USERS else command.ext.get("path", "")
     if (table := broker.tables.by_path.get(path)) is None or not table.is_own:
         raise RemoteProtocolError("this broker has no such table", ResponseCode.QUERY_NOT_FOUND)

@@ -22,11 +22,12 @@ from trmq.wire.signature import referral
 ON_BEHALF_OF = "onBehalfOf"
 """The user whose request a slave passes on."""
 CALLERS_IP = "onBehalfOfAddress"
+"""The IP address from which that user has sent the request to the slave."""
 MASTER_S = 20.0
 
 
 class SharedChanges(Protocol):
-    """The parts that pass a change on to the master, check its caller there, and make it last."""
+    """What is used of the broker to pass a change on to the master, to check its caller there, and to make it durable."""
 
     changes: Changes
     config: BrokerConfig
@@ -46,7 +47,7 @@ class SharedChanges(Protocol):
 def request_to_master(
     broker: SharedChanges, master: str, conn: Connection, command: Command, fields: Mapping[str, str], body: Buffer
 ) -> Callable[[], Awaitable[Command]]:
-    """A slave passes a change on with this, in the name of its caller."""
+    """Return a function with which a slave sends a change to its master, in the name of the original caller."""
     caller = broker.guard.caller(command)
     name = "" if caller is None else caller.user.name
     # Only the two configured users may name a caller. The master may have deleted a Super user that this slave still knows.
@@ -64,7 +65,10 @@ def request_to_master(
 
 
 def check_first_caller(broker: SharedChanges, conn: Connection, command: Command) -> None:
-    """Raises `RemoteProtocolError` if a slave passes on a change that its caller may not make. The slave may check less than its master."""
+    """At the master, check the rights of the user for whom a slave passes on a change.
+
+    Raises `RemoteProtocolError` if that user may not make it. The slave may check less than its master.
+    """
     if ON_BEHALF_OF in command.ext and broker.guard.caller(command) is not None:
         first = broker.users.account(command.ext[ON_BEHALF_OF])
         need = Need(("Update",), f"Cluster:{broker.config.broker_cluster_name}")

@@ -34,6 +34,7 @@ POOL_CAPACITY = {"send": 10_000, "pull": 100_000, "litePull": 100_000, "query": 
 
 @waits_for_the_disk
 def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Answer with the broker's runtime info, sorted by key. A request with `CLOCK_FIELD` gets only a reading of the clock."""
     if CLOCK_FIELD in command.ext:
         reading = msgspec.json.encode(broker.clock_keeper.reading()).decode()
         return encode_response(command, ResponseCode.SUCCESS, body=encode_body(KVTable({CLOCK_FIELD: reading})))
@@ -144,6 +145,7 @@ def _about_loop() -> dict[str, str]:
 
 
 def _absent_parts() -> dict[str, str]:
+    """The keys of Apache's thread pools, with the values of idle ones."""
     table = {"EndTransactionQueueSize": "0", "EndTransactionThreadPoolQueueCapacity": "100000"}
     for pool in POOLS:
         table[f"{pool}ThreadPoolQueueSize"] = "0"

@@ -1,5 +1,8 @@
 """Creates and remaps a static topic, and forgets its expired parts.
 
+A static topic has logical queues that can move between broker groups. Such a queue is a sequence of *parts*, and each part is a physical
+queue of one group. The group with the last part is the queue's *leader*.
+
 `mqadmin` computes the mappings. It gives a queue to its new leader, then tells the former leader, reads that one's end, and at last gives
 the new part its logical offsets. So the former leader must not answer before its change is durable.
 
@@ -42,6 +45,7 @@ class StaticTopics(Remapper, Protocol):
 
 
 def update_static_topic(broker: StaticTopics, conn: Connection, command: Command) -> HandlerSteps:
+    """Create a static topic, or merge a new mapping into the known one. The answer waits until the mapping is durable."""
     header = command.header(CreateTopic)
     if len(command.body) > 2 * BYTES_MAX:
         raise RemoteProtocolError(f"a mapping may have {BYTES_MAX} bytes: use fewer queues", ResponseCode.INVALID_PARAMETER)
@@ -73,6 +77,7 @@ def update_static_topic(broker: StaticTopics, conn: Connection, command: Command
 def _problem(
     settings: BrokerConfig, store: Store, topics: TopicTable, config: TopicConfig, mapping: QueueMapping, *, new: bool
 ) -> str | None:
+    """The reason why this broker must refuse the mapping, or None. `new` says that the topic has no mapping here yet."""
     topic = config.topic_name
     name = settings.broker_name
     size_max = min(BYTES_MAX, store.log.segment_size // 2, settings.max_message_size // 2)  # it may become a record
@@ -104,6 +109,7 @@ async def drop_expired_parts(broker: RouteFinder) -> None:
 
 
 async def _is_empty(broker: RouteFinder, topic: str, part: Part) -> bool:
+    """Ask the part's broker group whether the part has no messages. False if that cannot be learned."""
     with suppress(TrmqError):  # a refusal has no offset
         low, high = [await forward(broker, topic, part, code, {}) for code in (RequestCode.GET_MIN_OFFSET, RequestCode.GET_MAX_OFFSET)]
         return low.header(OffsetResponse).offset >= high.header(OffsetResponse).offset

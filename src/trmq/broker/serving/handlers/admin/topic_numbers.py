@@ -30,15 +30,16 @@ from trmq.wire.names import is_system_group
 from trmq.wire.retention import RetentionRule
 from trmq.wire.topic_numbers import GetTopicNumbers, TopicNumbers, TopicNumbersPage
 
-# A page ends when it has this many topics, queues, or names of groups. So it comes within a client's timeout, and fits into a frame.
+# A page ends when it reaches any of these three limits. So it comes within a client's timeout, and fits into a frame.
 PAGE_TOPICS = 1_000
 PAGE_QUEUES = 4_000
 PAGE_GROUPS = 20_000
 
 
-# The runs of units that are read to find a topic's bytes. Its queues share them.
 TOPIC_RUNS = 32
+"""A topic's bytes are computed from about this many samples of consecutive units. Its queues share them."""
 QUEUE_RUNS_MIN = 2
+"""The least number of such samples that each queue may use."""
 
 
 class Counted(LagSource, Protocol):
@@ -49,6 +50,7 @@ class Counted(LagSource, Protocol):
 
 
 def topic_numbers(broker: Counted, conn: Connection, command: Command) -> HandlerSteps:
+    """Answer with the numbers of one topic, or of the topics whose names follow `after`. `next_after` leads to the next page."""
     header = command.header(GetTopicNumbers)
     pace = Pace()
     if header.topic is not None and header.topic not in broker.topics:
@@ -126,6 +128,7 @@ def _out_rates(stats: BrokerStats, topics: Container[str]) -> Steps[defaultdict[
 
 
 def _stored(store: Store, compaction: Compaction, topic: str, queues: int, pace: Pace) -> Generator[Any, None, TopicNumbers]:
+    """Count the messages and bytes in a topic's queues, in steps. The bytes of a long queue are an estimate."""
     numbers = TopicNumbers(queues)
     disk = store.disk
     runs = max(QUEUE_RUNS_MIN, TOPIC_RUNS // max(queues, 1))

@@ -46,7 +46,7 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.waiting import ROWS_MAX, GetWaiting, WaitingCounts, WaitingList, WaitingRow
 
-# How long a request waits for the census. Its answer then says how many records are not counted yet.
+# How long a count and a list wait for the census. The answer then says how many records are not counted yet.
 COUNT_S = 0.3
 LIST_S = 3.0
 
@@ -64,6 +64,7 @@ class WaitingSearched(WaitingSource, Protocol):
 
 
 def list_waiting(broker: WaitingSearched, conn: Connection, command: Command) -> Answer:
+    """List the first timers or open transactions of a topic. With a key, return the waiting records that have this key."""
     header = command.header(GetWaiting)
     broker.check_committed()
     if header.key is not None:
@@ -74,6 +75,8 @@ def list_waiting(broker: WaitingSearched, conn: Connection, command: Command) ->
 
 
 def count_waiting(broker: WaitingSearched, conn: Connection, command: Command) -> Answer:
+    """Answer with the counts of the pending timers and of the open transactions."""
+
     async def count() -> bytes:
         timers = await census_of(broker, "timers", COUNT_S)
         transactions = await census_of(broker, "transactions", COUNT_S)
@@ -102,6 +105,7 @@ def _read(store: Store, found: Found) -> StoredMessage | None:
 
 
 def _row(store: Store, message: StoredMessage, shows_content: bool) -> WaitingRow:
+    """Describe one waiting message for the list. Without `shows_content`, its keys and its tag are left out."""
     properties = message.properties
     own_id = message_id(encode_host(message.store_host), message.phy_offset)
     row = WaitingRow(message.born_ms, properties.get(UNIQ_KEY, own_id)[:KEYS_CHARS_MAX], own_id, message.born_ms)
@@ -117,7 +121,7 @@ def _row(store: Store, message: StoredMessage, shows_content: bool) -> WaitingRo
 
 
 def _find(broker: WaitingSearched, command: Command, header: GetWaiting, key: str) -> HandlerSteps:
-    """The records with this key that still wait."""
+    """Answer with the records that have this key and still wait. Under authorization, only a Super user gets half messages."""
 
     def waits(message: StoredMessage) -> bool:
         is_own = message.properties.get(REAL_TOPIC) == header.topic and not broker.deleted.covers(header.topic, message.phy_offset)
@@ -142,6 +146,7 @@ def _find(broker: WaitingSearched, command: Command, header: GetWaiting, key: st
 
 
 def _is_recalled(store: Store, deleted: DeletedTopics, message: StoredMessage) -> Work[bool]:
+    """Whether the message is a timer that a recall cancels. This searches the key index."""
     if message.topic != TIMER_TOPIC:
         return False
     recalls = yield from with_key(

@@ -40,8 +40,9 @@ from .client import NAME_CHARS_MAX
 Strategy = Callable[[range, list[str], str], list[int]]
 STRATEGIES: dict[str, Strategy] = {"AVG": average, "AVG_BY_CIRCLE": circular}
 KEEP = b"{}"
+"""The body of an answer without a list. The client keeps its queues."""
 SHARE_MAX = 4_096
-"""Queues of one topic for one consumer: its answer is made in one step."""
+"""The most queues of one topic for one consumer. There is a limit because the answer is made in one step."""
 
 
 class Assigning(RouteFinder, Protocol):
@@ -55,7 +56,7 @@ class Assigning(RouteFinder, Protocol):
 def query_assignment(broker: Assigning, conn: Connection, command: Command) -> HandlerSteps:
     asked = yield from decode_in_steps(command.body, QueryAssignmentRequestBody)
     if max(map(len, (asked.topic, asked.consumer_group, asked.client_id, asked.strategy_name, asked.message_model))) > NAME_CHARS_MAX:
-        # the topic is sent to a name server, which would close the connection for a long header and forget this broker
+        # The topic is sent to a name server, which would close the connection for a long header and forget this broker.
         raise RemoteProtocolError(f"the names in this request may have {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
 
     async def answer() -> bytes:
@@ -104,12 +105,14 @@ def _popped(queues: Queues, members: list[str], client_id: str, strategy: Strate
 
 
 def _check_share(queues: int, members: int) -> None:
+    """Raise `RemoteProtocolError` if a member would get more than `SHARE_MAX` queues."""
     if queues > SHARE_MAX * members:
         complaint = f"a broker assigns at most {SHARE_MAX} queues of a topic to one consumer: start more, or set clientRebalance=true"
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
 
 
 def mode_of(config: BrokerConfig, modes: ModeTable, topic: str, group: str) -> SetMessageRequestModeRequestBody:
+    """Whether the group pulls or pops this topic: the mode that was set, or else the broker's default (for a retry topic, PULL)."""
     default = PULL if topic.startswith(RETRY_PREFIX) else config.default_message_request_mode
     return modes.get(topic, group) or SetMessageRequestModeRequestBody(topic, group, default, config.default_pop_share_queue_num)
 
@@ -131,5 +134,5 @@ def set_request_mode(broker: Assigning, conn: Connection, command: Command) -> H
 
 
 def all_request_modes(broker: Assigning, conn: Connection, command: Command) -> HandlerSteps:
-    """Slaves copy this table."""
+    """Answer with the table of all request modes. Slaves copy this table."""
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(ModesFile(broker.modes.table))))

@@ -1,4 +1,6 @@
-"""A gRPC endpoint's news of a push consumer: that it lives, which messages it has, and which it gives back. See `clients.holders`.
+"""TRMQ_KEEP_LEASES: a gRPC endpoint reports that a push consumer is alive, which messages it has, and which it gives back.
+
+`clients.holders` explains *holders* and *kept* leases.
 
 The answer does not wait for the journal. If a record is lost, its messages only come again after their first invisible time.
 """
@@ -34,7 +36,7 @@ from .ack import Leases, current_progress
 
 
 class KeptLeases(Leases, Protocol):
-    """The leases, their holders, and the connections of those."""
+    """What this request uses of the broker: the leases, their holders, and the holders' connections."""
 
     clients: Clients[Connection]
     guard: Guard
@@ -44,7 +46,10 @@ class KeptLeases(Leases, Protocol):
 
 
 def keep_leases(broker: KeptLeases, conn: Connection, command: Command) -> HandlerSteps:
-    """It changes only leases that this holder's own pops have made, so the right for the group is enough."""
+    """Apply an endpoint's report to the leases of one holder. The answer says if the holder has nothing left.
+
+    The request changes only leases that this holder's own pops have made, so the right for the group is enough.
+    """
     header = command.header(KeepLeases)
     body = (yield from decode_in_steps(command.body, KeptBody)) if command.body else KeptBody()
     if not header.holder or not 0 <= header.alive_ms <= ALIVE_MS_MAX:
@@ -68,7 +73,10 @@ def keep_leases(broker: KeptLeases, conn: Connection, command: Command) -> Handl
 
 
 def _note_for_operators(broker: KeptLeases, conn: Connection, header: KeepLeases, denied: list[str]) -> None:
-    """An endpoint checks the rights of its clients itself, so this is all that a broker hears of a refusal."""
+    """Note for reports which holder a member is, and that a client was denied a topic.
+
+    An endpoint checks the rights of its clients itself, so this is all that a broker hears of a refusal.
+    """
     online = broker.clients.consumers.get(header.consumer_group)
     if online is not None and (member := online.members.get(conn)) is not None:
         member.holder = header.holder
@@ -78,7 +86,7 @@ def _note_for_operators(broker: KeptLeases, conn: Connection, header: KeepLeases
 
 
 class Keeping:
-    """The work of one request."""
+    """Changes the leases of one holder, for one request."""
 
     def __init__(self, broker: KeptLeases, header: KeepLeases) -> None:
         self.pace = Pace()
@@ -94,7 +102,10 @@ class Keeping:
         self._broker.holders.heard(self._group, self._holder, trio.current_time(), self._alive_ms)
 
     def mark(self, lent: Lent, *, kept: bool) -> None:
-        """A message may have been acknowledged, failed or lent again meanwhile, also through another endpoint. That one stays as it is."""
+        """Mark the leases of one pop as kept, or as not kept.
+
+        A message may have been acknowledged, failed or lent again meanwhile, also through another endpoint. Such a message stays as it is.
+        """
         if len(lent.offsets) > MESSAGES_MAX:
             complaint = f"an entry names up to {MESSAGES_MAX} offsets of one pop: send one entry for each pop"
             raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
@@ -108,7 +119,7 @@ class Keeping:
             self._lend(progress, changed, lite=lite)
 
     def give_back(self, topics: frozenset[str] | None) -> Work[None]:
-        """The holder's messages of these topics, or of all, are visible at once. Their delivery does not count as an attempt."""
+        """Make the holder's messages of these topics (None: of all) visible at once. Their delivery does not count as an attempt."""
         for table, lite in (self._broker.pops.table, False), (self._broker.lite.loans, True):
             for place in list(table):
                 if self.pace.due():
@@ -138,6 +149,7 @@ class Keeping:
         return [(offset, lease) for offset, lease in leases if lease.holder == self._holder and lease.until > now]
 
     def _lend(self, progress: Progress, leases: list[tuple[int, Lease]], *, lite: bool) -> None:
+        """Store changed leases, and write them to the journal."""
         pops = self._broker.pops
         now = trio.current_time()
         for offset, lease in leases:

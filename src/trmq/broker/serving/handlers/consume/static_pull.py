@@ -1,5 +1,7 @@
 """Pulls from a static topic. The leader serves its own last part like any queue, and forwards a pull of an older part.
 
+A logical queue is a sequence of *parts*, each a physical queue of one broker group. The group with the last part is the *leader*.
+
 Records keep their physical offsets. The client adds the answer's `offsetDelta`.
 
 Source: `PullMessageProcessor#rewriteRequestForStaticTopic`, `#rewriteResponseForStaticTopic`.
@@ -25,6 +27,7 @@ from trmq.wire.headers.pull import PullMessageResponse as Response
 from trmq.wire.trail import trail_from
 
 NOTHING = frozenset({ResponseCode.PULL_NOT_FOUND, ResponseCode.PULL_RETRY_IMMEDIATELY, ResponseCode.PULL_OFFSET_MOVED})
+"""The codes of a pull that was served, but has no messages."""
 UNDECIDED_S = 0.5
 """How long a long poll waits at the end of a part while the next part has no logical offsets."""
 
@@ -39,7 +42,10 @@ class PartPull(PullMessage):
 
     @classmethod
     def of(cls, header: PullMessage, part: Part) -> PartPull:
-        """A commit for an older part is left out. Consumers also commit with a request of its own."""
+        """Translate a pull of a logical queue into a pull of `part`.
+
+        A commit for an older part is left out. Consumers also commit with a separate request.
+        """
         commits = header.commit_offset > part.logic_offset or not part.logic_offset
         physical = replace(
             header,
@@ -64,7 +70,10 @@ class PartPull(PullMessage):
 
 
 def check_end(store: Store, header: PullMessage) -> None:
-    """For a pull that the leader has forwarded. A consumer leaves a part at its end, so no message may appear there later."""
+    """Refuse a forwarded pull at the visible end of a part, if unconfirmed messages follow there.
+
+    A consumer leaves a part at its end, so no message may appear there later.
+    """
     queue = store.find_queue(header.topic, header.queue_id)
     if queue is not None and queue.index.max_offset <= header.queue_offset < queue.next_offset:
         raise RemoteProtocolError("the last messages of this part are not confirmed yet; try again", ResponseCode.SYSTEM_BUSY)
@@ -93,6 +102,7 @@ async def pull_older(
     to = told.next_begin_offset + delta
     if answer.remark == OTHER_HISTORY and header.commit_offset > 0:
         to = min(to, header.commit_offset)  # its unfinished messages may be in an earlier part
+    # The consumer has reached the end of this part. It goes on in the next one, or waits until that has logical offsets.
     if code in NOTHING and offset >= told.max_offset and answer.remark not in (OFFSET_RESET, OTHER_HISTORY):
         if len(parts) > 1:
             code = ResponseCode.PULL_RETRY_IMMEDIATELY

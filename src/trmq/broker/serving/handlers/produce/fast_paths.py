@@ -1,4 +1,4 @@
-"""The usual half messages and timers skip their put hook: its properties are appended to the encoded ones.
+"""Fast paths for the usual half messages and timers. They skip the put hook, and append its properties to the encoded ones.
 
 That is possible if the put hook would only add properties. The records are those of the general path (`put_hooks`), and a test compares
 them.
@@ -55,7 +55,10 @@ FastPath: TypeAlias = Callable[[Waiting, Encoded], tuple[Put, dict[str, str] | N
 
 
 def fast_path_for(properties: Mapping[str, str], rare: Set[str]) -> FastPath | None:
-    """`rare` names those of the properties that keep the message from being an ordinary one."""
+    """Choose the fast path for a half message or a timer. None means that the message must take the general path.
+
+    `rare` names those of the properties that keep the message from being an ordinary one.
+    """
     if not all(properties.values()) or not OF_HOOKS.isdisjoint(properties):
         return None
     if rare == {TRAN_MSG} and properties[TRAN_MSG] == "true" and PRODUCER_GROUP in properties:
@@ -70,6 +73,7 @@ def _half(group: str, broker: Waiting, message: Encoded) -> tuple[Put, None]:
 
 
 def _timer(asked: Mapping[str, str], broker: Waiting, message: Encoded) -> tuple[Put, dict[str, str] | None]:
+    """Append a timer to the timer topic, and return its recall handle. A message that is due already goes straight to its own topic."""
     config = broker.config
     now_ms = broker.now_ms()
     broker.timers.check_date(asked, message.born_ms)

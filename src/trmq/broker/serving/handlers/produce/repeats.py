@@ -1,7 +1,7 @@
-"""Looks for a producer's retry in the window. The retry gets the place of its first copy, and nothing is stored.
+"""Looks for a producer's retry in the window of recent keys. The retry gets the offsets of its first copy, and nothing is stored.
 
-`wire.same_message` says what a retry is. The window has a batch under the UNIQ_KEY of its first message. If a retry has completed a cut
-batch, it has the rest under the first key of that.
+`wire.same_message` says what a retry is. The window has a batch under the UNIQ_KEY of its first message. A batch may be *cut*: the log has
+only its first messages. If a retry has stored the rest, the window has that rest under the key of its own first message.
 
 Source: ref:design#D6. Upholds P-ONCE-1, P-ONCE-2.
 """
@@ -44,6 +44,7 @@ def repeated(sends: StoredSends, duplicates: Duplicates, command: Command, reque
 
 
 def _candidate(duplicates: Duplicates, hashed: int) -> int:
+    """The log offset that the window has under this hash, or `ABSENT`. Expired entries are dropped first."""
     duplicates.window.expire(trio.current_time())
     return duplicates.window.find(hashed)
 
@@ -60,7 +61,10 @@ class BatchSearch:
     _failover: Failover | None
 
     def copies(self, messages: Callable[[], Iterator[PutRequest]], hashed: int, asked_queue: int) -> Steps[Copies]:
-        """The messages that must not be stored again. Append the others in the same step."""
+        """Find the messages of the batch that are stored already. The caller must append the others in the step that gets the result.
+
+        The result is empty if none is stored, or if the rest cannot be appended behind the stored ones.
+        """
         compared = ABSENT
         while (phy := _candidate(self._duplicates, hashed)) != compared:  # another connection may store the batch between two steps
             compared = phy
@@ -100,9 +104,13 @@ class BatchSearch:
         return not self._deleted.covers(last.topic, last.phy_offset) and self._continues(last, end)
 
     def _continues(self, last: StoredMessage, queue_offset: int) -> bool:
-        """A batch has consecutive queue offsets, except where an election has cut it."""
+        """Whether the message after `last` in a batch may have this queue offset.
+
+        A batch has consecutive queue offsets, except where an election has cut it.
+        """
         return queue_offset == last.queue_offset + 1 or (queue_offset > last.queue_offset and self._ends_epoch(last))
 
     def _ends_epoch(self, stored: StoredMessage) -> bool:
+        """Whether a new epoch begins right behind this record."""
         end = stored.phy_offset + stored.size
         return self._failover is not None and self._failover.epochs.at(end).start == end

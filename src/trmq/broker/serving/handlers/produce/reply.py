@@ -43,9 +43,10 @@ TASK_BYTES = 8 << 10
 """Each push counts this much more than its size."""
 NAME_CHARS_MAX = 255
 
-# For how long a master expects clients to return, and how long a reply waits for one. Java's replier waits 3 s.
 NEW_MASTER_S = 5.0
+"""For this long after it begins to serve, a master expects clients to connect again."""
 REQUESTER_WAIT_S = client_times.TIMEOUT_S / 2
+"""How long a reply waits for its requester to connect. Java's replier waits 3 s."""
 
 
 @attrs.define
@@ -57,6 +58,10 @@ class PendingReplies:
 
 
 def send_reply(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    """Check a reply, store its copy, and start the task that pushes it to the requester.
+
+    The return value is only the copy. `_answer` posts the answer to the replier.
+    """
     header = command.header(SendMessage if command.code == RequestCode.SEND_REPLY_MESSAGE else SendMessageV2)
     reply_topic = broker.config.broker_cluster_name + REPLY_TOPIC_SUFFIX
     if header.topic.rpartition("%")[2] != reply_topic:  # the push reaches its client whatever the topic is
@@ -81,6 +86,7 @@ def send_reply(broker: BrokerState, conn: Connection, command: Command) -> Answe
 
 
 def _expects_requester(broker: BrokerState, reply: Command) -> bool:
+    """Whether a requester that is not connected may come soon: this master is new, or the reply is a repeat."""
     is_new_master = trio.current_time() < broker.rounds.serves_since + NEW_MASTER_S
     return is_new_master or (reply.remark or "").startswith(REPEATED)
 
@@ -153,6 +159,10 @@ async def _push(
     command: Command,
     copy: SendAnswer | None,
 ) -> None:
+    """Push a reply to its requester, and answer the replier.
+
+    If `requester` is None, wait for it first. `room` counts the push against the limits, and is released here.
+    """
     client_id, user_mark = requester_of(broker.guard, address)
     with room:
         if requester is None and (requester := await _returning(broker, client_id, user_mark)) is None:
@@ -167,6 +177,7 @@ async def _push(
 
 
 async def _returning(broker: BrokerState, client_id: str, user_mark: str) -> Connection | None:
+    """Wait up to `REQUESTER_WAIT_S` for the requester's heartbeat. Returns its connection, or None."""
     with trio.move_on_after(REQUESTER_WAIT_S):
         while broker.clients.find_producer(client_id, user_mark) is None:
             await broker.producer_joined.wait()
@@ -174,7 +185,10 @@ async def _returning(broker: BrokerState, client_id: str, user_mark: str) -> Con
 
 
 def _answer(broker: BrokerState, replier: Connection, command: Command, copy: SendAnswer | None, problem: str | None) -> None:
-    """The answer names the copy, also after a failed push. Without a copy it has zeros, because Java's client needs the fields."""
+    """Post the answer to the replier: SUCCESS, or an error with `problem` as its remark.
+
+    The answer names the copy, also after a failed push. Without a copy it has zeros, because Java's client needs the fields.
+    """
     if not command.is_oneway:
         header = SendMessageResponse("0", 0, 0) if copy is None else SendMessageResponse(copy.message_id, copy.queue_id, copy.queue_offset)
         fields = fields_of(header)

@@ -1,5 +1,7 @@
 """Sends to a static topic: the leader stores the message in the queue's last part, and answers with logical numbers.
 
+A logical queue is a sequence of *parts*, each a physical queue of one broker group. The group with the last part is the *leader*.
+
 Source: `TopicQueueMappingManager#rewriteRequestForStaticTopic`, `SendMessageProcessor#rewriteResponseForStaticTopic`.
 """
 
@@ -39,6 +41,7 @@ def send_logical(
     mapping = topics.mappings[header.topic]
     number = header.queue_id
     text = header.properties or ""
+    # This master is new, and the queue may have moved without its knowledge. Consumers would miss what it stores (`moved_queues`).
     if header.topic in routes.unchecked:
         if trio.current_time() < routes.sends_wait_until:  # a proxy repeats its open sends just after the promotion
             raise WouldBlock(partial(trio.sleep, LOOK_AGAIN_S))
@@ -55,7 +58,10 @@ def send_logical(
 
 
 def _check_properties(topic: str, properties: dict[str, str], refused: tuple[str, ...]) -> None:
-    """Such a message is stored later or in another physical queue. After a remapping, consumers may have left that queue for good."""
+    """Raise `RemoteProtocolError` if the message has one of the `refused` properties. A delay level of 0 is allowed.
+
+    Such a message is stored later or in another physical queue. After a remapping, consumers may have left that queue for good.
+    """
     for name in sorted(properties.keys() & refused):
         if (name, properties[name]) != (DELAY, "0"):
             what = "delayed, transactional, lite or priority messages"
@@ -64,7 +70,7 @@ def _check_properties(topic: str, properties: dict[str, str], refused: tuple[str
 
 
 def _in_steps(topics: TopicTable, mapping: QueueMapping, number: int, steps: HandlerSteps) -> HandlerSteps:
-    """A large batch is appended in its last step. The queue may have moved by then."""
+    """Run the steps of a large batch, and check before each that the queue has not moved. The batch is appended in its last step."""
     first = mapping.hosted_queues[number][-1]
     wait = None
     while True:
@@ -81,7 +87,7 @@ def _in_steps(topics: TopicTable, mapping: QueueMapping, number: int, steps: Han
 
 
 def _logical(mapping: QueueMapping, number: int, part: Part, stored: Answer) -> Answer:
-    """The offset is -1 while the part has no logical offsets."""
+    """Rewrite a send's answer with the logical queue id and offset. The offset is -1 while the part has no logical offsets."""
     if isinstance(stored, SendAnswer):
         if stored.queue_id != part.queue_id:  # a repeated send names the queue of its first try
             number, part = next(

@@ -36,7 +36,8 @@ ENGINE_FIELD = "E_T"
 WHEEL_ENGINE = "F"
 HANDLE_CHARS_MAX = 4096
 RECALL_SHARE = 2
-"""A broker that takes no more timers still takes a recall for each."""
+"""Recalls may fill the timer queue to this many times timerPendingMax. So a broker that takes no more timers still takes a recall for
+each."""
 
 
 class Recalling(Protocol):
@@ -54,7 +55,11 @@ class Recalling(Protocol):
 
 
 class RecallAnswer(AckAnswer, gc=False, eq=False):
-    """Apache answers SUCCESS although a failover may undo the recall. Here that is an error, as for a message that is sent back."""
+    """The answer to a recall, which waits for the flush and the slaves.
+
+    If that wait fails, the answer is an error, as for a message that is sent back. Apache answers SUCCESS although a failover may undo the
+    recall.
+    """
 
     late_remark = "the recall is stored, but a crash may undo it ({}): recall the message again"
 
@@ -78,6 +83,7 @@ def recall(broker: Recalling, conn: Connection, command: Command) -> Answer:
 
 
 def _checked_handle(broker: Recalling, header: RecallMessage) -> RecallHandle:
+    """Decode the request's handle. Raises `RemoteProtocolError` if this broker cannot recall that timer now."""
     config = broker.config
     if not config.recall_message_enable:
         raise _failed("operation is forbidden: set recallMessageEnable=true", ResponseCode.NO_PERMISSION)
@@ -103,7 +109,10 @@ def _failed(why: str, code: int = ResponseCode.ILLEGAL_OPERATION) -> RemoteProto
 
 
 def checkpoint(broker: Recalling, conn: Connection, command: Command) -> Answer:
-    """An Apache slave builds its wheel up to this queue offset. After a promotion it delivers from this time on."""
+    """Answer with the timers' checkpoint, a queue offset and a time, and with the corrections of the clock.
+
+    An Apache slave builds its timer wheel up to this queue offset. After a promotion it delivers from this time on.
+    """
     found = broker.timers.checkpoint()
     if found is None:
         raise RemoteProtocolError("only a master that has read its timers has a checkpoint: ask it again", ResponseCode.SYSTEM_ERROR)
@@ -115,11 +124,12 @@ def checkpoint(broker: Recalling, conn: Connection, command: Command) -> Answer:
 
 
 def metrics(broker: Recalling, conn: Connection, command: Command) -> Answer:
-    """trmq does not count the timers of each topic."""
+    """Answer with empty timer metrics, because trmq does not count the timers of each topic."""
     return encode_response(command, ResponseCode.SUCCESS, body=msgspec.json.encode({"dataVersion": DataVersion(), "timingCount": {}}))
 
 
 def switch_engine(broker: Recalling, conn: Connection, command: Command) -> Answer:
+    """Accept a switch to the timer wheel, which changes nothing. Refuse any other engine."""
     if not broker.config.timer_wheel_enable:
         raise RemoteProtocolError("broker timerWheelEnable is false", ResponseCode.INVALID_PARAMETER)
     if command.ext.get(ENGINE_FIELD) != WHEEL_ENGINE:

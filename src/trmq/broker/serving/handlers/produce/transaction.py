@@ -55,6 +55,11 @@ class Ending(Protocol):
 
 
 def end_transaction(broker: Ending, conn: Connection, command: Command) -> Answer:
+    """Commit or roll back a transaction.
+
+    The outcome UNKNOWN changes nothing, and a repeated request succeeds again. Raises `RemoteProtocolError` if the request names no half
+    message, or if the transaction has ended in another way.
+    """
     header = command.header(EndTransaction)
     if header.commit_or_rollback == UNKNOWN:
         return _success(command)
@@ -65,6 +70,7 @@ def end_transaction(broker: Ending, conn: Connection, command: Command) -> Answe
     offset = header.tran_state_table_offset
     ledger = broker.transactions.ready(offset)
     recent = broker.transactions.take_recent(offset)
+    # The usual commit: its half message is still in memory, so the log need not be read.
     if recent is not None and wanted == State.COMMITTED and _names(header, recent):
         broker.guard.check_topic(conn, command, recent.committed.topic, "Pub")
         if broker.transactions.commit_recent(ledger, recent):
@@ -73,6 +79,7 @@ def end_transaction(broker: Ending, conn: Connection, command: Command) -> Answe
     if message is not None:
         broker.guard.check_topic(conn, command, message.properties.get(REAL_TOPIC, HALF_TOPIC), "Pub")
     message = _checked(message, header)
+    # The producer has just sent this half message again. The rollback is about its first try, and must not end the second one.
     if wanted == State.ROLLED_BACK and header.from_transaction_check and broker.transactions.is_at_work(message):
         return _success(command)  # as for UNKNOWN: the next check asks again
     state = broker.transactions.end(ledger, message, wanted)
@@ -82,7 +89,7 @@ def end_transaction(broker: Ending, conn: Connection, command: Command) -> Answe
 
 
 def _names(header: EndTransaction, recent: half.Recent) -> bool:
-    """The usual case of `_checked`."""
+    """Whether the request names this half message in memory. This is the usual case of `_checked`."""
     message = recent.committed
     return (
         header.commit_log_offset == message.prepared_offset
@@ -93,7 +100,10 @@ def _names(header: EndTransaction, recent: half.Recent) -> bool:
 
 
 def _checked(message: StoredMessage | None, header: EndTransaction) -> StoredMessage:
-    """The first words of each refusal are Apache's."""
+    """Return the half message if all fields of the request agree with it.
+
+    Raises `RemoteProtocolError` otherwise. The first words of each refusal are Apache's.
+    """
     if message is None:
         problem = f"Find prepared transaction message failed: tranStateTableOffset names no half message; {AS_SENT}"
     elif message.phy_offset != header.commit_log_offset:
@@ -110,7 +120,7 @@ def _checked(message: StoredMessage | None, header: EndTransaction) -> StoredMes
 
 
 def _has_id(message: StoredMessage, header: EndTransaction) -> bool:
-    """A client that gives its messages no key has only the offset message id."""
+    """Whether the request has the message's UNIQ_KEY or its offset message id. A client that sets no key has only the latter."""
     key = message.properties.get(UNIQ_KEY)
     return key in (header.msg_id, header.transaction_id) or (
         len(header.msg_id) in (32, 56) and header.msg_id[-16:] == f"{message.phy_offset:016X}"
@@ -118,12 +128,13 @@ def _has_id(message: StoredMessage, header: EndTransaction) -> bool:
 
 
 def _is_for(message: StoredMessage, topic: str | None, system_topic: str) -> bool:
-    """Java's client leaves out the namespace."""
+    """Whether the request's `topic` is absent or fits the message. Java's client leaves out the namespace."""
     real = message.properties.get(REAL_TOPIC, "")
     return not topic or topic in (real, system_topic, real.partition("%")[2])
 
 
 def resume_check(broker: Ending, conn: Connection, command: Command) -> Answer:
+    """Open a transaction again that was discarded after its last check, so that the broker checks it anew."""
     header = command.header(ResumeCheckHalfMessage)
     store = broker.store
     _, phy = decode_message_id(header.msg_id or "")
@@ -145,7 +156,10 @@ def resume_check(broker: Ending, conn: Connection, command: Command) -> Answer:
 
 
 def _resume_once(broker: Ending, command: Command, discarded: StoredMessage) -> HandlerSteps:
-    """Only the key index shows whether an earlier resume has led to a commit."""
+    """Resume a transaction on a broker without a key index, unless an earlier resume has ended already.
+
+    Only the key index shows whether an earlier resume has led to a commit.
+    """
     is_repeat = yield from was_resumed(broker.store, discarded)
     ledger = broker.transactions.ready()
     if is_repeat and half.identity(discarded) not in ledger.copies:
@@ -160,5 +174,5 @@ def _success(command: Command) -> bytes | None:
 
 
 def _stored(broker: Ending, command: Command) -> Stored:
-    """A repeated request waits for the log's end too, which covers the records of the first one."""
+    """A SUCCESS that waits for the log's end. For a repeated request, that covers the records of the first one."""
     return Stored(command, _success(command), broker.admission.cover_log(), waits=True)
