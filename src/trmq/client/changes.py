@@ -1,4 +1,4 @@
-"""Compares a value with what a consumer would get for it. Plain code.
+"""Compares a value with what a consumer would get after encoding and decoding. `Codec` checks each value so. No Trio, no I/O.
 
 A list in place of a tuple is no change, and neither is a base class in place of a subclass with the same fields.
 """
@@ -17,9 +17,12 @@ import attrs
 from trmq.structuring import is_model
 
 SHOWN_MAX = 60
+"""The most characters of a value that the text of a change shows."""
 
 
 class Harm(IntEnum):
+    """How bad a change is. A higher value is worse."""
+
     RETYPED = 1
     """The same content has another type, as when a UUID in a field of type `Any` becomes its text."""
     ALTERED = 2
@@ -34,7 +37,7 @@ class Change(NamedTuple):
 
 
 def changes(sent: Any, arrived: Any, place: str = "$") -> Iterator[Change]:
-    """Each difference, with its place."""
+    """Yield each difference between `sent` and `arrived`. `place` is the path to these values, such as `$.items[0]`."""
     if _equal(sent, arrived):
         return
     ours = _fields_of(sent)
@@ -62,12 +65,16 @@ def changes(sent: Any, arrived: Any, place: str = "$") -> Iterator[Change]:
             yield from changes(value, other, f"{place}[{index}]")
     elif type(sent) is not type(arrived) or any(
         "__eq__" in vars(base) for base in type(sent).__mro__[:-1]
-    ):  # else nothing can compare them
+    ):  # two objects of a class without `__eq__` cannot be compared, so they count as equal
         yield _becomes(sent, arrived, place)
 
 
 def _equal(sent: Any, arrived: Any) -> bool:
-    """An hour that the end of summer time repeats equals no time of another zone. An array has no single answer."""
+    """Whether two values count as equal. That is `==`, with three exceptions.
+
+    Times with the same ISO text are equal: for `==`, an hour that the end of summer time repeats equals no time of another zone. NaN equals
+    NaN. Values whose comparison has no single answer, such as arrays, count as equal.
+    """
     if isinstance(sent, datetime) and isinstance(arrived, datetime) and sent.isoformat() == arrived.isoformat():
         return True
     if isinstance(sent, float) and isinstance(arrived, float) and isnan(sent) and isnan(arrived):
@@ -93,6 +100,7 @@ def _is_collection(value: Any) -> bool:
 
 
 def _becomes(sent: Any, arrived: Any, place: str) -> Change:
+    """The change of a value that differs as a whole, with its harm."""
     garbled = isinstance(sent, bytes | bytearray | memoryview) or (isinstance(sent, float) and not isfinite(sent))
     other_class = _fields_of(sent) is not None and _fields_of(arrived) is not None
     harm = Harm.GARBLED if garbled else Harm.ALTERED if other_class or type(sent) is type(arrived) else Harm.RETYPED

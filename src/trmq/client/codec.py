@@ -29,6 +29,7 @@ class _Written(float):
 
 
 def _number(digits: str) -> float:
+    """Parse a JSON number. If a float would not give the same digits back, the result remembers them."""
     if repr(number := float(digits)) == digits:
         return number
     written = _Written(number)
@@ -37,6 +38,7 @@ def _number(digits: str) -> float:
 
 
 def _other(value: object) -> float:
+    """The encoders' hook for types that they do not know. It accepts only subclasses of float, such as `_Written`."""
     if isinstance(value, float):
         return float(value)
     raise TypeError(f"a {type(value).__name__} cannot be encoded: register hooks for it on a converter")
@@ -51,7 +53,10 @@ _harm = attrgetter("harm")
 
 
 class Codec:
-    """Raises `ConfigError` for an unknown format, or for a type that the converter cannot read."""
+    """Encodes and decodes the values of the type `kind`, in one of the `FORMATS`.
+
+    Raises `ConfigError` for an unknown format, or for a type that the converter cannot read.
+    """
 
     def __init__(self, kind: Any, format: str, converter: cattrs.BaseConverter | None) -> None:
         if format not in FORMATS:
@@ -61,6 +66,7 @@ class Codec:
         self.type_name = name_of(kind)
         self._dump, self._load = FORMATS[format]
         self._refused = Harm.ALTERED if converter is None else Harm.GARBLED
+        """The least harm for which a value is refused. An application's own converter may alter values on purpose."""
         self._warned = False
         converter = converter or _STANDARD
         try:
@@ -73,7 +79,10 @@ class Codec:
             raise ConfigError(f"{self.type_name} cannot be the type of a topic: {error}") from error
 
     def encode(self, value: object) -> bytes:
-        """Raises `MessageIllegal`. The body is read back once, because nothing else checks the types of an object's fields."""
+        """The body for a value. Raises `MessageIllegal` if the value does not fit the type.
+
+        The body is read back once, because nothing else checks the types of an object's fields.
+        """
         try:
             body = self._dump(self._write(value))
             worst = max(changes(value, self._read(self._load(body), self._kind)), key=_harm, default=None)
@@ -84,6 +93,7 @@ class Codec:
         return body
 
     def _judge(self, change: Change) -> None:
+        """Raise `MessageIllegal` for a harmful change. For a lesser one, warn once."""
         if change.harm >= self._refused:
             raise MessageIllegal(f"the value does not fit {self.type_name}: {change.text}")
         if not self._warned:
@@ -91,7 +101,7 @@ class Codec:
             logger.warning("a value of %s does not arrive as it is sent: %s; check the field's type", self.type_name, change.text)
 
     def decode(self, body: bytes) -> Any:
-        """Raises `MessageIllegal` with the reason, also if a hook or a validator of the application fails."""
+        """The value in a body. Raises `MessageIllegal` with the reason, also if a hook or a validator of the application fails."""
         try:
             data = self._load(body)
         except (ValueError, RecursionError) as error:

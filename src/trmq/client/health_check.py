@@ -26,7 +26,10 @@ from .core.unsupported import Unsupported
 from .pop.simple_consumer import SimpleConsumer
 
 STRANGER = (NOT_AUTHENTICATED, "check signature failed", "is not found", "username cannot be null", "is disabled")
-"""Parts of trmq's and Apache's remarks for credentials that they do not accept. A missing right has the same code."""
+"""Parts of trmq's and Apache's remarks for credentials that they do not accept.
+
+The response code does not tell that, because a missing right has the same code.
+"""
 
 
 @attrs.frozen
@@ -87,6 +90,7 @@ async def check_health(instance: Instance, consumers: Collection[Consumer], popp
     found.of_name_servers(name_servers, has_routes=bool(routes))
     for route in routes:
         found.of_route(route, instance.table.masterless(route.topic), answering)
+    # Refused credentials are a problem if the client has no routes, or if no answering master of some topic accepts them.
     shut_out = not routes or any(route.masters() and (answering & {*route.masters().values()}) <= refusing.keys() for route in routes)
     (found.problems if shut_out else found.warnings).extend(sorted(refusing.values()))
     for consumer in consumers:
@@ -98,12 +102,17 @@ async def check_health(instance: Instance, consumers: Collection[Consumer], popp
 
 
 class _Findings:
+    """Sorts the results of the check into problems and warnings."""
+
     def __init__(self) -> None:
         self.problems: list[str] = []
         self.warnings: list[str] = []
 
     def of_name_servers(self, has_brokers: Mapping[str, bool | None], *, has_routes: bool) -> None:
-        """None stands for no answer. A client with routes goes on without name servers."""
+        """Judge the name servers. `has_brokers` says for each whether it lists brokers, or has None if it did not answer.
+
+        A client with routes can work without name servers, so it gets only warnings.
+        """
         silent = [address for address, answer in has_brokers.items() if answer is None]
         if any(has_brokers.values()):
             self.warnings += [f"name server {address} does not answer" for address in silent]
@@ -113,6 +122,7 @@ class _Findings:
             (self.warnings if has_routes else self.problems).append("no broker is registered at the name server")
 
     def of_route(self, route: TopicRoute, masterless: Collection[str], answering: Collection[str]) -> None:
+        """Judge a topic's brokers. Each silent one is a warning. It is a problem if no master answers."""
         self.warnings += [f"broker {name} has no master" for name in masterless]
         for name, members in sorted(route.brokers.items()):
             for number, address in members.items():

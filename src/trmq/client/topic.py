@@ -20,6 +20,8 @@ T = TypeVar("T")
 
 
 class Coding(Protocol):
+    """The part of `Codec` that a topic uses."""
+
     def encode(self, value: object) -> bytes: ...
     def decode(self, body: bytes) -> Any: ...
 

@@ -13,9 +13,11 @@ from enum import StrEnum
 from math import inf
 
 NOTED_S = 0.025
-"""A quicker call leaves no entry."""
+"""A call is noted as slow if it takes at least this time."""
 CALLS_MAX = 256
+"""The most slow calls that are kept for each kind of work."""
 BULK_SECONDS_MAX = 16
+"""The most seconds for which the counts of bulk work are kept."""
 PIECE_BYTES = 256 << 10
 """A read counts as one more piece of bulk work for each this many bytes."""
 TABLES = "config"
@@ -23,6 +25,8 @@ INDEXES = ("consumequeue", "batchconsumequeue", "index")
 
 
 class Work(StrEnum):
+    """The kinds of calls that are timed separately."""
+
     WRITE = "write"
     FLUSH = "flush"
     READ = "read"
@@ -31,11 +35,15 @@ class Work(StrEnum):
 
 
 def work_of_sync(path: str) -> Work:
+    """The kind of work that the sync of this path in the store is."""
     return Work.SAVE if path.startswith(TABLES) else Work.FLUSH
 
 
 class TimedCall:
-    """`ended` is in the future while it runs."""
+    """One call to the disk, with its times by the meter's clock.
+
+    `ended` is in the future while the call runs. `blocks_loop`: the call runs in the event loop's thread.
+    """
 
     __slots__ = ("began", "blocks_loop", "ended", "work")
 
@@ -47,21 +55,27 @@ class TimedCall:
 
 
 class DiskMeter:
+    """Keeps the running calls of a disk, its latest slow calls, and the amount of its bulk work."""
+
     def __init__(self, clock: Callable[[], float]) -> None:
         self.clock = clock
         self.in_a_row = dict.fromkeys(Work, 0)
-        """How many calls have left an entry since the last quick one."""
+        """For each kind of work, the number of slow calls since the last quick one."""
         self._noted = {work: deque[TimedCall](maxlen=CALLS_MAX) for work in Work}
         self._running: dict[TimedCall, None] = {}
         self._bulk = deque[list[int]](maxlen=BULK_SECONDS_MAX)
+        """[second, pieces of bulk work in that second], the oldest first."""
 
     def begin(self, work: Work) -> TimedCall:
-        """The call shows while it runs, because it may never end."""
+        """Start to time a call. It is visible while it runs, because it may never end."""
         self._running[call := TimedCall(work, self.clock())] = None
         return call
 
     def end(self, call: TimedCall, *, is_proof: bool = True) -> None:
-        """A quick call proves nothing if it need not have reached the device, like the sync of an unchanged folder."""
+        """Stop timing a call. A slow call is noted, and a quick one resets `in_a_row` if it `is_proof`.
+
+        A quick call proves nothing if it need not have reached the device, like the sync of an unchanged folder.
+        """
         call.ended = self.clock()
         del self._running[call]
         if call.ended - call.began >= NOTED_S:
@@ -79,14 +93,16 @@ class DiskMeter:
             self.end(call, is_proof=is_proof)
 
     def forget(self, call: TimedCall) -> None:
+        """Stop timing a call, without judging it."""
         del self._running[call]
 
     def note(self, call: TimedCall) -> None:
+        """Note a slow call."""
         self._noted[call.work].append(call)
         self.in_a_row[call.work] += 1
 
     def note_bulk(self, pieces: int) -> None:
-        """Cold reads and syncs of indexes can keep a sound disk busy. Only the event loop reports them."""
+        """Count bulk work: cold reads and syncs of indexes, which can keep a sound disk busy. Only the event loop may call this."""
         second = int(self.clock())
         if not self._bulk or self._bulk[-1][0] != second:
             self._bulk.append([second, 0])
@@ -96,14 +112,17 @@ class DiskMeter:
         return sum(pieces for second, pieces in self._bulk if second >= time)
 
     def noted(self, work: Work) -> list[TimedCall]:
-        """The oldest first."""
+        """The latest slow calls of this kind, the oldest first."""
         return list(self._noted[work])
 
     def running(self) -> list[TimedCall]:
         return list(self._running)
 
     def has_slow_call(self, since: float, longer_s: float) -> bool:
-        """Whether a running call, or the last noted one of a kind, is that long. It is cheap, so an idle broker can ask often."""
+        """Whether a running call, or the last slow one of any kind, took more than `longer_s` and had not ended at `since`.
+
+        This is cheap, so an idle broker can ask often.
+        """
         now = self.clock()
         latest = [calls[-1] for calls in self._noted.values() if calls]
         return any(call.ended > since and min(now, call.ended) - call.began > longer_s for call in latest + self.running())

@@ -28,7 +28,7 @@ COUNT_MAX = (1 << 15) - 1
 """Apache's queues hold the number in two bytes."""
 FLAGS = INNER_BATCH | NEED_UNWRAP
 _PART = struct.Struct(">I8xiI")
-"""Total size, flag and body length."""
+"""The head of one message in the body: its total size, its flag and the length of its body."""
 
 
 def inner_count(sys_flag: int, queue_offset: int, properties: bytes | memoryview) -> int:
@@ -52,6 +52,7 @@ class InnerBatch:
         self.stored = stored
         self.count = inner_count(stored.sys_flag, stored.queue_offset, encode_properties(stored.properties))
         self._starts = _starts(stored.body, self.count) if stored.sys_flag & NEED_UNWRAP else []
+        """Where each message begins in the body. Empty if the record counts as one message."""
         self._hosts = encode_host(stored.born_host), encode_host(stored.store_host)
 
     def __len__(self) -> int:
@@ -75,6 +76,7 @@ class InnerBatch:
         starts = self._starts
         found = []
         following = 0
+        # Search the raw body first, and check only the messages in which the text occurs. It may also occur in a message's body.
         while following < len(starts) and (at := body.find(pair, starts[following])) >= 0:
             following = bisect_right(starts, at)
             if pair in self.part(following - 1)[2].split(b"\x02"):

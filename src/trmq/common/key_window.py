@@ -16,8 +16,9 @@ from typing import cast
 KEYS_MAX = 20_000_000
 ABSENT = -1
 REMOVED_AT_ONCE = 5_000
+"""The most entries that one call of `take_back` removes."""
 
-# An entry has three 64-bit fields in the ring. The first is its hash.
+# An entry has three 64-bit fields in the ring: its hash at index 0, its `VALUE`, and the number of the `PREVIOUS` entry of its slot.
 FIELDS = 3
 VALUE = 1
 PREVIOUS = 2
@@ -28,6 +29,7 @@ _put_entry = _ENTRY.pack_into
 
 
 def _column(length: int) -> memoryview:
+    """An array of `length` signed 64-bit integers, all 0."""
     return memoryview(bytearray(8 * length)).cast("q")
 
 
@@ -44,7 +46,10 @@ class KeyWindow:
         self._ring = _column(FIELDS * size)
         self._bytes = cast("bytearray", self._ring.obj)
         self._oldest = self._next = 1  # an unused slot names entry 0
-        """`add` saves time and does not move `_oldest`. So call `_first` before you read an entry."""
+        """The numbers of the oldest entry and of the next one.
+
+        To save time, `add` does not move `_oldest`. So call `_first` before you read an entry.
+        """
         self._stamps: deque[tuple[float, int]] = deque()
         """(time, the number of the next entry at that time)."""
 
@@ -82,6 +87,7 @@ class KeyWindow:
 
     def remove(self, hashed: int) -> None:
         """Take the entry with this hash out of its chain, if there is one. It still counts for the size."""
+        # `links[link]` is the cell that names the entry under test: first the slot, then the `PREVIOUS` field of the entry before it.
         links = self._slots
         link = hashed & self._mask
         first = self._first()
@@ -106,7 +112,7 @@ class KeyWindow:
         return True
 
     def _lower_stamps(self) -> None:
-        """The next entries get numbers that were used before. They must not inherit their times."""
+        """Lower the stamps to `_next` after `take_back`. The next entries reuse numbers, and must not inherit the old entries' times."""
         earliest = None
         while self._stamps and self._stamps[-1][1] > self._next:
             earliest, _ = self._stamps.pop()
@@ -114,7 +120,7 @@ class KeyWindow:
             self._stamps.append((earliest, self._next))
 
     def stamp(self, now: float) -> None:
-        """Start the time of the entries that were added since the last call."""
+        """Let the entries that were added since the last call expire `seconds` after `now`. An entry without a stamp does not expire."""
         self.expire(now)
         self._stamps.append((now, self._next))
 

@@ -22,7 +22,9 @@ from trmq.message import BORN_HOST_V6, HOST_V4_SIZE, HOST_V6_SIZE, HOSTS_V6, STO
 MAGIC_V1 = 0xDAA320A7
 MAGIC_V2 = 0xDAA320AB
 MAGIC_BLANK = 0xCBD43194
+"""The magic of the filler that takes the unused end of a segment."""
 BLANK_SIZE_MIN = 8
+"""The size field and the magic of a filler. A segment always keeps room for them."""
 FIXED_SIZE = 91
 """Bytes of a V1 record with two IPv4 hosts, without body, topic and properties."""
 V1_TOPIC_BYTES_MAX = 127
@@ -162,6 +164,7 @@ def properties_of(records: Iterable[memoryview]) -> list[bytes]:
             if hosts & HOSTS_V6:
                 at = HEADS[bool(hosts & BORN_HOST_V6), bool(hosts & STORE_HOST_V6)].size
                 at += int.from_bytes(record[at - 4 : at])
+            # Skip the topic with its length (one byte in V1, two in V2), and the two bytes of the properties' length.
             at += record[at] + 3 if magic != _V2_BYTE else record[at] * 256 + record[at + 1] + 4
             found.append(b"\x02" + record[at:] if at + record[at - 2] * 256 + record[at - 1] == len(record) else b"")
         except (IndexError, struct.error):

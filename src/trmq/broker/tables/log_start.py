@@ -1,4 +1,4 @@
-"""Where the log begins: the broker's consent to each deletion by retention, and the report of what a deletion cost.
+"""Decides whether retention may delete the oldest segment of the log, and reports the messages that a deletion has cost.
 
 **The master decides for its group.** Any slave may be the next master, so it deletes only the files that its master has deleted. A master
 deletes a file only after it has copied the file's pending timers, and none while it lacks older records (`group_file`).
@@ -39,14 +39,19 @@ from .topics import TopicTable
 logger = logging.getLogger("trmq.broker")
 
 ELECTION_BYTES = 16 << 10
+"""The free disk space that counts as enough for the writes of an election."""
 MASTERLESS_S = 60.0
+"""How long a broker without a master and without `ELECTION_BYTES` waits before it deletes a segment by itself."""
 NAMED_MAX = 3
-"""A report names the groups that have missed the most."""
+"""The most consumer groups that a report names. It names those that have missed the most messages."""
 
 
 class LogStart:
-    """`copied_out(end)` saves the timers below a log offset. `waiting` maps each kind of message that waits in the log to its lowest
-    log offset."""
+    """Guards the start of one broker's log. Retention calls `may_remove` before each segment, and `removed` after its pass.
+
+    `copied_out(end)` copies the timers below a log offset, and returns whether that has succeeded. `waiting` maps each kind of message that
+    waits in the log to a function that gives its lowest log offset. `elects`: the broker group elects its master.
+    """
 
     def __init__(
         self,
@@ -63,7 +68,10 @@ class LogStart:
     ) -> None:
         self._elects = elects
         self._blocked = -inf, -inf
-        """When retention first and last found neither a master nor room for an election. Infinite after that has cost a file."""
+        """When retention first and last found neither a master nor room for an election.
+
+        Both times are -inf if that has not happened, and inf after this broker has deleted a segment for that reason.
+        """
         self._store = store
         self._offsets = offsets
         self._topics = topics
@@ -76,7 +84,7 @@ class LogStart:
         self._shared_end: Callable[[], int] = lambda: 0
         self._asking = trio.CancelScope()
         self._waited_below: dict[str, int] = {}
-        """The kinds of messages that waited in the files of this round."""
+        """Kind of message -> the end of the first segment in which such messages waited, in this pass of retention."""
         self._deletions = 0
         self._last = ""
         self._last_ms = 0
@@ -85,12 +93,17 @@ class LogStart:
         self.has_left: Callable[[str, str], bool] = lambda group, topic: False
         """Whether a running group does not subscribe to a topic any more."""
         self.unread_deleted = 0
+        """The number of deleted messages that were not consumed. A message counts once for each consumer group that missed it."""
         self.settings_pending = False
         """This broker is elected, and has not applied the changes in its log yet."""
 
     @contextmanager
     def following(self, masters_start: Callable[[], Awaitable[int | None]], shared_end: Callable[[], int]) -> Iterator[None]:
-        """A slave can ask its master inside this block. That master's deletions say nothing about this log beyond `shared_end`."""
+        """Let a slave ask its master where the log begins, inside this block. The end of the block cancels an open question.
+
+        `masters_start()` gives the master's first log offset, or None. That master's deletions say nothing about this log beyond
+        `shared_end()`.
+        """
         self._masters_start = masters_start
         self._shared_end = shared_end
         try:
@@ -100,10 +113,11 @@ class LogStart:
             self._asking.cancel()
 
     async def may_remove(self, end: int) -> bool:
-        """Whether the log below `end` may go."""
+        """Whether the log below `end` may be deleted. If so, note for the report which kinds of messages still wait there."""
         if not await self._is_spare(end):
             return False
-        if self.settings_pending and self._has_room():  # without room, applying the log may wait for this deletion
+        # The log may have a newer retention than the tables, so wait. But on a full disk, applying the log may wait for this deletion.
+        if self.settings_pending and self._has_room():
             return False
         for kind, needed_from in self._waiting.items():
             if await loaded(self._store.disk, needed_from) < end:
@@ -111,12 +125,15 @@ class LogStart:
         return True
 
     def _has_room(self) -> bool:
+        """Whether the disk has room for an election. A disk of unknown size counts as having room."""
         total, free = self._store.disk.space(self._store.config.commit_log_path)
         return not total or free >= ELECTION_BYTES
 
     async def _is_spare(self, end: int) -> bool:
+        """Whether the broker group can do without the log below `end`. A master decides that itself, and a slave asks its master."""
         if not self._is_slave():
             self._blocked = -inf, -inf
+            # The role is checked again, because it may change while the timers are copied.
             return self._group_file.lacks_from is None and await self._copied_out(end) and not self._is_slave()
         if self._masters_start is not None:
             with trio.CancelScope() as self._asking:
@@ -124,14 +141,17 @@ class LogStart:
                     self._blocked = -inf, -inf
                     self._group_file.compare(start)
                     return end <= min(start, self._shared_end())
+        # No master has answered.
         return self._elects and self._blocks_elections()
 
     def _blocks_elections(self) -> bool:
+        """Whether the disk has been too full for an election for `MASTERLESS_S`. It is True only once, until there is a master again."""
         config = self._store.config
         now = trio.current_time()
         first, last = self._blocked
         if self._has_room() or first == inf:
             return False
+        # After a long gap since the last call, the disk may have had room meanwhile. So the wait begins again.
         self._blocked = first if now < last + config.clean_interval_s + MASTERLESS_S else now, now
         if now < self._blocked[0] + MASTERLESS_S:
             return False
@@ -139,7 +159,11 @@ class LogStart:
         return True
 
     async def removed(self, start: int, unexpired: int) -> None:
-        """The log began at `start` before this round. The queues must still have the units of the removed records."""
+        """Count the unread messages that a pass of retention has deleted, and warn if it has deleted anything too early.
+
+        The log began at `start` before this pass. `unexpired` is the number of segments that were deleted before their time. The consume
+        queues must still have the units of the removed records.
+        """
         if not start:
             self._group_file.note_queues(knows_all=True)
         await self._group_file.save()
@@ -156,7 +180,10 @@ class LogStart:
             logger.warning("%s", self._last)
 
     async def _unread(self, start: int, end: int) -> Counter[tuple[str, str]]:
-        """(group, topic) -> how many of the removed messages lie at or after the group's offsets."""
+        """(group, topic) -> how many messages between the log offsets `start` and `end` the consumer group had not consumed.
+
+        System topics and compacted topics do not count. Neither do topics that a running group has left, unless their retention names it.
+        """
         unread = Counter[tuple[str, str]]()
         table = self._offsets.table
         pace = Pace()
@@ -172,11 +199,15 @@ class LogStart:
         return unread
 
     def _named_groups(self) -> Iterator[tuple[str, int]]:
-        """`topic@group` and the number of queues, for the groups that a topic waits for. They miss messages also without an offset."""
+        """Yield `topic@group` and the number of queues, for each consumer group that a topic's retention rule names.
+
+        Such a group misses messages even if it has no offset yet.
+        """
         for config in filter(None, map(self._topics.get, list(self._topics.with_retention))):
             yield from ((f"{config.topic_name}@{group}", config.read_queue_nums) for group in RetentionRule.of(config.attributes).groups)
 
     def _missed(self, topic: str, queue_id: int, offset: int, start: int, end: int) -> int:
+        """The number of a queue's messages, from queue offset `offset` on, whose records lay between the log offsets `start` and `end`."""
         index = self._store.queue(topic, queue_id)
         if index is None or offset >= index.max_offset or (first_kept := index.find(end)) <= offset:
             return 0
@@ -190,6 +221,7 @@ class LogStart:
 
 
 def describe_deletion(start: int, end: int, unexpired: int, unread: Counter[tuple[str, str]], kinds: list[str], holders: list[str]) -> str:
+    """The warning about a deletion: what was deleted, who has missed messages, and the remedy."""
     text = f"retention deleted the log from offset {start} to {end}"
     if unexpired:
         text += f", {unexpired} of its files before they expired, because the disk is too full (diskSpaceCleanForciblyRatio)"

@@ -1,4 +1,8 @@
-"""The rules for the mappings of static topics. `TopicTable` keeps them, and they are persisted as Apache's config/topicQueueMapping.json.
+"""The rules for the mappings of static topics. `TopicTable` keeps the mappings, and saves them as Apache's config/topicQueueMapping.json.
+
+A static topic has a fixed number of logical queues. Each is a list of *parts*: physical queues, ordered by their number `gen`. The broker
+group of the last part *leads* the queue. A part's `logic_offset` is the logical offset of its first message, or -1 while that is not
+decided.
 
 Source: `TopicQueueMappingManager`, `TopicQueueMappingUtils`.
 """
@@ -19,7 +23,7 @@ from trmq.wire.codes import ResponseCode
 
 PATH = "config/topicQueueMapping.json"
 
-# The static topics of a broker, and the size of one mapping (about 2,000 parts). Together they fit into one registration.
+# The most static topics of a broker, and the largest size of one mapping (about 2,000 parts). Together they fit into one registration.
 TOPICS_MAX = 128
 BYTES_MAX = 256 << 10
 
@@ -27,6 +31,7 @@ QUEUES_MAX = 65_535
 SCOPE_CHARS_MAX = 127
 OFFSET_MAX = 1 << 62
 BLOCK = 10_000
+"""The logical offsets of a new part begin at a multiple of this number."""
 
 
 class MappingFile(Body):
@@ -55,7 +60,7 @@ def place_of(parts: list[Part], offset: int) -> int:
 
 
 def next_logic_offset(former: Part, end: int) -> int:
-    """Where the part after `former` begins, if that ends at the physical offset `end`. Source: `blockSeqRoundUp`."""
+    """The first logical offset of the part after `former`, if `former` ends at the physical offset `end`. Source: `blockSeqRoundUp`."""
     return (former.logic_offset + end + BLOCK * 3 // 2) // BLOCK * BLOCK
 
 
@@ -77,7 +82,10 @@ def merged(old: QueueMapping | None, new: QueueMapping, *, force: bool) -> Queue
 
 
 def without_moved(own: QueueMapping, other: QueueMapping) -> QueueMapping:
-    """`own` after giving up each queue of which another group knows a later part. A move back is left to `with_returned`."""
+    """The mapping `own`, after giving up each queue of which the mapping `other` has a later part.
+
+    A move back to this broker group is left to `with_returned`.
+    """
     hosted = dict(own.hosted_queues)
     for number in own.led():
         parts = list(other.hosted_queues.get(number, ()))
@@ -89,8 +97,10 @@ def without_moved(own: QueueMapping, other: QueueMapping) -> QueueMapping:
 
 
 def with_returned(own: QueueMapping, others: Sequence[QueueMapping]) -> QueueMapping:
-    """`own` with each queue whose latest part, by all mappings, is at this group. If only the former master knew the logical offsets of
-    that part, the remapping is finished again, with the same result."""
+    """The mapping `own`, plus each queue whose latest part in any of the mappings is at this broker group.
+
+    If only the former master knew the logical offsets of that part, the remapping is finished again, with the same result.
+    """
     latest = dict(own.hosted_queues)
     for other in others:
         for number, parts in other.hosted_queues.items():
@@ -101,6 +111,7 @@ def with_returned(own: QueueMapping, others: Sequence[QueueMapping]) -> QueueMap
 
 
 def _in_order(parts: list[Part]) -> bool:
+    """Whether these parts are a valid logical queue. Only the last part may have an undecided logical offset, and not if it is alone."""
     decided = parts[:-1] if parts and parts[-1].logic_offset == -1 else parts
     return (
         bool(decided)
@@ -112,7 +123,10 @@ def _in_order(parts: list[Part]) -> bool:
 
 
 def _continued(new: QueueMapping, number: int, before: list[Part], *, same_epoch: bool) -> list[Part]:
-    """The new parts of a queue. A repeated remapping sends -1 again for a logical offset that is decided, and that offset stays."""
+    """The parts of queue `number` in `new`, checked against its parts `before`. Raises `RemoteProtocolError` if they contradict.
+
+    A repeated remapping sends -1 again for a logical offset that is decided. The decided offset stays.
+    """
     known = {part.gen: part for part in before}
     parts = []
     for part in new.hosted_queues[number]:

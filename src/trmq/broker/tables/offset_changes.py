@@ -22,18 +22,20 @@ from .offset_text import Offsets
 
 CHANGES_PATH = "trmq/offset-changes.json"
 SMALL_TABLE = 2_000
-"""A table of so many offsets costs no more than its fsync."""
+"""A table with up to this many offsets is always written whole, because that costs no more than its fsync."""
 CHANGED_KEYS_MAX = 2_000
-"""One step encodes the file."""
+"""The most keys in the file of changes. The file is encoded in one step, so it must be small."""
 TABLE_AGE_MAX_MS = 600_000
-"""The table's own file is at most so far behind."""
+"""After this time, a changed table is written whole again. So its own file is at most this far behind."""
 LOG_AHEAD_BYTES = 16 << 20
 """A slave saves its log end again when the log has grown by this much. A start reads the log from there on."""
 
 
 class _Changes(OffsetsAndResets):
+    """The content of the file of changes."""
+
     keys: list[str] = msgspec.field(default_factory=list)
-    """Each has the entries that this file gives it, and no others."""
+    """The changed keys. The file replaces all entries of these keys, so a key without entries here is removed."""
 
 
 class SavedOffsets(Protocol):
@@ -51,7 +53,10 @@ class SavedOffsets(Protocol):
 
 
 class OffsetChanges:
-    """The `Supplement` of the table's file. While the table is `dirty`, it has a change that this file cannot take."""
+    """Tracks the changed keys of the offset table, and encodes and loads their file. It is the `Supplement` of the table's file.
+
+    While the table is `dirty`, it has a change that the file of changes cannot take.
+    """
 
     path = CHANGES_PATH
 
@@ -61,15 +66,21 @@ class OffsetChanges:
         self.log_end: Callable[[], int] | None = None
         """On a slave: gives the log end that its offsets are valid for."""
         self.in_use = False
-        """This process has encoded the table, and it was large."""
+        """The file of changes may be written: this process has encoded the table, and the table was large."""
         self.has_jumps = False
+        """A jump was noted since the whole table was last encoded."""
         self._keys: dict[str, None] = {}
+        """The keys that have changed since the whole table was last encoded."""
         self._has_news = False
+        """A key has changed since either file was last encoded."""
         self._serial = 0
-        """The highest number that either file may have."""
+        """The highest serial number that either file may have."""
         self._table_ms = 0
         self._keys_written = 0
-        """By all writes of this file since that of the table. When they have cost as much as the table, that is written instead."""
+        """The keys in all writes of this file since the table's last write.
+
+        When they have cost as much as the table, that is written instead.
+        """
         self._saved_log_end: int | None = None
 
     def note(self, key: str, *, is_jump: bool) -> None:
@@ -85,18 +96,23 @@ class OffsetChanges:
         return bool(self._keys) and abs(self._now_ms() - self._table_ms) >= TABLE_AGE_MAX_MS
 
     def _is_log_end_old(self) -> bool:
+        """Whether the saved log end needs a write: the slave's log has grown far beyond it, or this broker has stopped being a slave."""
         if self._saved_log_end is None:
             return False
         return self.in_use if self.log_end is None else self.log_end() >= self._saved_log_end + LOG_AHEAD_BYTES
 
     def suffices(self) -> bool:
+        """Whether the next write may be the file of changes, instead of the whole table."""
         offsets = self._offsets
         count = len(self._keys)
         is_cheaper = count <= CHANGED_KEYS_MAX and self._keys_written + count < len(offsets.table)
         return self.in_use and is_cheaper and not (offsets.dirty or offsets.unwritten or self._is_table_old())
 
     def begin_anew(self, count: int) -> int | None:
-        """The whole table is encoded now, with this number of offsets. Returns its serial number, or None for a small one."""
+        """Forget the changes, because the whole table is encoded now, with `count` offsets.
+
+        Returns the table's new serial number, or None for a small table.
+        """
         self._keys = {}
         self._keys_written = 0
         self._has_news = self.has_jumps = False
@@ -105,10 +121,12 @@ class OffsetChanges:
         if not self.in_use:
             return None
         self._table_ms = self._now_ms()
-        self._serial = max(self._serial + 1, self._table_ms)  # a table that is restored from a replica has another one
+        # The time is used, so that a table that is restored from a replica has another serial number.
+        self._serial = max(self._serial + 1, self._table_ms)
         return self._serial
 
     def encode(self) -> Iterator[bytes]:
+        """The text of the file: the present entries of all changed keys."""
         # A topic may have been deleted since `suffices`. A newer log end would vouch for its offsets in the table's file.
         if not self._offsets.dirty:
             self._saved_log_end = None if self.log_end is None else self.log_end()
@@ -124,7 +142,10 @@ class OffsetChanges:
         self.in_use = False
 
     def load(self, text: bytes | None) -> None:
-        """Call this after `table_loaded`. Raises `RemoteProtocolError` if the text is invalid."""
+        """Apply the file's text to the loaded table, if both have the same serial number. None means that there is no file.
+
+        Call this after `table_loaded`. Raises `RemoteProtocolError` if the text is invalid.
+        """
         if text is None:
             return
         changes = decode_body(text, _Changes)

@@ -9,9 +9,11 @@ from typing import Any, TypeAlias
 from trmq.wire.fastjson import Steps
 
 Choice: TypeAlias = Callable[[Iterable[str]], list[str]]
+"""A function that selects some of the given keys."""
 LOOKS_A_STEP = 20_000
 """The number of keys that are checked between two checkpoints."""
 SORTED_A_STEP = 5_000
+"""The same for `KeysByName`, which also sorts the keys by name."""
 
 
 def of_any(names: Container[str]) -> Choice:
@@ -20,7 +22,10 @@ def of_any(names: Container[str]) -> Choice:
 
 
 def prepared(choice: Choice, table: Iterable[str]) -> Steps[Choice]:
-    """Apply `choice` in steps, and return a faster equivalent. If the table has only grown since, that checks only the new keys."""
+    """Apply `choice` to the table in steps, and return a faster `Choice` with the same result.
+
+    If the table has only grown since, the returned function checks only the new keys. Otherwise it checks all keys again.
+    """
     seen = list(table)
     found = []
     for first in range(0, len(seen), LOOKS_A_STEP):
@@ -36,19 +41,21 @@ def prepared(choice: Choice, table: Iterable[str]) -> Steps[Choice]:
 
 
 class KeysByName:
-    """The keys of several topics and groups in one table, found by one search, for their removal one name after the other.
+    """Finds the keys of several topics, or of several groups, with one search of a table. The caller removes them name by name.
 
-    A dict has its new keys at the end. So only those need a look, unless somebody else has removed keys."""
+    A dict has its new keys at the end. So only those are checked after the search, unless other code has removed keys.
+    """
 
     def __init__(self, names: Container[str]) -> None:
         self._names = names
         self._seen: list[str] = []
+        """The table's keys at the time of the search, in their order."""
         self._found: dict[str, list[str]] = {}
         self._taken: set[str] = set()
         """The keys in `_seen` that have left the table."""
 
     def prepare(self, table: dict[str, Any]) -> Steps[None]:
-        """Search, unless the last search still holds."""
+        """Search the table in steps, unless the last search is still valid."""
         if self._seen and self._added(table) is not None:
             return
         seen = list(table)
@@ -64,7 +71,10 @@ class KeysByName:
         self._taken = set()
 
     def take(self, name: str, table: dict[str, Any]) -> list[str]:
-        """The keys of `name`. The caller must remove them. A batch has either topics or groups."""
+        """The keys of `name`. The caller must remove them from the table.
+
+        The names must be all topics or all groups, because the search lists each key under only one name.
+        """
         if (added := self._added(table)) is None:
             return of_any({name})(table)
         found = self._found.pop(name, [])
@@ -72,12 +82,13 @@ class KeysByName:
         return found + of_any({name})(added)
 
     def _added(self, table: dict[str, Any]) -> list[str] | None:
-        """The keys that have come since the search, or None if others have gone."""
+        """The keys that were added since the search. None if a key was removed that `take` had not returned."""
         seen = self._seen
         taken = self._taken
         while seen and seen[-1] in taken:
             taken.remove(seen.pop())
         if (count := len(table) - len(seen) + len(taken)) < 0:
             return None
+        # If no other key was removed, the last key of the search lies directly before the `count` new ones.
         newest = list(islice(reversed(table), count + 1))
         return newest[:count] if newest[count:] == seen[-1:] else None

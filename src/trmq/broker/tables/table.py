@@ -17,24 +17,29 @@ from .metadata import Metadata, Supplement
 
 
 class Entry(msgspec.Struct, array_like=True, frozen=True):
-    """The present value of one entry of a table, as the log stores it: a list of its tag and its fields. So a tag never changes, and a new
-    field comes last, with a default. A broker may apply an entry twice, or to a table that is newer."""
+    """The present value of one entry of a table, as the log stores it. Each kind of entry is a subclass with its own tag.
+
+    The log has a list of the tag and the fields. So a tag never changes, and a new field comes last, with a default. A broker may apply an
+    entry twice, or to a table that is newer.
+    """
 
     name: str
 
     needs_own_record: ClassVar[bool] = False
-    """True for a kind that an earlier release lacks. Its brokers skip the whole record, so that must have no other kind."""
+    """True for a kind that an earlier release lacks. Such a release skips the whole record, so the record must have no other kind."""
 
     @classmethod
     def read(cls, table: Any, name: str, part: Any) -> Self:
+        """Make the entry from the table's present value for this name and part."""
         raise NotImplementedError
 
     def apply(self, table: Any) -> None:
+        """Write this value into the table."""
         raise NotImplementedError
 
 
 Key: TypeAlias = tuple[type[Entry], str]
-"""With a *part* (a queue id, a topic, or None), it names one entry."""
+"""The kind and the name of entries. Together with a *part* (a queue id, a topic, or None), it names one entry."""
 WHOLE = (None,)
 """The parts of an entry that has none."""
 Watcher: TypeAlias = Callable[[Key, Iterable[Any], bool], None]
@@ -42,20 +47,23 @@ Watcher: TypeAlias = Callable[[Key, Iterable[Any], bool], None]
 
 
 class Table:
+    """The base class of a broker's tables. A subclass has one file, and defines the `kinds` of entries that state its changes."""
+
     path: ClassVar[str]
     """Its file in the store. Apache's brokers lack the tables below `trmq/`."""
     kinds: ClassVar[tuple[type[Entry], ...]]
     copied_by: RequestCode | None = RequestCode.TRMQ_GET_TABLE
     """The request that gives a slave the text for `replace`. None if this broker cannot use the table."""
     is_progress: ClassVar[bool] = False
-    """It counts messages of the log, and changes with each of them. So its changes are gathered, and a slave's copy waits for the log."""
+    """The table counts messages of the log, and changes with each. So its changes are gathered, and a slave's copy waits for the log."""
     decides_access: ClassVar[bool] = False
-    """An older value could give a revoked right back."""
+    """The table has rights. An older value could give a revoked right back."""
     supplement: Supplement | None = None
     _watcher: Watcher | None = None
 
     @property
     def is_own(self) -> bool:
+        """Whether only trmq's brokers have this table."""
         return self.path.startswith("trmq/")
 
     def load(self, text: bytes | None) -> None:
@@ -75,7 +83,7 @@ class Table:
         raise NotImplementedError
 
     def take_lowered(self) -> Iterator[tuple[Key, Iterable[Any]]]:
-        """The entries of progress that were lowered to their queues since the last call."""
+        """The keys and parts of the progress entries that were lowered to the ends of their queues since the last call."""
         return iter(())
 
     def entries_at_start(self) -> Iterator[tuple[Key, Collection[Any]]]:
@@ -83,7 +91,7 @@ class Table:
         return iter(())
 
     def prepare_save(self) -> bool:
-        """Whether the table must be marked, so that its next file has each change. Most tables mark themselves with each change."""
+        """Whether the table has gathered changes, and must be marked for writing. Most tables mark themselves with each change."""
         return False
 
     def files(self) -> dict[str, Callable[[bytes | None], None]]:
@@ -91,12 +99,12 @@ class Table:
         return {self.path: self.load}
 
     def watch(self, watcher: Watcher | None) -> None:
-        """A master watches for one round."""
+        """Set the function that is told of each change, or remove it with None. A master watches for one round."""
         assert watcher is None or self._watcher is None, "the writer of a former round still watches"
         self._watcher = watcher
 
     def on_change(self, kind: type[Entry], name: str, parts: Iterable[Any] = WHOLE, urgent: bool = True) -> None:
-        """Call this after the change: the watcher may read the entry at once."""
+        """Tell the watcher of changed entries. Call this after the change, because the watcher may read the entries at once."""
         if self._watcher is not None:
             self._watcher((kind, name), parts, urgent)
 
@@ -119,7 +127,7 @@ class Tables:
         return table
 
     def mark_unsaved(self, *paths: str) -> None:
-        """Have the tables written that gather their changes: those at `paths`, or all."""
+        """Schedule a write of the tables that have gathered changes: of those at `paths`, or of all."""
         for path in paths or self.by_path:
             if path in self.by_path and self.by_path[path].prepare_save():
                 self._metadata.mark(path)

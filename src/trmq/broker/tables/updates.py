@@ -1,4 +1,4 @@
-"""The keys that admin commands have changed (`trmq.config.updates`), as a `Table`. No Trio.
+"""The configuration keys that admin commands have changed (`trmq.config.updates`), as a `Table`. No Trio.
 
 An update with a stamp is a *setting of the group*: a master has made it, and its slaves take it. The others are this broker's own: its
 role, its name servers, and what it was told under a master that replicates no settings.
@@ -44,9 +44,10 @@ class SettingEntry(Entry, tag="setting", frozen=True):
 
 
 class UpdateTable(Table):
-    """`text` is the content of the file. `changed` is called after each change, with the present values of its keys by attribute name.
+    """One broker's updates, by configuration key. `text` is the content of the file.
 
-    Raises `ConfigError` for an invalid file.
+    `changed` is called after each change, with the present values of the changed keys by attribute name. Raises `ConfigError` for an
+    invalid file.
     """
 
     path = PATH
@@ -64,7 +65,7 @@ class UpdateTable(Table):
         self.table = {key: update for key, update in found.items() if key in valid or (update.stamp and key in GROUP_KEYS)}
 
     def files(self) -> dict[str, Callable[[bytes | None], None]]:
-        """The file was read before the store was opened, because retention needs its values from the first moment."""
+        """No file is loaded here. It was read before the store was opened, because retention needs its values from the first moment."""
         return {}
 
     def encode(self) -> Iterable[bytes]:
@@ -79,7 +80,10 @@ class UpdateTable(Table):
         self._announce(values)
 
     def set_provisionally(self, values: Mapping[str, str]) -> None:
-        """Change settings of the group in this table alone. At a slave they last if it is promoted; a master's copy undoes them."""
+        """Change settings of the group in this table, without telling the log.
+
+        At a slave, the values last if it is promoted. A copy of a master's table undoes them.
+        """
         for key, value in values.items():
             stamp = max(self._now_ms(), self.table[key].stamp + 1 if key in self.table else 1)
             self.table[key] = Update(value, *configured(self._loaded, key), stamp)
@@ -88,15 +92,19 @@ class UpdateTable(Table):
     # --- the master
 
     def set_for_group(self, values: Mapping[str, str]) -> None:
-        """The values must be valid. An unchanged one counts as a change too: it overrides the earlier edits of the slaves' files."""
+        """Change settings of the group, and pass them to the slaves through the log. The values must be valid.
+
+        An unchanged value counts as a change too: it overrides the earlier edits of the slaves' files.
+        """
         self.set_provisionally(values)
         for key in values:
             self.on_change(SettingEntry, key)
 
     def publish(self) -> None:
-        """A new master gives the group its values of the keys that it has overridden.
+        """Make a new master's values the settings of its group, for the keys that its own configuration has overridden.
 
-        An update without a stamp stays its own. It may be a forgotten one of an earlier release, such as a short retention."""
+        An update without a stamp stays this broker's own. It may be a forgotten one of an earlier release, such as a short retention.
+        """
         keys = [key for key in self._group_keys() if not self._holds(key)]
         if values := {key: self._text(key) for key in keys}:
             logger.info("this master's values are now the settings of its group: %s", as_words(values))
@@ -117,6 +125,7 @@ class UpdateTable(Table):
         self._announce([key])
 
     def replace(self, text: bytes) -> Steps[None]:
+        """Make the settings of the group equal to those in the master's `text`. Raises `RemoteProtocolError` if it is invalid."""
         try:
             theirs = {key: update for key, update in read_updates(text).items() if update.stamp}
         except ConfigError:
@@ -142,12 +151,15 @@ class UpdateTable(Table):
         return [key for key, update in self.table.items() if update.stamp]
 
     def _holds(self, key: str) -> bool:
+        """Whether the key has an update that no later edit of this broker's configuration has overridden."""
         return key in self.table and in_effect(self._loaded, key, self.table[key])
 
     def _text(self, key: str) -> str:
+        """The key's value in effect, as text."""
         return self.table[key].value if self._holds(key) else configured(self._loaded, key)[0]
 
     def _announce(self, keys: Iterable[str]) -> None:
+        """Call `changed` with the values in effect of these keys."""
         values = {}
         for key in keys:
             name = attributes(BrokerConfig)[key].name

@@ -1,6 +1,6 @@
 """`GroupStates`: asks each broker group for the state of consumer groups.
 
-trmq's broker gives it in one answer. For Apache's, and for earlier releases, it is put together from several, as far as they tell.
+trmq's broker gives the state in one answer. For Apache's broker and earlier releases, a partial state is built from several answers.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ NOTHING = (
 
 
 class GroupStates:
-    """Of one broker group."""
+    """Asks the one broker group `broker` for the states of consumer groups."""
 
     def __init__(self, groups: BrokerGroups, broker: str, addresses: GroupAddresses) -> None:
         self._groups = groups
@@ -41,7 +41,10 @@ class GroupStates:
         self._addresses = addresses
 
     async def of_all(self) -> list[GroupState] | None:
-        """They list only the queues with a lag. None if the broker, or the user's rights, allow only one group at a time."""
+        """The states of all consumer groups, fetched page by page. They list only the queues with a lag.
+
+        None if the broker, or the user's rights, allow only one group at a time.
+        """
         found: list[GroupState] = []
         while True:
             try:
@@ -56,7 +59,10 @@ class GroupStates:
                 return found
 
     async def of_group(self, group: str, topic: str | None = None, *, asks_members: bool = True) -> GroupState | None:
-        """None if the broker does not know the group."""
+        """The state of one consumer group, in one topic or in all. None if trmq's broker does not know the group.
+
+        `asks_members`: for a partial state, also ask each member for its queues and filters.
+        """
         fields = {"consumerGroup": group} | ({} if topic is None else {"topic": topic})
         try:
             return decode_body(await self._ask(RequestCode.TRMQ_GET_GROUP_STATE, fields), GroupState)
@@ -80,10 +86,12 @@ class GroupStates:
         return (await self._groups.ask({self._broker: self._addresses}, code, fields, timeout=ANSWER_S))[self._broker].body
 
     async def _json(self, code: int, fields: Mapping[str, str]) -> dict[str, Any]:
+        """Send a request, and parse its answer. Empty if the broker knows nothing of the group or topic."""
         answers = await self._groups.ask({self._broker: self._addresses}, code, fields, timeout=ANSWER_S, nothing=NOTHING)
         return fastjson.loads(answers[self._broker].body) if answers else {}
 
     async def _add_progress(self, state: GroupState, fields: Mapping[str, str]) -> None:
+        """Fill in the group's offsets and lag for each queue."""
         topics: dict[str, TopicState] = {}
         for queue, stats in sorted(((await self._json(RequestCode.GET_CONSUME_STATS, fields)).get("offsetTable") or {}).items()):
             end = int(stats["brokerOffset"])
@@ -101,12 +109,13 @@ class GroupStates:
                     await self._add_ages(state.group, topic.topic, lagging)
 
     async def _add_ages(self, group: str, topic: str, lagging: Mapping[int, QueueState]) -> None:
-        """If the oldest messages have expired, Apache's delay is the time since 1970."""
+        """Fill in the age of the oldest unconsumed message of each lagging queue."""
         answer = await self._json(RequestCode.QUERY_CONSUME_TIME_SPAN, {"group": group, "topic": topic})
         for span in answer.get("consumeTimeSpanSet") or ():
             place = span["messageQueue"]
             delay_ms = int(span.get("delayTime") or 0)
             queue = lagging.get(place.queue_id if isinstance(place, MessageQueue) else place["queueId"])
+            # If the oldest messages have expired, Apache's delay is the time since 1970. The age stays unknown then.
             if queue is not None and 0 < delay_ms < int(span.get("minTimeStamp") or 0):
                 queue.age_ms = delay_ms
 
@@ -119,6 +128,8 @@ class GroupStates:
         state.broadcasts = answer.get("messageModel") == "BROADCASTING"
 
     async def _add_what_members_tell(self, state: GroupState) -> None:
+        """Ask each member, through the broker, for its queues and filters. Fill in the queues' owners and the members' filters."""
+
         async def running_info(client_id: str) -> dict[str, Any]:
             fields = {"consumerGroup": state.group, "clientId": client_id, "jstackEnable": "false"}
             found = fastjson.loads(await self._ask(RequestCode.GET_CONSUMER_RUNNING_INFO, fields))

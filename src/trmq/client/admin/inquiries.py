@@ -1,4 +1,7 @@
-"""`Inquiries`: asks all broker groups of a topic about a message's fate, and about the messages that wait. `survey` words the answers."""
+"""`Inquiries`: asks all broker groups of a topic what has happened to a message (its *fate*), and which messages wait.
+
+`survey` turns the answers into text.
+"""
 
 from __future__ import annotations
 
@@ -25,17 +28,20 @@ T = TypeVar("T")
 
 @attrs.frozen
 class Told(Generic[T]):
-    """By broker group. `apache` are those without trmq's request. `by_slave` are those whose master is away."""
+    """The answers and failures of one inquiry, by broker group."""
 
     answers: dict[str, T] = attrs.Factory(dict)
     failures: dict[str, TrmqError] = attrs.Factory(dict)
     apache: list[str] = attrs.Factory(list)
+    """The groups that do not know trmq's request."""
     by_slave: list[str] = attrs.Factory(list)
+    """The groups for which a slave has answered, because the master is away."""
     gone: list[str] = attrs.Factory(list)
+    """The groups of which no broker can be asked."""
 
 
 class Inquiries:
-    """`route` and `cluster` are `Admin`'s. A broker group's failure is a part of the result."""
+    """Makes the inquiries for `Admin`, which gives `route` and `cluster`. A broker group's failure is a part of the result."""
 
     def __init__(
         self,
@@ -50,8 +56,11 @@ class Inquiries:
     async def fate(
         self, topic: str, key: str | None, place: tuple[MessageQueue, int] | None, message: Received | None
     ) -> Told[MessageFate]:
-        """About the message of `topic` with the UNIQ_KEY `key`. `place` is the queue and offset of its record there or in a system topic,
-        or None if the brokers have to find it. `message` is that record, unless it has expired. Raises `RouteNotFound`."""
+        """Ask what has happened to the message of `topic` with the UNIQ_KEY `key`.
+
+        `place` is the queue and offset of its record, in that topic or in a system topic. It is None if the brokers have to find the
+        record. `message` is that record, unless it has expired. Raises `RouteNotFound`.
+        """
         route = await self._route(topic)
         told = Told[MessageFate]()
         told.gone.extend(await self._groups.gone(route))
@@ -73,7 +82,7 @@ class Inquiries:
         return told
 
     async def waiting(self, topic: str, kind: Kind, limit: int) -> Told[WaitingList]:
-        """Raises `RouteNotFound`."""
+        """Ask each broker group for up to `limit` waiting messages of this kind. Raises `RouteNotFound`."""
         route = await self._route(topic)
         told = Told[WaitingList]()
         told.gone.extend(await self._groups.gone(route))
@@ -86,6 +95,7 @@ class Inquiries:
         return told
 
     async def _ask(self, told: Told[T], groups: Mapping[str, GroupAddresses], code: int, fields: Mapping[str, str], body: type[T]) -> None:
+        """Send one request to these broker groups, and add their answers and failures to `told`."""
         result = await self._groups.collect(groups, code, fields, timeout=2 * QUERY_TIMEOUT)
         told.by_slave.extend(result.by_slave)
         told.answers.update({name: decode_body(answer.body, body) for name, answer in result.answers.items()})

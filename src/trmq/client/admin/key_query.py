@@ -27,7 +27,7 @@ UNCUT = 1 << 20
 
 @attrs.frozen
 class KeyQuery:
-    """`unique`: the key is a UNIQ_KEY. The store times `begin_ms` and `end_ms` are inclusive.
+    """One search for the messages with `key`. `unique`: the key is a UNIQ_KEY. The store times `begin_ms` and `end_ms` are inclusive.
 
     `waiting`: trmq's brokers add the pending timers and the open transactions. `delayed`: if nothing is found, search the system topics in
     which messages wait or have waited. Only a Super user may, so for another user the brokers search their timers of this topic.
@@ -44,7 +44,7 @@ class KeyQuery:
     """The topic to search, if it is not that of the route."""
 
     async def run(self, groups: BrokerGroups, route: TopicRoute) -> list[Received]:
-        """The messages, oldest first. Raises `ConnectionLost` if none was found while a master is away."""
+        """Search, and return the messages, oldest first. Raises `ConnectionLost` if none was found while a master is away."""
         system_topics = (SCHEDULE_TOPIC, TIMER_TOPIC, HALF_TOPIC) if self.waiting else (SCHEDULE_TOPIC, TIMER_TOPIC)
         results: list[GroupAnswers] = []
         for topic in (route.topic, *system_topics) if self.delayed else (self.topic or route.topic,):
@@ -71,17 +71,25 @@ class KeyQuery:
         return sorted(found, key=lambda message: (message.store_ms, message.queue, message.offset))[: self.max_count]
 
     async def any_is(self, wanted: Callable[[Received], bool], groups: BrokerGroups, route: TopicRoute) -> bool:
-        """Whether one of all the messages is `wanted`. A broker returns only its newest ones, so this goes back in time."""
+        """Whether any message with the key is `wanted`.
+
+        A broker returns only its newest ones, so this repeats the query for older times.
+        """
         query = attrs.evolve(self, max_count=UNCUT)
-        while found := [one for one in await query.run(groups, route) if one.store_ms <= query.end_ms]:  # Apache's index has seconds
+        # Apache's index has only whole seconds, so a broker may return messages from after `end_ms`.
+        while found := [one for one in await query.run(groups, route) if one.store_ms <= query.end_ms]:
             if any(map(wanted, found)):
                 return True
+            # Go on before the latest of the brokers' oldest messages. An earlier time would skip messages of that broker.
             oldest_ms = {one.queue.broker_name: one.store_ms for one in reversed(found)}
             query = attrs.evolve(query, end_ms=max(oldest_ms.values()) - 1)
         return False
 
     async def _among_timers(self, groups: BrokerGroups, route: TopicRoute, timers: GroupAnswers, denial: RemoteRefused) -> list[Received]:
-        """Raises a denial if nothing is found, although a broker cannot rule out that the message has arrived."""
+        """The messages among the brokers' `timers`, for a user who may not search the system topics.
+
+        Raises a denial if nothing is found, unless each broker that answered is sure that no such message has waited.
+        """
         found = self._waiting(timers)
         is_refused = any(isinstance(error, RemoteRefused) for error in timers.failures.values())
         is_certain = not is_refused and all(decode_body(answer.body, WaitingList).none_has_waited for answer in timers.answers.values())
@@ -92,12 +100,16 @@ class KeyQuery:
         raise _denial(timers) or denial
 
     async def _ask_waiting(self, groups: BrokerGroups, route: TopicRoute, before: GroupAnswers) -> GroupAnswers:
+        """Ask for the waiting messages with the key. The broker groups that were silent in the answers `before` are left out."""
         fields = {"topic": route.topic, "key": self.key, "beginMs": str(self.begin_ms), "endMs": str(self.end_ms)}
         brokers = {name: members for name, members in route.brokers.items() if name not in before.silent}
         return await groups.collect(brokers, RequestCode.TRMQ_GET_WAITING, fields, timeout=QUERY_TIMEOUT)
 
     def _waiting(self, result: GroupAnswers) -> list[Received]:
-        """A broker that refuses adds nothing: it is Apache's, or the user may only consume the topic."""
+        """The messages in the answers of `_ask_waiting`.
+
+        A broker that refuses adds nothing: it is Apache's, or the user may only consume the topic.
+        """
         records = {name: b"".join(decode_body(answer.body, WaitingList).records) for name, answer in result.answers.items()}
         return self._with_key(records)
 
@@ -105,13 +117,14 @@ class KeyQuery:
         return fields_of(QueryMessage(topic, self.key, self.max_count, self.begin_ms, self.end_ms, unique_key_query=self.unique))
 
     def _matches(self, result: GroupAnswers) -> list[Received]:
-        """An index holds only hashes, so a broker may also return messages with other keys."""
+        """The messages with the key in the answers to QUERY_MESSAGE. Raises any refusal other than QUERY_NOT_FOUND."""
         for error in result.failures.values():
             if isinstance(error, RemoteRefused) and error.code != ResponseCode.QUERY_NOT_FOUND:
                 raise error
         return self._with_key({name: answer.body for name, answer in result.answers.items()})
 
     def _with_key(self, records: Mapping[str, bytes]) -> list[Received]:
+        """Decode each broker group's records, and keep those with the key. An index has only hashes, so it may find other keys too."""
         read = [message for name, data in records.items() for message in decode_received(data, name, Received)]
         if self.unique:
             return [message for message in read if message.message_id == self.key and TIMER_DEL_UNIQKEY not in message.properties]
@@ -119,5 +132,6 @@ class KeyQuery:
 
 
 def _denial(result: GroupAnswers) -> RemoteRefused | None:
+    """The first refusal for a missing right, if there is one."""
     refusals = (error for error in result.failures.values() if isinstance(error, RemoteRefused))
     return next((error for error in refusals if error.code == ResponseCode.NO_PERMISSION), None)

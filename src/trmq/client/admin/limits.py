@@ -2,7 +2,7 @@
 
 Apache 5 refuses such an attribute, and Apache 4 drops it without a word. So each change is read back.
 
-A pause is most often needed in a hurry. So all masters are asked at once, and one that fails keeps the change from no other.
+A pause is most often needed in a hurry. So all masters are asked at once. If one fails, the others still get the change.
 """
 
 from __future__ import annotations
@@ -39,19 +39,23 @@ def checked_rate(rate: int | None) -> int | None:
 
 
 def pause_end_ms(now_ms: int, seconds: float | None) -> int:
+    """The time at which a pause of `seconds` ends, or `UNTIL_RESUMED` for None. Raises `ConfigError`."""
     if seconds is not None and not 0 < seconds < math.inf:
         raise ConfigError(f"seconds={seconds!r}: give more than 0, or None for a pause that lasts until resume_group")
     return UNTIL_RESUMED if seconds is None else min(UNTIL_RESUMED, now_ms + math.ceil(seconds * 1000))
 
 
 async def set_of_group(instance: Instance, groups: Groups, group: str, name: str, value: int | None) -> list[str]:
-    """None removes the attribute. A broker that lacks the group gets a copy, because it would create it without the limit."""
+    """Set the attribute `name` of a consumer group at each master, or remove it with None. Returns the broker groups that are done.
+
+    A broker that lacks the consumer group gets a copy of it, because it would otherwise create the group without the limit.
+    """
     if is_system_group(group):
         raise ConfigError(f"{group} is a system group, which brokers and tools need: limit the group of an application")
     found: list[SubscriptionGroupConfig] = []
 
     async def change(tables: BrokerTables) -> bool:
-        """False if the broker lacks the group."""
+        """Change the group at one broker. False if the broker lacks the group."""
         if (before := await tables.group(group)) is not None:
             found.append(before)
             await write(tables, before, before)
@@ -78,6 +82,7 @@ async def set_of_group(instance: Instance, groups: Groups, group: str, name: str
 
 
 async def limit_topic(instance: Instance, groups: Groups, topic: str, rate: int | None) -> list[str]:
+    """Set a topic's limit of sends a second at each master, or remove it with None. Returns the broker groups that are done."""
     if topic.startswith(RETRY_PREFIX):
         raise ConfigError(f"{topic} is a retry topic, and no retry is refused: limit the group's consumption instead")
 
@@ -99,6 +104,7 @@ def _with(entry: Entry, name: str, value: int) -> Entry:
 
 
 def _check_stored(entry: Entry | None, name: str) -> None:
+    """Raise `ConfigError` if the entry that was read back lacks the attribute: the broker has dropped it silently."""
     if entry is None or name not in entry.attributes:
         raise ConfigError(NO_LIMITS_THERE)
 
@@ -106,7 +112,10 @@ def _check_stored(entry: Entry | None, name: str) -> None:
 async def _at_masters(
     instance: Instance, groups: Groups, change: Callable[[BrokerTables], Awaitable[bool]], *, removes: bool
 ) -> tuple[dict[str, bool], dict[str, TrmqError]]:
-    """The results and the failures, by broker group. A broker that has no limits has none to remove, which is no failure."""
+    """Run `change` at all masters in parallel. Returns the results and the failures, by broker group.
+
+    `removes`: the change removes a limit. A broker that knows no limits has none to remove, so its refusal is no failure.
+    """
 
     async def at_master(name: str) -> bool:
         if MASTER not in groups[name]:
@@ -139,5 +148,8 @@ def _outcome(what: str, done: list[str], failures: Mapping[str, TrmqError]) -> l
 
 
 def _is_unknown_there(error: RemoteRefused) -> bool:
-    """Apache says "unsupported key", and an earlier trmq "unsupported attribute"."""
+    """Whether the broker does not know the request or the attribute.
+
+    Apache says "unsupported key", and an earlier trmq "unsupported attribute".
+    """
     return error.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED or "unsupported " in (error.remark or "")

@@ -22,7 +22,10 @@ from .tables import BrokerTables
 
 @attrs.frozen
 class OffsetReset:
-    """`ms` is the time, or -1 for the end. Without `force`, queues only move back."""
+    """One reset of a consumer group in the topic of `route`.
+
+    `ms` is the time, or -1 for the end. Without `force`, queues only move back.
+    """
 
     instance: Instance
     group: str
@@ -31,12 +34,16 @@ class OffsetReset:
     force: bool
 
     async def run(self, masters: list[str]) -> dict[MessageQueue, int]:
-        """Returns the new offsets. A broker moves a group that is online; for an offline group, the offsets are stored from here."""
+        """Move the group to the time `ms` at these masters, and return the new offsets.
+
+        A broker moves a group that is online. For an offline group, this client stores the offsets.
+        """
         moved: dict[MessageQueue, int] = {}
         offsets = BrokerOffsets(self.instance, self.group)
         queues = list(self.route.subscribe)
         asked = [(address, -1) for address in masters]
-        if not self.force:  # brokers that reset offsets themselves do not look at isForce
+        # Brokers that reset offsets themselves ignore isForce. So ask only for the queues that would move back, one by one.
+        if not self.force:
             queues = [queue for queue in queues if await self._offset_at(queue) < (await offsets.read(queue) or 0)]
             asked = [(self.route.brokers[queue.broker_name][MASTER], queue.queue_id) for queue in queues]
         for address, queue_id in asked:
@@ -56,7 +63,10 @@ class OffsetReset:
                 await BrokerOffsets(self.instance, self.group).store(queue, offset)
 
     async def _ignores_offsets(self, address: str) -> bool:
-        """Apache 4.9 would move the group to the end of all queues. There the offsets can only be stored, while no consumer runs."""
+        """Whether this broker ignores the offset in a reset. Apache 4.9 would move the group to the end of all queues.
+
+        There the offsets can only be stored, while no consumer runs. So this raises if the group has consumers, or does not exist.
+        """
         if (refusal := await self.instance.feature(Abilities).refusal(Need.MOVE_ONLINE, address)) is None:
             return False
         tables = BrokerTables(self.instance, address)
@@ -67,6 +77,10 @@ class OffsetReset:
         return True
 
     async def _reset_at(self, address: str, queue_id: int, offset: int = -1) -> dict[MessageQueue, int]:
+        """Ask one broker to move the group, and return the new offsets. Empty if it refuses because the group is offline.
+
+        A `queue_id` of -1 means all queues. An `offset` of -1 means the offset at the time `ms`.
+        """
         fields = {
             "topic": self.route.topic,
             "group": self.group,
@@ -85,6 +99,7 @@ class OffsetReset:
         return {queue: int(offset) for queue, offset in (table or {}).items()}
 
     async def _offset_at(self, queue: MessageQueue) -> int:
+        """The queue's offset at the time `ms`, as its master tells it."""
         address = self.route.address(queue.broker_name)
         if address is None:
             raise ConnectionLost(without_master([queue.broker_name]))

@@ -1,4 +1,7 @@
-"""Decides from the answers of a group's brokers whether its voters may be switched, and what a forced switch may lose."""
+"""Decides from the answers of a group's brokers whether its voters may be switched, and what a forced switch may lose.
+
+This module has no I/O. `site_steps` asks the brokers, and carries out the plan.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +31,7 @@ def voter_ids(voters: str | Iterable[str]) -> list[str]:
 
 
 def _position(state: SiteState) -> tuple[int, int]:
+    """The key by which logs are compared, as in a Raft election: the higher one is the better log."""
     return state.last_epoch, state.log_end
 
 
@@ -38,6 +42,7 @@ class GroupSurvey:
     name: str
     addresses: tuple[str, ...] = ()
     routed_masters: tuple[str, ...] = ()
+    """The addresses that the name servers list as the group's master."""
     routed_generation: int = 0
     states: dict[str, SiteState] = attrs.Factory(dict)
     unable: dict[str, str] = attrs.Factory(dict)
@@ -45,20 +50,22 @@ class GroupSurvey:
 
     @property
     def generation(self) -> int:
+        """The highest generation that the name servers or a broker know."""
         return max([self.routed_generation, *(state.generation for state in self.states.values())])
 
     @property
     def current(self) -> list[SiteState]:
-        """Without the brokers that have missed a forced switch."""
+        """The states of the brokers in the highest generation. The others have missed a forced switch."""
         return [state for state in self.states.values() if state.generation == self.generation]
 
     @property
     def master(self) -> SiteState | None:
+        """The state of the current broker that says that it is the master. Of several, it is the one with the best log."""
         return max((state for state in self.current if state.master == state.member), key=_position, default=None)
 
     @property
     def voters(self) -> list[str]:
-        """As the best informed broker knows them."""
+        """The voters, as the master knows them, or else the best informed broker."""
         best = max(self.states.values(), key=lambda state: (not state.blank, state.generation, _position(state)), default=SiteState())
         return (self.master or best).voters
 
@@ -68,6 +75,7 @@ class GroupSurvey:
 
     @property
     def may_elect(self) -> bool:
+        """Whether the group could still elect a master by itself: a quorum of its voters answers, and no consent is needed."""
         answering = {state.member for state in self.current if not state.blank}.intersection(self.voters)
         return 2 * len(answering) > len(self.voters) and not self.awaits_consent
 
@@ -78,12 +86,15 @@ class GroupSurvey:
         return [state for state in self.states.values() if state.member in members]
 
     def silent(self, members: list[str]) -> list[str]:
+        """Those of these broker ids that have not answered."""
         return sorted(set(members) - {state.member for state in self.states.values()})
 
     def is_switched(self, voters: list[str]) -> bool:
+        """Whether the master has exactly these voters, and no unfinished switch."""
         return self.master is not None and self.master.voters == voters and not self.master.goal
 
     def is_served_by(self, voters: list[str]) -> bool:
+        """Whether the switch to these voters is finished, and the name servers lead clients to its master."""
         return self.master is not None and self.is_switched(voters) and self.address_of(self.master) in self.routed_masters
 
     def is_forced(self, voters: list[str]) -> bool:
@@ -93,6 +104,7 @@ class GroupSurvey:
         return is_unused and has_list and not self.awaits_consent
 
     def progress(self, voters: list[str]) -> str:
+        """One line for the operator: what the switch to these voters waits for, or who the voters and the master are."""
         if (master := self.master) is None:
             if silent := self.silent(voters):
                 return f"waiting: no answer yet from {', '.join(silent)}, or from a master"
@@ -104,7 +116,11 @@ class GroupSurvey:
 
 @attrs.frozen
 class Forcing:
-    """The broker at `address` begins the generation. Messages acknowledged after `safe_until_ms` may be lost; 0 means any."""
+    """The plan of a forced switch, and what it may lose.
+
+    The broker at `address` begins the new generation. `best_member` is the new voter with the best log. Messages that were acknowledged
+    after `safe_until_ms` may be lost. If that is 0, any message may be lost.
+    """
 
     address: str
     best_member: str
@@ -122,7 +138,10 @@ class Forcing:
 
 @attrs.frozen
 class SwitchPlan:
-    """With neither `asks_master` nor `forcing`, the brokers have the list already."""
+    """How a group gets the new `voters`: by a request to its master (`asks_master`), or by force (`forcing`).
+
+    With neither, the brokers have the list already.
+    """
 
     survey: GroupSurvey
     voters: list[str]
@@ -131,7 +150,7 @@ class SwitchPlan:
 
 
 def plan_switch(survey: GroupSurvey, voters: list[str]) -> SwitchPlan:
-    """Raises `ConfigError`."""
+    """Plan a switch that the present master carries out. Raises `ConfigError` if it is impossible, or would lose messages."""
     if survey.is_switched(voters):
         return SwitchPlan(survey, voters)
     if (master := survey.master) is None:
@@ -149,7 +168,11 @@ def plan_switch(survey: GroupSurvey, voters: list[str]) -> SwitchPlan:
 
 
 def plan_force(survey: GroupSurvey, voters: list[str]) -> SwitchPlan:
-    """Raises `ConfigError`."""
+    """Plan a forced switch of a group that has no master.
+
+    Raises `ConfigError` if a master still exists, a new voter is silent, another broker has a better log, or all new voters have new
+    stores.
+    """
     if survey.is_switched(voters):
         return SwitchPlan(survey, voters)
     if survey.master is not None:

@@ -1,6 +1,6 @@
 """`SwitchSteps`: surveys a group, plans a switch of its voters, and follows it to its end.
 
-The brokers do the work, and keep its state. They close their connections when their roles change, so this asks in rounds.
+The brokers do the work, and keep its state. They close their connections when their roles change, so this module polls them.
 """
 
 from __future__ import annotations
@@ -24,21 +24,24 @@ from trmq.wire.codes import RequestCode, ResponseCode, is_unknown_request
 from .results import BrokerInfo
 from .site_plan import GroupSurvey, SwitchPlan, plan_force, plan_switch
 
-# A lost site sends no resets, and the name servers still list it. Only the first round waits long for it.
+# The waits for a broker's state. A lost site sends no TCP resets, and the name servers still list it. So a broker that was silent in the
+# last survey gets the shorter wait, once all new voters have answered.
 ASK_S = 1.5
 ASK_SILENT_S = 0.3
 
 AGAIN_S = 0.1
+"""The pause between two surveys."""
 PATIENCE_S = 5.0
-"""A refusal counts after this time. Until then, the brokers may notice the loss of their master, or elect one."""
+"""A refusal is final only after this time. Until then, the brokers may notice the loss of their master, or elect one."""
 STALL_S = 60.0
+"""The client stops waiting for a switch that has made no progress for this time."""
 
 Brokers = Callable[[], Awaitable[Sequence[BrokerInfo]]]
 Generations = Callable[[], Awaitable[Mapping[str, int]]]
 
 
 class SwitchSteps:
-    """`brokers` lists the standbys too, and gives each broker's own address."""
+    """The steps of a switch: `survey`, `plan` and `carry_out`. `brokers` lists the standbys too, and gives each broker's own address."""
 
     def __init__(self, instance: Instance, brokers: Brokers, generations: Generations) -> None:
         self._instance = instance
@@ -46,7 +49,10 @@ class SwitchSteps:
         self._generations = generations
 
     async def survey(self, group: str | None) -> dict[str, GroupSurvey]:
-        """Of one group, or of all, also of those that are down. Raises `ConfigError` for an unknown group."""
+        """Ask for the state of one broker group, or with None of all, also of those that are down.
+
+        Raises `ConfigError` for an unknown group.
+        """
         listed = await self._listed(with_down=True)
         if group is not None and group not in listed:
             raise ConfigError(f"no broker group {group} is registered at the name server; registered: {', '.join(listed) or 'none'}")
@@ -56,7 +62,10 @@ class SwitchSteps:
         return surveys
 
     async def survey_again(self, before: GroupSurvey, voters: list[str]) -> GroupSurvey:
-        """It keeps the addresses and the generation, because a name server may fail or restart meanwhile."""
+        """Pause, and survey the group again.
+
+        The addresses and the generation of `before` are kept, because a name server may fail or restart meanwhile.
+        """
         await trio.sleep(AGAIN_S)
         listed = before
         with suppress(*NO_ANSWER):
@@ -67,7 +76,7 @@ class SwitchSteps:
         return await self._with_states(GroupSurvey(before.name, addresses, listed.routed_masters, generation), given_up)
 
     async def plan(self, survey: GroupSurvey, voters: list[str], *, force: bool) -> SwitchPlan:
-        """This changes nothing. Raises `ConfigError`."""
+        """Plan the switch, and change nothing. Raises `ConfigError` if it is still impossible after `PATIENCE_S`."""
         if self._instance.proxied.has_proxy:
             raise ConfigError(f"the proxy leads to no standby: {FROM_INSIDE}")
         deadline = trio.current_time() + PATIENCE_S
@@ -77,6 +86,7 @@ class SwitchSteps:
             is_last_round = trio.current_time() >= deadline
             try:
                 plan = plan_force(survey, voters) if force else plan_switch(survey, voters)
+                # A group with a quorum may be electing a master just now. Then no force is needed, so wait for that first.
                 if plan.forcing is None or not survey.may_elect or is_last_round:
                     return plan
             except ConfigError:
@@ -85,7 +95,10 @@ class SwitchSteps:
             survey = await self.survey_again(survey, voters)
 
     async def carry_out(self, plan: SwitchPlan, tell: Callable[[str], None] = lambda progress: None) -> None:
-        """Returns when the routes have a master of the new voters. Raises `RemoteRefused`, `ConfigError`, `RequestTimeout`."""
+        """Begin the switch, and wait until the routes have a master of the new voters. `tell` gets each new line of progress.
+
+        Raises `RemoteRefused`, `ConfigError` or `RequestTimeout`.
+        """
         survey = await self._begin(plan)
         voters = plan.voters
         log_end = max(state.log_end for state in plan.survey.states.values())
@@ -133,13 +146,14 @@ class SwitchSteps:
         raise RequestTimeout(f"no broker has confirmed the switch in {STALL_S:g} s, and it may still take place: {advice}")
 
     async def _request(self, plan: SwitchPlan, survey: GroupSurvey) -> bool:
-        """Whether the brokers have the list now."""
+        """Send the plan's request once, if its broker answered in `survey`. Returns whether the brokers have the list now."""
         fields = {"voters": ",".join(plan.voters)}
         if plan.forcing is None:
             if survey.master is None:
                 return False
             await self._instance.ask(survey.address_of(survey.master), RequestCode.TRMQ_SWITCH_VOTERS, fields, timeout=PATIENCE_S)
-        elif survey.generation <= plan.survey.generation:  # else only the answer was lost, or another operator was faster
+        # With a higher generation, do not force again: only the answer was lost, or another operator was faster.
+        elif survey.generation <= plan.survey.generation:
             if plan.forcing.address not in survey.states:
                 return False
             fields["generation"] = str(plan.survey.generation)
@@ -147,7 +161,10 @@ class SwitchSteps:
         return True
 
     async def _listed(self, *, with_down: bool = False) -> dict[str, GroupSurvey]:
-        """The questions run at once, because each waits a moment for a dead name server."""
+        """What the name servers know of each broker group, as surveys without states.
+
+        The questions run in parallel, because each waits a moment for a dead name server.
+        """
         groups: dict[str, list[BrokerInfo]] = {}
         generations: dict[str, int] = {}
 
@@ -171,6 +188,8 @@ class SwitchSteps:
         return listed
 
     async def _with_states(self, listed: GroupSurvey, given_up: Collection[str] = ()) -> GroupSurvey:
+        """The survey `listed`, with the state of each broker that answers. The addresses in `given_up` get only a short wait."""
+
         async def ask(address: str) -> SiteState:
             with trio.move_on_after(ASK_SILENT_S if address in given_up else ASK_S):
                 return decode_body((await self._instance.ask(address, RequestCode.TRMQ_GET_SITE_STATE)).body, SiteState)

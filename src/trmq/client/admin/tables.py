@@ -28,9 +28,12 @@ logger = logging.getLogger("trmq.client")
 STATE_PREFIX = "trmq.state."
 """An attribute with this prefix describes what happened in one broker group. It is no part of a definition."""
 TABLE_S = 15.0
-"""A table may be large, and a change waits for the disk, the slaves and the name servers."""
+"""The timeout of a request. A table may be large, and a change waits for the disk, the slaves and the name servers."""
 GROUP_CHANGE_S = 25.0
-"""A broker answers the change of a consumer group when its slaves have it, or with a warning when it has waited long enough."""
+"""The timeout for the change of a consumer group.
+
+A broker answers when its slaves have the change, or with a warning when it has waited long enough.
+"""
 Entry = TypeVar("Entry", TopicConfig, SubscriptionGroupConfig)
 Offsets = dict[tuple[str, str], dict[int, int]]
 """(topic, consumer group) -> queue id -> offset."""
@@ -47,7 +50,7 @@ class Connections(NamedTuple):
 
 
 class BrokerTables:
-    """Of the broker at `address`. Each method raises `RemoteRefused`, `ConnectionLost` or `RequestTimeout`."""
+    """The tables of the broker at `address`. Each method raises `RemoteRefused`, `ConnectionLost` or `RequestTimeout`."""
 
     def __init__(self, instance: Instance, address: str) -> None:
         self._instance = instance
@@ -57,7 +60,7 @@ class BrokerTables:
         return (await self._instance.ask(self.address, code, fields, body, timeout=TABLE_S)).body
 
     async def topics(self) -> TopicConfigSerializeWrapper:
-        """With the system's topics, and the mappings of static topics."""
+        """All topics, including the system's, and the mappings of static topics."""
         return decode_body(await self._ask(RequestCode.GET_ALL_TOPIC_CONFIG), TopicConfigSerializeWrapper)
 
     async def deletions(self) -> dict[str, int]:
@@ -65,16 +68,16 @@ class BrokerTables:
         return decode_body(await self._ask(RequestCode.GET_ALL_TOPIC_CONFIG, {WITH_DELETED: "true"}), TopicsAndDeleted).deleted_topics
 
     async def groups(self) -> SubscriptionGroupWrapper:
-        """With the system's groups."""
+        """All consumer groups, including the system's."""
         return decode_body(await self._ask(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG), SubscriptionGroupWrapper)
 
     async def topic(self, name: str) -> TopicConfig:
-        """Unlike `topics`, it needs a right only on that topic. Apache 4.9 lacks the request."""
+        """One topic's configuration. Unlike `topics`, this needs a right only on that topic. Apache 4.9 lacks the request."""
         answer = await self._instance.ask(self.address, RequestCode.GET_TOPIC_CONFIG, {"topic": name, "lo": "true"})
         return decode_body(answer.body, TopicConfig)
 
     async def group(self, name: str) -> SubscriptionGroupConfig | None:
-        """Unlike `groups`, it needs a right only on that group."""
+        """One consumer group's configuration, or None if the broker lacks it. Unlike `groups`, this needs a right only on that group."""
         answer = await self._instance.ask(self.address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, {ONLY_GROUP: name})
         return decode_body(answer.body, SubscriptionGroupWrapper).subscription_group_table.get(name)
 
@@ -102,6 +105,7 @@ class BrokerTables:
         await self._ask(RequestCode.UPDATE_CONSUMER_OFFSET, place | {"commitOffset": str(offset)})
 
     async def connections(self, group: str) -> Connections:
+        """The group's connected consumers. The result is empty for a group that is offline."""
         try:
             told = fastjson.loads(await self._ask(RequestCode.GET_CONSUMER_CONNECTION_LIST, {"consumerGroup": group}))
         except RemoteRefused as error:
@@ -132,7 +136,11 @@ def topic_fields(config: TopicConfig, changes: Mapping[str, str]) -> dict[str, s
 
 
 def attribute_changes(before: Mapping[str, str], wanted: Mapping[str, str], without: Collection[str] = ()) -> dict[str, str]:
-    """As brokers take them: {"+name": value, "-name": ""}. Apache refuses a fixed attribute even with the value that it has."""
+    """The changes that turn the attributes `before` into `wanted`, as brokers take them: {"+name": value, "-name": ""}.
+
+    State attributes stay, unless they are in `without`. Unchanged attributes are left out, because Apache refuses a fixed attribute even
+    with the value that it has.
+    """
     removed = [name for name in before if name in without or (name not in wanted and not name.startswith(STATE_PREFIX))]
     changed = {name: value for name, value in wanted.items() if before.get(name) != value and name not in without}
     return {f"+{name}": value for name, value in changed.items()} | {f"-{name}": "" for name in removed}

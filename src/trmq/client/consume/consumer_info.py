@@ -30,6 +30,7 @@ from .queue_locks import LEASE
 logger = logging.getLogger("trmq.client")
 
 DIRECT_TIMEOUT = 10.0
+"""Seconds for which the application may decide a message that an admin tool has sent."""
 
 
 class ConsumerRequests:
@@ -48,6 +49,7 @@ class ConsumerRequests:
             consumer.rebalance_soon()
 
     def _for_group(self, answer: Callable[[Consumer, Command], Answer], connection: Connection, command: Command) -> Answer:
+        """Call `answer` with the consumer of the group that the request names. Refuse the request if there is no such consumer."""
         group = command.ext.get("consumerGroup") or command.ext.get("group") or ""
         if isinstance(consumer := self._consumers.get(group), Consumer):
             return answer(consumer, command)
@@ -60,6 +62,7 @@ def _success(command: Command, body: dict[str, Any]) -> bytes:
 
 
 def _status(consumer: Consumer, command: Command) -> bytes:
+    """Answer with the offset that the consumer would commit for each of its queues, in the request's topic or in all."""
     topic = command.ext.get("topic")
     held = {queue: cache.commit_offset for queue, cache in consumer.assignment.caches.items() if topic in (None, queue.topic)}
     return _success(command, {"messageQueueTable": held, "consumerTable": {}})
@@ -97,6 +100,7 @@ def _running_info(consumer: Consumer, command: Command) -> bytes:
 
 def _queue_info(cache: ProcessQueue[Delivery], now: float, wall_ms: int) -> ProcessQueueInfo:
     def wall_of(moment: float) -> int:
+        """Convert a time of Trio's clock to wall-clock ms. 0 means never, and stays 0."""
         return wall_ms - int((now - moment) * 1000) if moment else 0
 
     return ProcessQueueInfo(
@@ -154,6 +158,7 @@ class _DirectOwner:
 
 
 def _consume_directly(consumer: Consumer, command: Command) -> Answer:
+    """Serve CONSUME_MESSAGE_DIRECTLY: an admin tool sends one message, and waits for the application's decision."""
     try:
         found = decode_received(command.body, command.ext.get("brokerName") or "", Delivery)
     except TrmqError as error:
@@ -168,6 +173,7 @@ async def _hand_out(consumer: Consumer, command: Command, message: Delivery) -> 
     started = trio.current_time()
     owner = _DirectOwner()
     remark = None
+    # The message gets a cache of its own, so that it moves no offset of its real queue.
     cache: ProcessQueue[Delivery] = ProcessQueue(message.queue, message.offset, CacheLimits())
     cache.lease = FOR_EVER
     cache.add([message], message.offset + 1)

@@ -2,8 +2,8 @@
 
 Two messages are copies if topic, UNIQ_KEY, body, flag and the producer's properties are equal. The window keeps 127 bits of their digest.
 
-Only an ack enters a message. So a failed message comes again. A copy that arrives while the application has the first one waits for the
-decision: after an ack it is dropped, and otherwise it is delivered. Upholds P-ONCE-4.
+Only an ack adds a message to the window. So a failed message comes again. A copy that arrives while the application has the first one
+waits for the decision: after an ack it is dropped, and otherwise it is delivered. Upholds P-ONCE-4.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ from trmq.errors import MessageIllegal
 from .ready_queues import ReadyQueues
 
 COPIES_A_STEP = 32
+"""The most copies that one call of `take` passes over."""
 Digest = tuple[int, int]
+"""The hash and the value of a message's entry in the `KeyWindow`."""
 ADDED_ON_THE_WAY = frozenset(
     {names.CLUSTER, names.MSG_REGION, names.TRACE_ON, names.WAIT, names.DELAY, names.REAL_TOPIC, names.REAL_QID}
     | {names.RETRY_TOPIC, names.ORIGIN_MESSAGE_ID, names.RECONSUME_TIME, names.MAX_RECONSUME_TIMES}
@@ -34,7 +36,10 @@ ADDED_ON_THE_WAY = frozenset(
 
 
 def digest_of(message: Delivery) -> Digest | None:
-    """None for a message that cannot be compared: it has no UNIQ_KEY, or its body cannot be unpacked."""
+    """The digest by which copies are recognised.
+
+    None for a message that cannot be compared: it has no UNIQ_KEY, or its body cannot be unpacked.
+    """
     if names.UNIQ_KEY in message.properties:
         own = sorted(pair for pair in message.properties.items() if pair[0] not in ADDED_ON_THE_WAY)
         hasher = blake2b(repr((message.topic, message.flag, own)).encode(), digest_size=16)
@@ -46,7 +51,10 @@ def digest_of(message: Delivery) -> Digest | None:
 
 
 class DedupWindow:
-    """`finish(message)` completes a copy without the application. `put_back(message)` makes it the next one of its queue again."""
+    """Keeps copies of acknowledged messages from the application.
+
+    `finish(message)` completes a copy without the application. `put_back(message)` makes it the next one of its queue again.
+    """
 
     def __init__(self, window: KeyWindow, finish: Callable[[Delivery], None], put_back: Callable[[Delivery], None]) -> None:
         self._window = window
@@ -67,7 +75,7 @@ class DedupWindow:
         return None
 
     def _admits(self, message: Delivery) -> bool:
-        """Whether the application gets this message now. If not, it is finished or waits."""
+        """Whether the application gets this message now. If not, the message is a copy: it is finished, or waits for the first one."""
         if (digest := digest_of(message)) is None:
             return True
         self._tell_time()
@@ -82,34 +90,39 @@ class DedupWindow:
         return False
 
     def acked(self, message: Delivery) -> None:
+        """Add an acknowledged message to the window, and finish the copies that wait for it."""
         if message.cache.dropped and message.cache.last_taken <= self._forgotten_at:
-            return  # it was in work when the offset was moved, so it has to come again
+            return  # the application had the message when the offset was moved, so it has to come again
         if (digest := self._delivered.pop(message, None) or digest_of(message)) is None:
             return
         self._tell_time()
+        # `add` would keep an older entry with the same hash.
         self._window.remove(digest[0])
         self._window.add(*digest)
         for copy in self._waiting.pop(digest, ()):
             self._finish(copy)
 
     def not_acked(self, message: Delivery) -> None:
-        """The message failed, or was put back."""
+        """Put back the copies that wait for this message, because it has failed or was put back."""
         if (digest := self._delivered.pop(message, None)) is not None:
             for copy in reversed(self._waiting.pop(digest, [])):
                 self._put_back(copy)
 
     def lost(self, cache: ProcessQueue[Delivery]) -> None:
-        """The application may never decide the messages of a lost queue, so no copy waits for them."""
+        """Put back the copies that wait for messages of a lost queue. The application may never decide those messages."""
         for message in [message for message in self._delivered if message.cache is cache]:
             self.not_acked(message)
 
     def forget(self) -> None:
-        """A seek or a tool has moved the group's offsets: somebody wants the messages again."""
+        """Empty the window. A seek or a tool has moved the group's offsets, so the messages are wanted again."""
         self._window.clear()
         self._forgotten_at = trio.current_time()
 
     def _tell_time(self) -> None:
-        """The entries of each sixteenth of the window's time share one stamp, which is set at the end of that period."""
+        """Stamp the window's new entries, and expire its old ones.
+
+        The entries of each sixteenth of the window's time share one stamp, which is set at the end of that period.
+        """
         now = trio.current_time()
         period = self._window.seconds / 16
         if now >= self._stamped + period:

@@ -30,10 +30,13 @@ from trmq.wire.hand_over import NotTheMaster
 logger = logging.getLogger("trmq.client")
 
 RENEWAL = 20.0
+"""Seconds between two renewals of the locks."""
 AGAIN = 1.0
+"""Seconds before a failed renewal or unlock is repeated."""
 LEASE = QUEUE_LOCK_MS / 2000
-"""A member may use a queue for this many seconds after it requested the lock."""
+"""A member may use a queue for this many seconds after it requested the lock. That is half of the lock's time at the broker."""
 LATE = 1.0
+"""A call of `was_paused` that is this many seconds late shows a pause of the process."""
 
 
 class LockHolder(Protocol):
@@ -55,9 +58,10 @@ class QueueLocks:
         self.home = instance.home
         self._group = group
         self._asked: dict[MessageQueue, object] = {}
-        """Each queue has a token of the last request for its lock."""
+        """Each requested queue, with a token of its last request. By the token, `give_back` sees that a queue was requested again."""
         self.renewal_wanted = Signal()
         self._due = FOR_EVER
+        """Ends when the next call of `was_paused` is late."""
         self.frozen = False
         """The consumer is closing, so locks are no longer renewed."""
 
@@ -144,6 +148,7 @@ class LockKeeper:
                     await self._locks.renewal_wanted.wait()
                 if self._locks.frozen:
                     return
+                # Renew all locks if that is due or wanted. Otherwise repeat only the renewals that have failed.
                 caches = late
                 if not pause.cancelled_caught or self._locks.renewal_wanted.is_set() or trio.current_time() >= renewal:
                     self._locks.renewal_wanted.clear()
@@ -157,6 +162,8 @@ class LockKeeper:
 
         async def renew(name: str) -> None:
             lease = self._locks.lease()
+            # If a lease has ended, another member may have had the queue meanwhile. So that queue is lost, even if the broker locks it
+            # again.
             usable = {cache.queue for cache in some[name] if self._locks.holds(cache.lease)}
             locked = await self._locks.take([cache.queue for cache in some[name] if not cache.dropped])
             for cache in some[name]:

@@ -18,11 +18,14 @@ YIELD_S = 0.01
 
 
 class ReadyQueues:
-    """`may_use(cache)` says whether the lock of an orderly queue is still ours."""
+    """The queues that have a message for the application, and the tasks (`readers`) that wait for one.
+
+    `may_use(cache)` says whether the lock of an orderly queue is still ours.
+    """
 
     def __init__(self, may_use: Callable[[ProcessQueue[Delivery]], bool]) -> None:
         self.caches: deque[ProcessQueue[Delivery]] = deque()
-        """Each queue that has a message to hand out, once. Lost queues stay until `prune`."""
+        """Each queue that has a message to hand out, once, in the order of their turns. Lost queues stay until `prune`."""
         self.readers = trio.lowlevel.ParkingLot()
         self.stopped = False
         self._may_use = may_use
@@ -35,7 +38,10 @@ class ReadyQueues:
         self.readers.unpark_all()
 
     async def yield_sometimes(self) -> None:
-        """Call this between two messages. Tasks leave the checkpoint one at a time, or all handlers would block in one step."""
+        """Pass a checkpoint if one is due. Call this between two messages.
+
+        Tasks leave the checkpoint one at a time. Otherwise all blocking handlers would run in one step of the event loop.
+        """
         self._since_yield += 1
         if self._since_yield >= YIELD_EVERY or trio.current_time() >= self._yield_at:
             self._since_yield = 0
@@ -64,7 +70,8 @@ class ReadyQueues:
                 return message
             ready.popleft()
             cache.listed = False
-            if cache.has_next and self._may_use(cache):  # else it is offered when the lock is renewed
+            # A queue without a valid lock leaves the turns. It is offered again when its lock is renewed.
+            if cache.has_next and self._may_use(cache):
                 cache.busy = True
                 cache.last_taken = trio.current_time()
                 return pending.popleft()
@@ -77,7 +84,7 @@ class ReadyQueues:
         return [] if self.stopped else list(islice(chain.from_iterable(islice(zip(*pending, strict=False), rounds)), most))
 
     def offer(self, cache: ProcessQueue[Delivery], count: int = 1) -> None:
-        """Wake up to `count` readers, if this queue can hand out a message now."""
+        """Add the queue to the turns and wake up to `count` readers, if it can hand out a message now."""
         if cache.has_next:
             if not cache.listed:
                 cache.listed = True

@@ -1,4 +1,7 @@
-"""`serve`: a handler function, called by a fixed number of workers; optionally one message per sharding key at a time."""
+"""`serve`: passes a consumer's messages to a handler function, in a fixed number of worker tasks.
+
+With `ordered_by`, the messages of one sharding key are handled one at a time. They wait in a *line* for that key.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +27,11 @@ async def _run_here(work: Callable[..., Awaitable[None]], *args: object) -> None
 
 
 RUN_WORKER: ContextVar[Callable[..., Awaitable[None]]] = ContextVar("RUN_WORKER", default=_run_here)
-"""Called with `(work, consumer, handler, ...)`. `trmq.aio` runs `work` as an asyncio task. So a worker, and whatever wraps the user's
-handler, must not wait for Trio, except by `async for` and `ready.yield_sometimes`."""
+"""The function that runs a worker. It is called with `(work, consumer, handler, ...)`.
+
+`trmq.aio` runs `work` as an asyncio task. So a worker, and whatever wraps the user's handler, must not wait for Trio, except by `async for`
+and `ready.yield_sometimes`.
+"""
 
 
 def check_serving(handler: Handler, concurrency: int, ordered_by: str | None) -> None:
@@ -52,7 +58,10 @@ def has_yield(handler: object) -> ConfigError:
 
 
 class NotRun:
-    """The result of a face's wrapper whose handler has done nothing. `serve` ends with `error`."""
+    """The result of a handler that is of the wrong kind, so that its call has done nothing. `serve` ends with `error`.
+
+    The wrapper that a face (an API for programs without Trio) puts around a handler may return it too.
+    """
 
     def __init__(self, error: ConfigError) -> None:
         self.error = error
@@ -72,7 +81,7 @@ def _not_async(handler: object) -> ConfigError:
 
 
 async def serve(consumer: Consumer, handler: Handler, concurrency: int, ordered_by: str | None) -> None:
-    """Run until cancelled, or until the consumer ends."""
+    """Run `concurrency` workers, until cancelled or until the consumer ends."""
     waiting: dict[str, deque[Delivery]] = {}
     run_worker = RUN_WORKER.get()
     try:
@@ -85,24 +94,28 @@ async def serve(consumer: Consumer, handler: Handler, concurrency: int, ordered_
                     nursery.start_soon(run_worker, _work_by_key, consumer, handler, waiting)
             RUN_WORKER.reset(token)
     except BaseExceptionGroup as group:
+        # The caller gets these errors as they are, not inside an exception group.
         if (error := find_error(group, ConfigError, KeyboardInterrupt, SystemExit)) is not None:
             raise error from None
         raise
 
 
 async def _handle(consumer: Consumer, handler: Handler, message: Delivery) -> None:
+    """Handle one message. An error that passes the message's `async with` ends `serve`, with one exception under pytest."""
     try:
         await _call(handler, message)
     except (KeyboardInterrupt, SystemExit):
         consumer.stop()  # no other worker begins another message now
         raise
     except BaseException as error:
+        # A consumer that was opened in another phase of pytest may serve several tests. One failed check must not end it.
         shared_by_tests = pytest_phase() not in (None, consumer.opened_in)
         if consumer.raise_errors or not (shared_by_tests and is_failed_check(error)):
             raise
 
 
 async def _call(handler: Handler, message: Delivery) -> None:
+    """Call the handler inside `async with message`, which acks or nacks. Raises `ConfigError` if the handler could not run."""
     result: object = None
     async with message:
         answer = handler(message)
@@ -119,7 +132,9 @@ async def _work(consumer: Consumer, handler: Handler) -> None:
 
 
 async def _work_by_key(consumer: Consumer, handler: Handler, waiting: dict[str, deque[Delivery]]) -> None:
-    """If another worker is handling a message's key, pass the message to that worker and continue with other keys.
+    """A worker that keeps the order of each sharding key. `waiting` has the line of each key that a worker is handling.
+
+    If another worker is handling a message's key, the message joins that worker's line, and this worker continues with other keys.
 
     The waiting messages are bounded, because the consumer stops pulling a queue that has too many unfinished messages.
     """
@@ -137,6 +152,7 @@ async def _work_by_key(consumer: Consumer, handler: Handler, waiting: dict[str, 
                     message = line.popleft()
                     message.state = OPEN
                     await _handle(consumer, handler, message)
+                    # The handler has put the message back. Its next try must come before the later messages of its key.
                     if (again := consumer.take_again(message)) is not None:
                         line.appendleft(again)
                     await consumer.ready.yield_sometimes()
@@ -169,6 +185,9 @@ def _put_back_paused(consumer: Consumer, line: deque[Delivery]) -> None:
 
 
 def _drop_lost(line: deque[Delivery]) -> None:
-    """Drop the messages of lost queues. Free each queue, because a busy orderly queue cannot be taken again."""
+    """Drop the messages of lost queues from the front of the line.
+
+    Each such queue is freed, because a busy orderly queue cannot be taken again.
+    """
     while line and line[0].cache.dropped:
         line.popleft().cache.free()

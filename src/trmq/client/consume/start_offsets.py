@@ -33,7 +33,7 @@ CLOCKS_APART_MS = 60_000
 
 
 class StartOffsets:
-    """One per consumer."""
+    """Finds the start offsets of one consumer, and remembers those that may have been too late."""
 
     def __init__(self, instance: Instance, options: ConsumerOptions, offsets: Offsets) -> None:
         self._instance = instance
@@ -84,7 +84,10 @@ class StartOffsets:
         return since_ms
 
     async def _unless_recreated(self, queue: MessageQueue, stored: int) -> int:
-        """The stored offset, or the queue's first offset if its first message is newer than the commit: the topic was re-created then."""
+        """The `stored` offset, or the queue's first offset if the topic was deleted and created again.
+
+        A first message that is newer than the commit shows that.
+        """
         noted_ms = self._offsets.unproven_ms(queue)
         if noted_ms is None or not stored:
             return stored
@@ -106,6 +109,7 @@ class StartOffsets:
         return self._opened_ms if known is None else min(known, self._opened_ms)
 
     async def _choose(self, queue: MessageQueue, since_ms: int | None) -> int:
+        """Choose a start offset by `from_where`, for a queue whose broker has chosen none. An earlier `since_ms` moves the start back."""
         where = self._options.from_where
         if where is FromWhere.FIRST:
             return 0

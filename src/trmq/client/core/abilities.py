@@ -22,7 +22,7 @@ KEY_OF_TRMQ = "requestBodyBytesMax"
 
 
 class Need(Enum):
-    """What a request needs of its broker. The value is said of a broker that lacks it."""
+    """What a request needs of its broker. The value is the error text for a broker that lacks it, after the broker's name."""
 
     TIMER = f"is older than RocketMQ 5 and would ignore `delay` and `deliver_at`: give a `delay_level` instead, or {UPGRADE}"
     LITE = f"is older than RocketMQ 5 and would ignore the `lite_topic`: give a `sharding_key` instead, or {UPGRADE}"
@@ -32,7 +32,7 @@ class Need(Enum):
 
 
 class Abilities:
-    """One per client. It remembers only what a broker can do, so an upgrade counts at once."""
+    """Checks the needs of one client's requests. It remembers only what a broker can do, so an upgrade counts at once."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
@@ -63,7 +63,7 @@ class Abilities:
                 raise refusal
 
     async def _ask(self, address: str, need: Need, timeout: float) -> bool:
-        """Neither question needs a right, and a refusal has the version too."""
+        """Ask the broker whether it meets the need. No question needs a right, and even a refusal has the broker's version."""
         remoting = self._instance.remoting
         if need is Need.HELD_DELAY:
             if NONCE in (await remoting.request(address, RequestCode.TRMQ_NONCE, timeout=timeout)).ext:

@@ -69,4 +69,5 @@ async def absent_brokers(instance: Instance, topic: str) -> str:
 
 
 def only_at(down: Collection[str], topic: str) -> str:
+    """The text for a topic that only the broker groups in `down` have, with the remedy."""
     return f"{without_master(down)}, and no other has topic {topic}: start it{retire_hint(down)}"

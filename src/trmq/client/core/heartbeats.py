@@ -52,7 +52,10 @@ class RegisteredConsumer(Protocol):
 
 
 def heartbeat_bodies(client_id: str, consumers: Mapping[str, RegisteredConsumer], producers: Mapping[str, int]) -> HeartbeatBodies:
-    """Each full heartbeat names the groups that the two mappings hold at that moment."""
+    """The bodies of this client's heartbeats, for `BrokerHealth`.
+
+    Each full heartbeat names the groups that the two mappings hold at that moment.
+    """
 
     def body(some: Iterable[RegisteredConsumer], producer_groups: Iterable[str]) -> bytes:
         data = HeartbeatData(client_id, [ProducerData(group) for group in producer_groups], [consumer.heartbeat() for consumer in some])
@@ -71,7 +74,7 @@ def without_groups(client_id: str) -> bytes:
 
 @attrs.define(eq=False)
 class Heartbeats:
-    """One per client."""
+    """Sends the heartbeats of one client, and unregisters its groups."""
 
     _client_id: str
     _consumers: Mapping[str, RegisteredConsumer]
@@ -85,6 +88,7 @@ class Heartbeats:
     """(address, field, group): brokers that do not know yet that a group has left."""
 
     def brokers_changed(self) -> None:
+        """A broker was lost or has returned. If one still has to learn that a group has left, try that soon."""
         if self._left:
             self.send_soon()
 
@@ -135,6 +139,7 @@ class Heartbeats:
         }
 
     async def send_to(self, address: str) -> None:
+        """Send a heartbeat to one broker, and mark the broker as lost if it does not answer."""
         if not await self._health.introduce(address):
             self._health.lost(address)
 
@@ -147,6 +152,8 @@ class Heartbeats:
         await self._tell(left)
 
     async def _tell(self, left: Iterable[tuple[str, str, str]]) -> None:
+        """Send the unregister requests for these entries of `_left`, except to lost brokers. Any answer removes its entry."""
+
         async def tell(one: tuple[str, str, str]) -> None:
             address, field, group = one
             async with self._health.turn(address):  # wait for a heartbeat that still names the group

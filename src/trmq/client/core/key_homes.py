@@ -1,4 +1,4 @@
-"""`KeyHomes`: the queues among which a sharding key has its home. They are a route's writable queues, but outlast an election.
+"""`KeyHomes`: the queues to which sharding keys are mapped. They are a route's writable queues, but stay during an election.
 
 A broker group without a master has no writable queue, so all keys of the topic would move, and move back a moment later. A group that still
 has brokers therefore keeps its share for a short time. After that its keys go to other groups, as with Apache's clients.
@@ -22,23 +22,26 @@ from .routes import TopicRoute
 ELECTION_S = 10.0
 """How long a client waits for a group that is known to elect. That covers some rounds of an election."""
 SWITCH_S = client_times.master_wait_s()
-"""For any other group. The proxy keeps the routes of its clients as long."""
+"""How long a client waits for any other group. The proxy keeps the routes of its clients as long."""
 
 
 class _Share(NamedTuple):
+    """The writable queues of a broker group that has lost its master. They keep their keys `until` this time of Trio's clock."""
+
     queues: Sequence[MessageQueue]
     until: float
 
 
 class KeyHomes:
-    """One per client."""
+    """Keeps the shares of broker groups without a master, for all topics of one client."""
 
     def __init__(self, health: BrokerHealth) -> None:
         self._health = health
         self._kept: dict[str, dict[str, _Share]] = {}
-        """Topic -> the groups that have lost their master."""
+        """Topic -> broker group that has lost its master -> its share."""
 
     def queues(self, route: TopicRoute) -> Sequence[MessageQueue]:
+        """The queues for the topic's sharding keys: the writable ones, and those of the shares whose time is not over."""
         if not (shares := self._kept.get(route.topic)):
             return route.publish
         now = trio.current_time()
@@ -51,6 +54,7 @@ class KeyHomes:
         return share is not None and trio.current_time() < share.until
 
     def route_changed(self, old: TopicRoute | None, new: TopicRoute) -> None:
+        """Keep a share for each broker group that has just lost its master. An existing share keeps its time limit."""
         before = self._kept.pop(new.topic, {})
         if old is None or new.leaders:  # a static topic's route always has all queues
             return
@@ -59,7 +63,7 @@ class KeyHomes:
                 self._kept.setdefault(new.topic, {})[name] = share
 
     def _share(self, name: str, old: TopicRoute, new: TopicRoute) -> _Share | None:
-        """That of a group which has no writable queue any more. None if that is on purpose."""
+        """The share of a broker group that has no writable queue in the `new` route. None if it had none, or is read-only on purpose."""
         now = trio.current_time()
         elects = self._health.elects.get(name, False)
         queues = [queue for queue in old.publish if queue.broker_name == name]

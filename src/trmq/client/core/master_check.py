@@ -1,4 +1,4 @@
-"""A proxy checks that it reaches each master, and tells the name servers of those that it does not. An operator's tool reads that there.
+"""A proxy checks that it reaches each master, and reports the unreached ones to the name servers. An operator's tool reads them there.
 
 Such a report moves no role: other clients reach the master, and the next master might be out of reach for another proxy.
 """
@@ -30,18 +30,24 @@ from .parallel import ask_each
 logger = logging.getLogger("trmq.relay")
 
 CHECK_S = 2.0
+"""The pause between two checks."""
 ASK_S = 2.0
+"""The timeout of a connection and of a request."""
 HUNG_UP_S = 60.0
+"""How long the checks leave out a master that has closed the connection without ever answering."""
 FAILURES = 2
-"""A master that dies fails one check, and then has a successor."""
+"""A master is reported after this many failed checks in a row. One that dies fails only one check, and then has a successor."""
 
-# The report of a proxy that has stopped expires.
+# A report is renewed every `RENEW_S`, and is valid for `VALID_MS`. So the report of a proxy that has stopped expires.
 RENEW_S = 10.0
 VALID_MS = 90_000
 
 
 class Unreached(msgspec.Struct, frozen=True):
-    """The name servers keep one for each broker group. So proxies that come and go leave nothing behind that grows."""
+    """A proxy's report that it does not reach a master.
+
+    The name servers keep only one for each broker group. So proxies that come and go leave nothing behind that grows.
+    """
 
     proxy: str
     master: str
@@ -61,7 +67,10 @@ async def unreached_masters(names: NameServers, now_ms: int) -> dict[str, Unreac
 
 
 class MasterCheck:
-    """A name server that checks users takes the reports only with `credentials`, the brokers' user."""
+    """The task of a proxy that checks the masters and writes the reports.
+
+    A name server that checks users takes the reports only with `credentials`, the brokers' user.
+    """
 
     def __init__(self, host: Host, name_servers: Sequence[str], credentials: Credentials | None = None) -> None:
         self._credentials = credentials
@@ -72,9 +81,10 @@ class MasterCheck:
         self._answered: set[str] = set()
         self._hung_up: dict[str, float] = {}
         self._told_at: dict[str, float] = {}
+        """Broker group -> when its report was last sent."""
 
     async def run(self) -> None:
-        """Check until cancelled. No event reports a link that has fallen silent."""
+        """Check until cancelled. Polling is needed, because no event reports a link that has fallen silent."""
         async with trio.open_nursery() as nursery:
             self._remoting = RemotingClient(self._host, nursery, connect_timeout=ASK_S)
             to_name_servers = RemotingClient(self._host, nursery, connect_timeout=ASK_S, credentials=self._credentials)
@@ -86,6 +96,7 @@ class MasterCheck:
                     await self._tell()
 
     async def _check(self) -> None:
+        """Ping each registered master, and set `unreached` to those that have failed `FAILURES` checks in a row."""
         groups = decode_body((await self._names.ask(RequestCode.GET_BROKER_CLUSTER_INFO)).body, ClusterInfo).broker_addr_table
         masters = {group.broker_addrs[MASTER_ID]: name for name, group in groups.items() if MASTER_ID in group.broker_addrs}
         self._hung_up = {address: at for address, at in self._hung_up.items() if trio.current_time() < at + HUNG_UP_S}
@@ -96,7 +107,7 @@ class MasterCheck:
         self.unreached = {masters[one]: Unreached(self._host.name, one, str(errors[one]), self._host.wall_ms()) for one in lasting}
 
     async def _ping(self, address: str) -> None:
-        """Any answer will do. This request needs no credentials."""
+        """Send a request that needs no credentials. Any answer will do. Raises `TrmqError` if the master counts as not reached."""
         conn = await self._remoting.connection(address, timeout=ASK_S)
         try:
             await conn.request(RequestCode.TRMQ_NONCE, timeout=ASK_S)
@@ -110,7 +121,10 @@ class MasterCheck:
             self._answered.add(address)
 
     async def _tell(self) -> None:
-        """Another proxy may have deleted the report, or a name server may have missed it. So it is renewed."""
+        """Write the present reports to the name servers, and delete those that have ended.
+
+        A report is renewed, because another proxy may have deleted it, or a name server may have missed it.
+        """
         now = trio.current_time()
         for group in sorted(self._told_at.keys() - self.unreached.keys()):
             with suppress(TrmqError):

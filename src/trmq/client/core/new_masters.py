@@ -26,11 +26,14 @@ from .route_table import POLL_NAME_SERVER, RouteTable
 LAST_ANSWERS_S = 0.1
 """A master that has handed over gets this time to refuse the sends that are under way. A reset would leave their outcome unknown."""
 ASK_AGAIN_S = 0.5
-"""Shorter than the election after a master's silence, so a name server that has just returned tells of that."""
+"""The pause before a name server is asked again for its notices.
+
+It is shorter than the election after a master's silence. So a name server that has just returned tells of that election.
+"""
 
 
 class NewMasters:
-    """One per client. Its tasks run in `nursery`."""
+    """Refreshes one client's routes after a notice, and closes its connection to the replaced master. Its tasks run in `nursery`."""
 
     def __init__(
         self, remoting: RemotingClient, names: NameServers, table: RouteTable, health: BrokerHealth, nursery: trio.Nursery
@@ -41,13 +44,15 @@ class NewMasters:
         self._health = health
         self._nursery = nursery
         self._following: set[tuple[Address, str, str]] = set()
+        """(name server, broker group, new master) for each notice whose routes are being refreshed."""
         self._unasked: set[Address] = set()
+        """The name servers that must be asked for their notices again."""
         self._has_lost = Signal()
         self.first_route = Signal()
         names.on_generation = self._switched
 
     def notified(self, conn: Connection, command: Command) -> None:
-        """Handle TRMQ_NEW_MASTERS."""
+        """Handle TRMQ_NEW_MASTERS, whose body maps broker groups to their new masters. Only this client's name servers may send it."""
         source = conn.states[Dialled].address
         if source not in self._names.addresses or self._table.closed:
             return
@@ -58,6 +63,10 @@ class NewMasters:
                 self._nursery.start_soon(self._follow, source, name, address)
 
     async def _follow(self, source: Address, name: str, address: str) -> None:
+        """Refresh the routes that lack the new master `address` of broker group `name`, and drop the former master.
+
+        The name server `source` is asked first, because it has sent the notice and so knows the new master.
+        """
         table = self._table
         if stale := [topic for topic in table.topics_of(name) if table.routes[topic].address(name) != address]:
             self._names.prefer(source)
@@ -66,6 +75,7 @@ class NewMasters:
         await self._drop_former(name)
 
     def _switched(self, name: str) -> None:
+        """A name server tells of a forced switch of this broker group: fence its former brokers, and refresh its routes."""
         if self._table.closed:
             return
         self._table.fence(name)
@@ -77,6 +87,7 @@ class NewMasters:
         await self._drop_former(name)
 
     async def _drop_former(self, name: str) -> None:
+        """Reset the connection to the group's replaced master. If a route still names its address, do that only if it is silent."""
         table = self._table
         if (former := table.replaced.pop(name, None)) is None:
             return
@@ -90,7 +101,10 @@ class NewMasters:
             self._remoting.abandon(former)
 
     async def _drop_if_silent(self, former: str) -> None:
-        """A new machine may have registered as a slave under the dead master's name, while our connection still leads to the old one."""
+        """Probe the former master, and reset its connection if nothing arrives there.
+
+        A new machine may have registered as a slave under the dead master's name, while our connection still leads to the old one.
+        """
         if (conn := self._remoting.connected(former)) is not None:
             heard = conn.heard
             self._health.suspect(former)
@@ -99,7 +113,10 @@ class NewMasters:
                 self._remoting.abandon(former)
 
     def disconnected(self, server: Address) -> None:
-        """Its notices end with the connection. After a rolling restart, no name server would send any."""
+        """Note that this name server must be asked again, because its notices end with the connection.
+
+        Otherwise no name server would send any after a rolling restart.
+        """
         self._unasked.add(server)
         self._has_lost.set()
 
@@ -112,6 +129,7 @@ class NewMasters:
                 await self._ask_until(trio.current_time() + POLL_NAME_SERVER)
 
     async def _ask_until(self, deadline: float) -> None:
+        """Ask the name servers in `_unasked` for their notices. Until `deadline`, repeat that for each that fails or disconnects."""
         while trio.current_time() < deadline:
             servers = [one for one in self._names.addresses if one in self._unasked]
             self._unasked.clear()

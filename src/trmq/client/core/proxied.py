@@ -28,6 +28,8 @@ FROM_INSIDE = "run this in the brokers' network, with the addresses of the name 
 
 
 class ProxiedBrokers:
+    """The brokers that one client knows behind a proxy, by own address, with a checked connection to each that was used."""
+
     def __init__(self, remoting: RemotingClient, name_servers: NameServers) -> None:
         self._remoting = remoting
         self._name_servers = name_servers
@@ -40,7 +42,10 @@ class ProxiedBrokers:
         return address in self._connections
 
     def learn(self, roster: Roster) -> Mapping[str, str]:
-        """The own address for each address at a proxy. `ask` takes these from now on."""
+        """Note the brokers that a proxy lists in the roster. `ask` takes their own addresses from now on.
+
+        Returns the own address for each address at a proxy. That is empty unless a proxy gives the routes.
+        """
         if (own_addresses := roster.own_addresses()) is None:
             return {}
         self.has_proxy = True
@@ -51,7 +56,7 @@ class ProxiedBrokers:
         return self.learn(await self._name_servers.roster(with_entries=False))
 
     async def own_address(self, address: str) -> str:
-        """Of the broker that an operator means by `address` now. Raises `ConfigError` if a proxy knows none."""
+        """The own address of the broker that an operator means by `address` now. Raises `ConfigError` if a proxy knows none."""
         with suppress(TrmqError):  # a broker that is reached directly needs no name server
             if address not in self:
                 listed = await self._look()
@@ -68,7 +73,7 @@ class ProxiedBrokers:
         return _checked(await conn.request(code, fields or {}, bytes(body), timeout=timeout))
 
     async def _find(self, address: str) -> Connection:
-        """A port follows the name servers with a delay, so this tries for a while."""
+        """Connect to the broker with this own address. A port follows the name servers with a delay, so this tries for a while."""
         cause = "no answer"
         with trio.move_on_after(API_TIMEOUT):
             while True:
@@ -80,6 +85,7 @@ class ProxiedBrokers:
         raise ConnectionLost(f"cannot reach {address} through the proxy: {cause}", definite=True)
 
     async def _connect(self, address: str) -> Connection:
+        """Connect to the proxy's port for this broker, and check who answers. Raises `ConnectionLost` if another broker does."""
         port = next((shown for shown, own in (await self._look()).items() if own == address), None)
         if port is None:
             raise ConnectionLost("it is not registered", definite=True)
@@ -91,6 +97,7 @@ class ProxiedBrokers:
 
 
 def _own_address(config: Mapping[str, str]) -> str:
+    """The address that a broker with this configuration registers."""
     announced = config.get("announcedPort", "0")
     return f"{config.get('brokerIP1')}:{config.get('listenPort') if announced == '0' else announced}"
 

@@ -20,7 +20,7 @@ class Listing(NamedTuple):
     entries: Mapping[str, RosterEntry]
     proxy: ProxyFacts | None = None
     checks_users: bool = False
-    """It takes changes only from servers and the operator."""
+    """This name server takes changes only from servers and the operator."""
 
 
 def known_groups(listings: Sequence[Listing]) -> dict[str, BrokerData]:
@@ -30,11 +30,12 @@ def known_groups(listings: Sequence[Listing]) -> dict[str, BrokerData]:
 
 
 class Roster:
-    """The first of the `listings` is from the name server that gives the routes."""
+    """The merged listings of the name servers. The first of the `listings` is from the name server that gives the routes."""
 
     def __init__(self, listings: Sequence[Listing]) -> None:
         self._listings = listings
         self.groups: dict[str, BrokerData] = {}
+        """Each broker group, from the first listing with its latest generation. Among those, a listing with addresses is preferred."""
         for listing in listings:
             for name, group in listing.groups.items():
                 known = self.groups.setdefault(name, group)
@@ -42,7 +43,7 @@ class Roster:
                     self.groups[name] = group
 
     def hidden(self, name: str) -> dict[str, int]:
-        """Address -> broker id, of a group's standbys and its brokers of earlier generations. A stale name server lists the latter."""
+        """Address -> broker id, for a group's standbys and its brokers of earlier generations. A stale name server lists the latter."""
         present = self.groups[name]
         found = dict[str, int]()
         for group in (one.groups[name] for one in reversed(self._listings) if name in one.groups and one.proxy is None):
@@ -80,10 +81,11 @@ class Roster:
         return {name for name in self.groups if any(topic in table for table in self._topic_tables(name))}
 
     def down(self) -> list[str]:
+        """The groups whose brokers are all down."""
         return sorted(name for name, group in self.groups.items() if not group.broker_addrs)
 
     def only_known_at(self, name: str) -> list[Address]:
-        """The name servers that know a group, unless all do."""
+        """The name servers that know a group. Empty if all do."""
         knowing = [listing.address for listing in self._listings if name in listing.groups]
         return knowing if len(knowing) < len(self._listings) else []
 
@@ -98,13 +100,14 @@ class Roster:
         return counts.pop() if len(counts) == 1 else None
 
     def has_unfinished(self, name: str) -> bool | None:
-        """None if it is unknown."""
+        """Whether a broker group has messages that an application still has to get, by its entries. None if that is unknown."""
         told = {entry.unfinished for entry in self._entries(name)}
         if True in told:
             return True
         return False if told == {False} else None
 
     def _topic_tables(self, name: str) -> list[dict[str, int]]:
+        """The group's topics with their numbers of writable queues, from each name server that knows them."""
         return [entry.topics for entry in self._entries(name) if entry.topics is not None]
 
     def _entries(self, name: str) -> list[RosterEntry]:

@@ -15,6 +15,7 @@ from trmq.route.selection import logical_queues, publish_queues, subscribe_queue
 from trmq.wire.bodies.route import TopicRouteData
 
 MASTER = 0
+"""The broker id of a master."""
 UNLISTED = 60.0
 """Seconds for which a running broker keeps its queues although the name server does not list it. Apache's brokers need up to 30 s to
 register with a restarted name server. Meanwhile the messages of one sharding key would go to another queue."""
@@ -48,6 +49,7 @@ class TopicRoute:
         return self.leaders.get(queue.queue_id, queue.broker_name)
 
     def located(self, queue: MessageQueue) -> MessageQueue:
+        """The queue under the name of the broker group that serves it. Only a static topic's queue changes."""
         return MessageQueue(queue.topic, self.home(queue), queue.queue_id)
 
     def address(self, broker_name: str, broker_id: int = MASTER) -> str | None:
@@ -66,8 +68,10 @@ class TopicRoute:
         return {name: members[MASTER] for name, members in self.brokers.items() if MASTER in members}
 
     def read_only(self) -> set[str]:
-        """The groups with a master and without a queue for sends. The proxy and Apache's acting master also show a group so whose master
-        is down: only the roster tells the two apart."""
+        """The groups with a master and without a queue for sends.
+
+        The proxy and Apache's acting master also show a group in this way if its master is down. Only the roster tells the two cases apart.
+        """
         return set() if self.leaders else self.masters().keys() - {queue.broker_name for queue in self.publish}
 
     def addresses(self) -> set[str]:
@@ -107,6 +111,7 @@ def keep_groups(old: TopicRoute, new: TopicRoute, names: Collection[str]) -> Top
         return tuple(sorted([*now, *missing])) if missing else now  # orderTopicConf lists all queues: keep its order
 
     brokers = {**new.brokers, **{name: old.brokers[name] for name in names}}
+    # A static topic's route always has all queues. Keep only the old leaders of the queues that have none now.
     if new.leaders:
         kept = {number: name for number, name in old.leaders.items() if name in names and new.leaders.get(number) not in new.brokers}
         return attrs.evolve(new, brokers=brokers, leaders={**new.leaders, **kept})

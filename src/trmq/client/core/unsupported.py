@@ -1,4 +1,4 @@
-"""The errors, with their remedies, for the requests that a server refuses because it lacks them. See `docs/reference/apache-servers.md`."""
+"""The errors for requests that a server refuses because it lacks them, with their remedies. See `docs/reference/apache-servers.md`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TYPED_TOPIC = (
     "to DELAY or TRANSACTION for those, or else to NORMAL"
 )
 WRONG_TYPE = "TopicMessageType validate failed"
-"""So begins the refusal of Apache's proxy for a message that does not fit its topic."""
+"""The start of the remark with which Apache's proxy refuses a message that does not fit its topic."""
 
 
 class Unsupported(RemoteRefused):
@@ -33,12 +33,15 @@ class OnlyApacheProxy(ConfigError):
 
 
 def is_before_5(answer: Command) -> bool:
-    """A server that tells no version counts as a new one."""
+    """Whether the answer is from a server older than RocketMQ 5. A server that tells no version counts as a new one."""
     return 0 < answer.version < VERSION_5
 
 
 def is_of_apache_proxy(answer: Command) -> bool:
-    """Apache's proxy adds its region to its answers. A broker does that only for a send or a recall, so this cannot judge those."""
+    """Whether the answer is from Apache's proxy, which adds its region to its answers.
+
+    A broker adds its region for a send or a recall, so this cannot judge those answers.
+    """
     return MSG_REGION in answer.ext
 
 
@@ -57,7 +60,8 @@ def pop_unsupported(where: str, answer: Command) -> Unsupported | None:
         return Unsupported(answer.remark, f"{where} is older than RocketMQ 5 and has no pop: use `consumer` instead, or {UPGRADE}")
     if is_unknown:
         return unsupported(where, answer)
-    if answer.code == ResponseCode.SYSTEM_ERROR and is_of_apache_proxy(answer):  # it reads a pop as a pull, and misses a field
+    # Apache's proxy reads a pop as a pull, and fails because a field is missing.
+    if answer.code == ResponseCode.SYSTEM_ERROR and is_of_apache_proxy(answer):
         return Unsupported(answer.remark, f"{where} is Apache's proxy, which has no pop: use `consumer` instead, or {PAST_THE_PROXY}")
     return None
 
@@ -68,6 +72,7 @@ def send_remedy(problem: Exception | None) -> str:
         return ""
     if (problem.remark or "").startswith(WRONG_TYPE):
         return f"; {TYPED_TOPIC}"
-    if problem.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED and not isinstance(problem, Unsupported):  # a reply
+    # The refused send is the reply to a request.
+    if problem.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED and not isinstance(problem, Unsupported):
         return f"; {PAST_THE_PROXY}"
     return ""

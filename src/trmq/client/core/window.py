@@ -13,6 +13,7 @@ from collections import OrderedDict
 import trio
 
 SENDS_MAX = 1024
+"""The most sends in flight to one broker."""
 BYTES_MAX = 8 << 20
 """A send may begin while fewer bytes than this are in flight. So even a large send gets its turn."""
 
@@ -110,6 +111,7 @@ class Windows(dict[str, Window]):
         try:
             await waiter.turn.wait()
         except trio.Cancelled:
+            # A window has admitted the send just before the cancellation. Without `leave`, its place would be lost for ever.
             if waiter.window is not None:
                 waiter.window.leave(size)
             else:

@@ -1,5 +1,7 @@
-"""Logs why a consumer gets no messages, at WARNING, and repeats it every ten minutes. A waiting program raises no error, so the user would
-not see the reason otherwise."""
+"""Logs why a consumer gets no messages, at WARNING, and repeats each reason every ten minutes.
+
+A waiting program raises no error, so the user would not see the reason otherwise. The health check shows the same reasons.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +19,7 @@ from trmq.wire.headers.pull import different_subscriptions
 logger = logging.getLogger("trmq.client")
 
 AGAIN = 600.0
+"""Seconds before the same warning is logged again."""
 
 # Seconds for which a reason counts in the health check. Each is longer than the time until the reason is seen again.
 LASTS = 7.0
@@ -36,17 +39,19 @@ REMEDIES = {
 
 
 class StallWarnings:
-    """One per consumer."""
+    """The reasons why one consumer gets no messages. The consumer reports each reason whenever it sees it."""
 
     def __init__(self, group: str) -> None:
         self._group = group
         self._told: dict[str, float] = {}
+        """The key of a reason -> when it may be logged again."""
         self._told_late = False
         self._current: dict[str, tuple[str, float]] = {}
         """Each reason, and until when it counts unless it is seen again."""
         self._taken: float | None = None
+        """The time of the last delivery. None before the first `look`."""
         self._taken_by = 0.0
-        """The time of the last delivery (None before the first look), and the time since which messages have waited without another."""
+        """The time since which messages have waited without another delivery."""
 
     def current(self) -> list[str]:
         """The reasons that hold now."""
@@ -75,7 +80,10 @@ class StallWarnings:
         self._tell(topic, f"group {self._group} gets no messages of topic {topic}: {reason}", LASTS_A_ROUND)
 
     def acked_late(self) -> None:
-        """The application has acked a message of a closed consumer. This warns once, and reads no clock: a face's Trio may have ended."""
+        """Warn once that the application has acked a message of a closed consumer.
+
+        This reads no clock, because the Trio loop behind a face (an API for programs without Trio) may have ended.
+        """
         if not self._told_late:
             self._told_late = True
             remedy = "finish each message inside the consumer's `with` block"
@@ -110,6 +118,7 @@ class StallWarnings:
         self._tell(place, f"group {self._group} fetches no more of {place}: {reason}; {remedy}")
 
     def _tell(self, key: str, sentence: str, lasts: float = LASTS) -> None:
+        """Make a reason current for `lasts` seconds. Log it, unless a reason with this `key` was logged within `AGAIN` seconds."""
         now = trio.current_time()
         self._current[key] = sentence, now + lasts
         if now >= self._told.get(key, now):

@@ -1,4 +1,7 @@
-"""`LiteConsumer`: a `SimpleConsumer` of some lite topics within one parent topic."""
+"""`LiteConsumer`: a `SimpleConsumer` of some lite topics within one parent topic.
+
+A lite topic is a named, ordered stream of messages inside its parent topic. The consumer tells each broker group its subscriptions.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +22,12 @@ from .lite_requests import LiteRequests, Takeovers, Wanted
 from .simple_consumer import PopOptions, SimpleConsumer
 
 LEAVE_S = 1.0
-"""The wait for the end of the subscriptions. They also end by themselves."""
+"""How long a closing consumer waits for the brokers to end its subscriptions. They also end by themselves."""
 POLICIES = {"first": POLICY_MIN, "last": POLICY_MAX}
 
 
 def checked(lite_topics: Iterable[str] | str) -> list[str]:
+    """The names as a list. Raises `ConfigError` for an invalid one."""
     names = [lite_topics] if isinstance(lite_topics, str) else list(lite_topics)
     for complaint in filter(None, map(check_lite_topic, names)):
         raise ConfigError(complaint)
@@ -77,7 +81,8 @@ class LiteConsumer(SimpleConsumer):
             raise ConfigError(f"from_where={from_where!r}: give 'first', 'last' or an offset")
         wanted = self._wanted
         new = [name for name in names if name not in self._wanted.names]
-        wanted.names.update(dict.fromkeys(names, self.instance.host.wall_ms()))  # first, or a complete list could remove them again
+        # Add the names before the request. Otherwise a complete list that is sent meanwhile could remove them again.
+        wanted.names.update(dict.fromkeys(names, self.instance.host.wall_ms()))
         wanted.subscribing.update(names)
         try:
             await self._tell_all(lambda broker: self._lite.control(broker, "PARTIAL_ADD", names, option), must_answer=option is not None)
@@ -98,7 +103,10 @@ class LiteConsumer(SimpleConsumer):
         await self._tell_all(lambda broker: self._lite.control(broker, "PARTIAL_REMOVE", names))
 
     async def _tell_all(self, tell: Callable[[str], Awaitable[None]], *, must_answer: bool = False) -> None:
-        """A broker that has missed a change gets the complete list before the next pop."""
+        """Call `tell` for each broker group of the topic, in parallel. Raises a refusal, and with `must_answer` also a missing answer.
+
+        A broker that has missed a change gets the complete list of subscriptions before the next pop.
+        """
         route = self.instance.known_route(self._wanted.topic)
         try:
             _, failures = await ask_each(dict.fromkeys(queue.broker_name for queue in route.subscribe) if route else (), tell)
@@ -125,6 +133,7 @@ class LiteConsumer(SimpleConsumer):
     async def finish(self) -> None:
         by_group = self.instance.feature(Takeovers).by_group
         self._wanted.ended = True
+        # Only the client's newest consumer of this group ends the subscriptions.
         if by_group.get(self.group) is self._wanted:
             self.stop()
             del by_group[self.group]

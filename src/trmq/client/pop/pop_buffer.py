@@ -33,9 +33,10 @@ from .pop_requests import AGAIN_S, PopRequests
 logger = logging.getLogger("trmq.client")
 
 POLL_MS = 10_000
+"""How long a broker may hold a pop that finds no message."""
 
-# A message may wait here for this part of its invisible time, and for at most so many seconds for each message of a loop's batch. Another
-# member may be idle.
+# A message waits here for at most `KEPT_SHARE` of its invisible time, and for at most `KEPT_S_MAX` for each message of a loop's batch.
+# Then it goes back to its broker, because another member may be idle.
 KEPT_SHARE = 0.1
 KEPT_S_MAX = 1.0
 
@@ -45,6 +46,8 @@ WRONG = frozenset({ResponseCode.SUBSCRIPTION_PARSE_FAILED, ResponseCode.INVALID_
 
 @attrs.define(eq=False)
 class _Source:
+    """One topic at one broker group. `asked` is the template of its pops. It is `busy` while a pop is under way."""
+
     asked: PopMessage
     tags: frozenset[str]
     broker: str
@@ -58,7 +61,10 @@ class _Source:
 
 
 class PopBuffer:
-    """`asked` has a pop and the wanted tags for each topic. `adopt` is called with each message that may reach the application."""
+    """The popped messages of one `SimpleConsumer`, and the pops that fetch them.
+
+    `asked` has a pop and the wanted tags for each topic. `adopt` is called with each message that may reach the application.
+    """
 
     def __init__(
         self,
@@ -77,7 +83,7 @@ class PopBuffer:
         self._kept_s_max = KEPT_S_MAX * batch
         self._sources: dict[tuple[str, str], _Source] = {}
         self._messages: deque[tuple[float, Delivery]] = deque()
-        """Each with the time at which it goes back."""
+        """The popped messages, each with the time at which it goes back to its broker."""
         self._wanted: list[int] = []
         """How many messages each waiting task wants."""
         self._turns = itertools.count(1)
@@ -86,6 +92,7 @@ class PopBuffer:
         self._filled = Signal()
 
     def routes_changed(self) -> None:
+        """Rebuild the sources from the present routes. A source that stays keeps its state."""
         known = self._sources
         self._sources = {}
         for asked, tags in self._asked:
@@ -107,9 +114,10 @@ class PopBuffer:
         self._changed.notify_all()
 
     async def take(self, count: int, popped: int, *, once: bool = False) -> list[Delivery]:
-        """Wait for 1 to `count` messages, with pops of `popped`. Returns none after `stop`.
+        """Wait for 1 to `count` messages, and ask the brokers for up to `popped` meanwhile. Returns an empty list after `stop`.
 
-        `once`: ask without a long poll, and return none if the answers have none."""
+        `once`: ask without a long poll, and return an empty list if the answers have no message.
+        """
         await trio.lowlevel.checkpoint()
         self._wanted.append(popped)
         asked: list[_Source] | None = None
@@ -132,6 +140,7 @@ class PopBuffer:
         return taken
 
     def _start_pops(self, poll_ms: int) -> list[_Source]:
+        """Start a pop at each idle source that had no more messages, and at one of those that had more. Returns these sources."""
         sources = list(self._sources.values())
         chosen = [source for source in sources if not source.has_more and not source.busy]
         if (full := [source for source in sources if source.has_more]) and not any(source.busy for source in full):
@@ -143,13 +152,15 @@ class PopBuffer:
         return chosen
 
     async def _pop(self, source: _Source, poll_ms: int) -> None:
+        """Pop at one source as many messages as the waiting tasks want. After a failure, the source stays busy for a pause."""
         count = min(source.asked.max_msg_nums, self._wanted[0] if source.asked.order else sum(self._wanted)) if self._wanted else 0
         try:
             if count and not self.stopped:
                 asked = replace(source.asked, max_msg_nums=count, poll_time=0 if source.has_more else poll_ms)
                 messages, source.has_more = await self._requests.pop(source.broker, asked)
                 source.problem = ""
-                if asked.order:  # after a lost answer, the same id gets the same batch
+                # An answer has come, so the next pop gets a new attempt id. After a lost answer, the same id gets the same batch.
+                if asked.order:
                     source.asked = replace(source.asked, attempt_id=self._instance.new_key())
                 self._add(source, messages)
         except TrmqError as error:
@@ -160,6 +171,7 @@ class PopBuffer:
             self._changed.notify_all()
 
     def _add(self, source: _Source, messages: list[Delivery]) -> None:
+        """Keep popped messages for the application. Ack those with an unwanted tag, and give all back after `stop`."""
         until = trio.current_time() + min(self._kept_s_max, source.asked.invisible_time / 1000 * KEPT_SHARE)
         for message in messages:
             if self.stopped:
@@ -172,6 +184,7 @@ class PopBuffer:
         self._filled.set()
 
     def _failed(self, source: _Source, error: TrmqError) -> None:
+        """Note a failed pop. A `WRONG` refusal is kept for `take` to raise. Another refusal is logged, unless it is the same as before."""
         source.has_more = False
         code = error.code if isinstance(error, RemoteRefused) else None
         topic = source.asked.topic
@@ -188,11 +201,12 @@ class PopBuffer:
         self._changed.notify_all()
 
     def _give_back(self, now: float) -> None:
+        """Give back the messages whose time here is over at `now`."""
         while self._messages and self._messages[0][0] <= now:
             self._decisions.give_back(self._messages.popleft()[1])
 
     async def run(self) -> None:
-        """Never returns."""
+        """Give back each message that the application has not taken in time. Never returns."""
         while True:
             if self._messages:
                 await trio.sleep_until(self._messages[0][0])

@@ -24,7 +24,7 @@ logger = logging.getLogger("trmq.client")
 
 INVISIBLE_S_MAX = 3 * 86_400
 ACKS_MAX = 256
-"""Of one request."""
+"""The most acks in one request."""
 Request = Callable[[], Awaitable[None]]
 Lane = tuple[str, bool]
 """A broker group, and whether the decisions are dead letters."""
@@ -37,7 +37,10 @@ class _Waiting:
 
 
 class PopDecisions:
-    """A decision is tried for `timeout` seconds. If it fails, its message comes again after the invisible time."""
+    """Queues the decisions of one consumer, and sends them in the background.
+
+    A decision is tried for `timeout` seconds. If it fails, its message comes again after the invisible time.
+    """
 
     def __init__(self, requests: PopRequests, timeout: float) -> None:
         self._requests = requests
@@ -50,7 +53,10 @@ class PopDecisions:
         self._of(message).acks.append(message)
 
     def delay(self, message: Delivery, invisible_ms: int, *, by_policy: bool) -> None:
-        """`by_policy`: the group's retry policy, if it has one, replaces `invisible_ms`."""
+        """Nack a message: it comes again after `invisible_ms`.
+
+        `by_policy`: the group's retry policy, if it has one, replaces `invisible_ms`.
+        """
 
         async def change() -> None:
             own_ms = await self._policy.delay_ms(message.queue, message.reconsume_times) if by_policy else None
@@ -66,10 +72,12 @@ class PopDecisions:
         self._of(message, dead=True).others.append(partial(self._requests.dead_letter, message, self._timeout))
 
     async def sent(self) -> None:
+        """Wait until each queued decision has been sent or has failed."""
         while self._waiting:
             await self._sent.wait()
 
     def _of(self, message: Delivery, *, dead: bool = False) -> _Waiting:
+        """The waiting decisions of the message's lane, to which the caller adds one. This starts the lane's task if it has none."""
         instance = self._requests.instance
         lane = (message.queue.broker_name, dead)
         if instance.remoting.closed:
@@ -81,6 +89,7 @@ class PopDecisions:
         return self._waiting[lane]
 
     async def _send_all(self, lane: Lane) -> None:
+        """The task of one lane: send its decisions until none waits."""
         try:
             while (taken := self._waiting[lane]).acks or taken.others:
                 self._waiting[lane] = _Waiting()

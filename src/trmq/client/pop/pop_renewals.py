@@ -1,4 +1,4 @@
-"""`PopRenewals`: keeps the messages that the application has invisible, by changing their invisible time again and again.
+"""`PopRenewals`: keeps a popped message invisible while the application has it, by changing its invisible time again and again.
 
 That is the request of `SimpleConsumer.change_invisible_time`, so Apache's broker knows it too. Each change gives the message a new handle.
 So no other request about a message may start while its renewal is under way.
@@ -22,7 +22,7 @@ from .pop_requests import PopRequests
 logger = logging.getLogger("trmq.client")
 
 RENEWALS_PER_LEASE = 3
-"""So two thirds of the invisible time are left for a slow broker or a failover."""
+"""A renewal comes after a third of the invisible time. So two thirds are left for a slow broker or a failover."""
 
 
 class PopRenewals:
@@ -34,14 +34,14 @@ class PopRenewals:
         self._renew_for = renew_for
         self._period = invisible_ms / 1000 / RENEWALS_PER_LEASE
         self._waiting: OrderedDict[Delivery, tuple[float, float]] = OrderedDict()
-        """The times of each message's next renewal and of its limit. The next renewal comes first."""
+        """Message -> the time of its next renewal, and the time at which its renewals end. The message that is due first comes first."""
         self._under_way: dict[Delivery, list[Callable[[], None]]] = {}
-        """What follows each renewal that is under way. If nothing does, the message waits for its next one."""
+        """Message whose renewal is under way -> the functions to call after it. If there are none, the next renewal is scheduled."""
         self._added = Signal()
         self._ended = Broadcast()
 
     def begin(self, messages: list[Delivery]) -> None:
-        """The application gets these messages now."""
+        """Begin to renew these messages, which the application gets now."""
         if self._renew_for:
             for message in messages:
                 self._schedule(message, trio.current_time() + self._renew_for)
@@ -73,7 +73,7 @@ class PopRenewals:
         self._added.set()
 
     async def run(self) -> None:
-        """Never returns."""
+        """Start each renewal when it is due. Never returns."""
         while True:
             if not self._waiting:
                 await self._added.wait()
@@ -93,9 +93,11 @@ class PopRenewals:
                 )
             else:
                 self._under_way[message] = []
-                self._requests.instance.nursery.start_soon(self._renew, message, limit)  # a cancellation would lose the new handle
+                # The renewal runs in the client's nursery, because a cancellation would lose the new handle.
+                self._requests.instance.nursery.start_soon(self._renew, message, limit)
 
     async def _renew(self, message: Delivery, limit: float) -> None:
+        """Renew a message once. Schedule its next renewal, unless this one has failed or `end` was called meanwhile."""
         try:
             await self._requests.change(message, self._invisible_ms, max(API_TIMEOUT, self._invisible_ms / 1000))
         except TrmqError as error:

@@ -37,15 +37,22 @@ AGAIN_S = 0.5
 NOT_NOW = frozenset({ResponseCode.SYSTEM_ERROR, ResponseCode.SYSTEM_BUSY, ResponseCode.SERVICE_NOT_AVAILABLE})
 """The refusals of a broker that is no master at present, or whose replicas are late."""
 AT_A_SLAVE = frozenset({RequestCode.POP_MESSAGE, RequestCode.BATCH_ACK_MESSAGE, RequestCode.CHANGE_MESSAGE_INVISIBLETIME})
+"""The requests that a slave serves while it stands in."""
 
 
 @attrs.frozen
 class PopRequests:
+    """Sends the pops, acks and nacks of one consumer group. `kind` is the class of the messages that a pop returns."""
+
     instance: Instance
     group: str
     kind: type[Delivery]
 
     async def _ask(self, topic: str, broker: str, code: int, fields: Header | None, body: bytes, timeout: float) -> Command:
+        """Send one request to the broker group, and return its answer. Raises `TrmqError` for a refusal or a missing answer.
+
+        A failure also starts a refresh of the topic's route, because the master may have changed.
+        """
         instance = self.instance
         if instance.remoting.closed:
             raise ConnectionLost(CLIENT_CLOSED, definite=True)
@@ -67,7 +74,10 @@ class PopRequests:
         return answer
 
     async def _insist(self, message: Delivery, code: int, fields: Header | None, body: bytes, timeout: float) -> Command:
-        """Repeat a request about `message` for `timeout` seconds. A new master knows the handles too."""
+        """Send a request about `message`, and repeat it after passing failures for up to `timeout` seconds.
+
+        A new master knows the handles too, so the request can succeed after a failover.
+        """
         topic = message.queue.topic
         broker = message.queue.broker_name
         deadline = trio.current_time() + timeout
@@ -81,13 +91,18 @@ class PopRequests:
             await trio.sleep(AGAIN_S)
 
     async def pop(self, broker: str, asked: PopMessage) -> tuple[list[Delivery], bool]:
-        """The messages, and whether the broker has more. A damaged record stays unacknowledged."""
+        """Pop once. Returns the messages, and whether the broker has more. A damaged record stays unacknowledged."""
         answer = await self._ask(
             asked.topic, broker, code=RequestCode.POP_MESSAGE, fields=asked, body=b"", timeout=API_TIMEOUT + asked.poll_time / 1000
         )
         return self.read(broker, asked, answer) if answer.code == ResponseCode.SUCCESS else ([], False)
 
     def read(self, broker: str, asked: PopMessage, answer: Command) -> tuple[list[Delivery], bool]:
+        """Decode the answer to a pop, and give each message its handle. Returns the messages, and whether the broker has more.
+
+        A handle's `flag` says whether the message lies in the asked topic (`PLAIN`) or in a retry topic. The application sees the asked
+        topic in both cases.
+        """
         head = answer.header(PopMessageResponse)
         messages = self._decode(bytes(answer.body), broker, orderly=bool(asked.order))
         set_namespace(messages, self.instance.namespace)
@@ -99,7 +114,8 @@ class PopRequests:
             flag = flag_of(message.queue.topic)
             queue_id = message.queue.queue_id
             start = starts.get((flag, str(queue_id)), message.offset)
-            if message.queue.topic == asked.topic:  # also the group's own retry topic, to which brokers give a retry's flag
+            # The asked topic may be the group's own retry topic. Brokers give that a retry's flag, but its handle needs the plain one.
+            if message.queue.topic == asked.topic:
                 start = message.offset if len(messages) == 1 and flag != PLAIN else start
                 flag = PLAIN
             message.handle = Handle(
@@ -123,7 +139,11 @@ class PopRequests:
         return messages, head.rest_num > 0
 
     def _decode(self, data: bytes, broker: str, *, orderly: bool) -> list[Delivery]:
-        """Pass over damaged records, unless order matters. The others would come again with them, until all are dead letters."""
+        """Decode the records of an answer. Raises the problem of a damaged record if no message is left.
+
+        Damaged records are skipped. Otherwise the records behind them would come again with them, until all are dead letters. With
+        `orderly`, the messages end at the first damaged record.
+        """
         messages, problem = decode_intact(data, broker, self.kind)
         if problem is not None and not orderly:
             messages = []
@@ -138,11 +158,12 @@ class PopRequests:
         return messages
 
     async def ack(self, messages: list[Delivery], timeout: float) -> None:
-        """The messages are of one broker group."""
+        """Acknowledge messages in one request. They must be of one broker group."""
         body = encode_body(BatchAckBody(messages[0].queue.broker_name, list(self._batches(messages))))
         await self._insist(messages[0], RequestCode.BATCH_ACK_MESSAGE, None, body, timeout)
 
     def _batches(self, messages: list[Delivery]) -> Iterable[BatchAck]:
+        """Group the acks by pop and queue. In each group, bit n stands for the message at the handle's start offset plus n."""
         bits: dict[tuple[str, Handle], int] = {}
         for message in messages:
             key = message.queue.topic, message.handle._replace(offset=0)
@@ -151,7 +172,7 @@ class PopRequests:
             yield BatchAck.of(self.group, topic, one, number)
 
     async def change(self, message: Delivery, invisible_ms: int, timeout: float, *, counts: bool = True) -> None:
-        """Set the invisible time, and give the message its new handle."""
+        """Set the invisible time, and give the message its new handle. Without `counts`, the delivery does not count as an attempt."""
         old = message.handle
         topic = real_topic(message.queue.topic, self.group, old.flag)
         asked = ChangeInvisibleTime(
@@ -172,6 +193,7 @@ class PopRequests:
         )
 
     async def dead_letter(self, message: Delivery, timeout: float) -> None:
+        """Have the master copy the message to the dead-letter topic, and then acknowledge it."""
         asked = ConsumerSendMsgBack(offset=message.phy_offset, group=self.group, delay_level=-1, origin_msg_id=message.message_id)
         asked.origin_topic = message.full_topic
         asked.trmq_failure = failure_of(message)
@@ -184,7 +206,7 @@ def failure_of(message: Delivery) -> str | None:
 
 
 def entries_of(text: str | None) -> dict[tuple[str, str], int]:
-    """A list of a pop's answer, by flag and queue."""
+    """Parse a list in a pop's answer, such as "0 3 17;1 0 5", as (flag, queue) -> number. Raises `RemoteProtocolError`."""
     try:
         return {(flag, queue): int(value) for flag, queue, value in (entry.split(" ") for entry in (text or "").split(";") if entry)}
     except ValueError:

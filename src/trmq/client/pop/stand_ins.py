@@ -20,7 +20,7 @@ AGAIN_S = 0.5
 
 
 class StandIns:
-    """One per client: get it with `Instance.feature`."""
+    """Searches for slaves that stand in, and notes the result at their connections. One per client: get it with `Instance.feature`."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
@@ -45,7 +45,7 @@ class StandIns:
         return address
 
     def _slaves(self, topic: str, broker: str) -> list[str]:
-        """By their ids, so that all members of a group choose the same one."""
+        """The addresses of the group's slaves that are not lost. They are ordered by id, so that all consumers choose the same one."""
         health = self._instance.health
         members = health.order(self._instance.known_route(topic), broker)
         return [one.address for one in members if one.broker_id != MASTER and not health.is_lost(one.address)]
@@ -60,7 +60,11 @@ class StandIns:
             self._searching.remove(broker)
 
     async def _serves_pops(self, address: str, group: str) -> bool:
-        """Only trmq knows this request, and it changes nothing for a holder without leases. A slave refuses it as it would a pop."""
+        """Ask a slave whether it stands in, and note a yes at its connection.
+
+        The question is TRMQ_KEEP_LEASES. Only trmq knows it, and it changes nothing for a holder without leases. A slave refuses it as it
+        would refuse a pop.
+        """
         try:
             conn = await self._instance.remoting.connection(address, timeout=API_TIMEOUT)
             answer = await conn.request(RequestCode.TRMQ_KEEP_LEASES, KeepLeases(group, holder=1, alive_ms=0), timeout=API_TIMEOUT)

@@ -15,6 +15,7 @@ from .batch import Batch, BrokerTurns
 from .reader_puller import LATE, ReaderPuller
 
 HOLD_MS_MAX = 15_000
+"""How long a broker may hold one pull."""
 
 
 class BatchFetch:
@@ -34,7 +35,7 @@ class BatchFetch:
         self._refusal: TrmqError | None = None
         self._damage: CorruptRecord | None = None
         self._first: str | None = None
-        """The other brokers are asked when this one has answered or is late."""
+        """The broker group with a head start, if any (`BrokerTurns`). The others are asked when it has answered or is late."""
         self._looked = trio.Event()
 
     async def run(self, turns: BrokerTurns) -> None:
@@ -59,6 +60,7 @@ class BatchFetch:
                 raise error
 
     async def _read(self, broker_name: str) -> None:
+        """Pull each queue of one broker group once. If the batch is still empty, long-poll them all until the deadline."""
         queues = self._queues[broker_name]
         if self._first not in (None, broker_name):
             with trio.move_on_after(LATE):
@@ -80,12 +82,14 @@ class BatchFetch:
                         nursery.start_soon(self._hold, broker_name, queue)
 
     async def _hold(self, broker_name: str, queue: MessageQueue) -> None:
+        """Long-poll one queue until the batch has messages, the queue is gone, or a pull fails."""
         try:
             while not self._batch.messages:
                 if await self._puller.pull(self._batch, queue, HOLD_MS_MAX):
                     self._silent.pop(broker_name, None)
                 if self._puller.positions.is_gone(queue):
                     return
+                # The topic has new queues, which this fetch does not read. End it without an error.
                 if self._all and self._puller.positions.added():
                     self._silent.clear()
                     self._scope.cancel()

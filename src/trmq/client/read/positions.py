@@ -14,7 +14,7 @@ from .batch import Batch
 
 
 class Positions:
-    """One per `Reader`."""
+    """The positions of one `Reader`. `offsets` has the next offset to read in each queue."""
 
     def __init__(self, instance: Instance, topic: str) -> None:
         self.topic = topic
@@ -22,7 +22,9 @@ class Positions:
         self.chosen: dict[MessageQueue, int] = {}
         """Offsets that the program gave to `seek`. An entry goes when a broker has shown to which log the offset belongs."""
         self.chosen_ms: dict[MessageQueue, int] = {}
+        """The wall-clock time of each queue's last `seek`."""
         self.seeks = 0
+        """Counts the seeks. By it, `getmany` sees that another task has chosen a position during a fetch."""
         self.trails: defaultdict[MessageQueue, Trail] = defaultdict(Trail)
         """The messages that were returned before each position. With them, a broker checks that the position belongs to its log."""
         self._instance = instance
@@ -33,13 +35,17 @@ class Positions:
         """Queues that the topic has lost. They keep their positions, because they may return."""
 
     def _compare(self) -> None:
-        """Compare the queues with the route, but only after a change: `getmany` asks often, and a topic may have thousands."""
+        """Find the queues that are new or gone in the present route.
+
+        This works only after a change of the route, because `getmany` asks often, and a topic may have thousands of queues.
+        """
         route = self._instance.known_route(self.topic)
         if route is None or route is self._route:
             return
         self._route = route
         readable = set(route.subscribe)
-        names = {queue.broker_name for queue in readable}  # a broker that restarts is missing for a moment, and its queues are not gone
+        # A broker that restarts is missing from the route for a moment. So a queue is gone only if its broker group is there.
+        names = {queue.broker_name for queue in readable}
         self._new = [queue for queue in route.subscribe if queue not in self.offsets]
         self._gone = {queue for queue in self.offsets if queue not in readable and queue.broker_name in names}
 

@@ -28,7 +28,7 @@ ANSWER = 3.0
 
 
 class ReaderPuller:
-    """Writes only into the `Batch`. The positions move when `getmany` returns it."""
+    """Makes the pulls of one reader. It writes only into the `Batch`: the positions move when `getmany` returns that."""
 
     def __init__(self, instance: Instance, subscription: Subscription, group: str, positions: Positions) -> None:
         self._instance = instance
@@ -38,7 +38,11 @@ class ReaderPuller:
         self._sources: dict[MessageQueue, PullSource[Received]] = {}
 
     async def pull(self, batch: Batch, queue: MessageQueue, hold_ms: int) -> bool:
-        """Pull one queue into `batch`, and say whether a broker answered."""
+        """Pull one queue into `batch`, and say whether a broker answered. With `hold_ms`, the broker may hold the pull that long.
+
+        If the broker moves the offset without giving messages, this pulls again from there. Raises `CorruptRecord` for a damaged record,
+        `RemoteRefused`, and the errors of `_ask`.
+        """
         source = self._sources.get(queue) or self._sources.setdefault(
             queue, PullSource(self._instance, queue, self._subscription, Received)
         )
@@ -79,8 +83,10 @@ class ReaderPuller:
             empty = outcome.code if isinstance(outcome, Empty) else None
             outside = isinstance(outcome, Moved) or empty == ResponseCode.PULL_OFFSET_MOVED
             moved = told != position
-            corrected = outside and not doubted  # a reset may name the same position: ask once more
-            doubted = doubted or corrected  # then each move needs a new trail, or the broker would undo it
+            # The broker has corrected the offset. Ask once more even if it has not moved, because a reset may name the same position.
+            corrected = outside and not doubted
+            # After a correction, each move needs a new trail. Otherwise the broker would undo the move.
+            doubted = doubted or corrected
             if (moved and (doubted or not fields[LAST_READ])) or (chosen and told == source.max_offset):
                 batch.trails[queue] = await self.trail_to(queue, told)
             batch.moved[queue] = told

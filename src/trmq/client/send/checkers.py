@@ -1,9 +1,10 @@
-"""`Checkers`: answers a broker that asks for the outcome of a transaction (39).
+"""`Checkers`: answers a broker that asks for the outcome of a transaction (request code 39), by calling the application's checker.
 
 The broker asks any producer of the group whose heartbeat it has. No answer means "not known yet", and the broker asks again.
 
-Unrelated services share the default group, and a checker answers False for a transaction that it does not know. So such a transaction gets
-a group for its topic. Services may share a topic too, so it also names its checker, and a checker of another name cannot roll it back.
+Unrelated services share the default group, and a checker answers False for a transaction that it does not know. So a transaction of that
+group gets a group for its topic. Services may share a topic too. So the half message also names its checker, and a checker of another name
+cannot roll it back.
 
 Source: `ClientRemotingProcessor#checkTransactionState`; ref:features#1.4.
 """
@@ -39,26 +40,29 @@ logger = logging.getLogger("trmq.client")
 Checker = Callable[[Received], Awaitable[bool | None]]
 """True commits the message's transaction, and False rolls it back. None: the outcome is not known yet."""
 AT_ONCE = 8
+"""The most calls of checkers that run at the same time."""
 CHECK_S = 30.0
 """A checker that takes longer is cancelled."""
 
-# The limit for the checks that wait for a checker, and what each counts beside its message. Further checks get no answer.
+# The memory limit for the checks that wait for a checker. Each counts with its message plus `TASK_BYTES`. Further checks get no answer.
 WAITING_BYTES_MAX = 64 << 20
 TASK_BYTES = 4 << 10
 
 ROUTE_S = 5.0
+"""The pause between two requests for the route of a topic whose transactions are checked."""
 DEFAULT_GROUP = "trmq_producer"
 GROUP_CHARS_MAX = 120
-"""Apache's limit. Topics that differ only beyond it share a group."""
+"""Apache's limit for the name of a group. Topics that differ only beyond it share a group."""
 
 
 def refuse_plain(checker: object) -> None:
+    """Raise `ConfigError` unless the checker is an async function, or an object with an async `__call__`."""
     if not (inspect.iscoroutinefunction(checker) or inspect.iscoroutinefunction(type(checker).__call__)):
         raise ConfigError(f"checker {getattr(checker, '__name__', checker)} must be an async function: write 'async def'")
 
 
 def _name_of(checker: Any) -> str:
-    """The same in each process of a service."""
+    """A short name for a checker: a hash of its module and qualified name. It is the same in each process of a service."""
     while isinstance(checker := inspect.unwrap(checker), partial):  # a face wraps it too
         checker = checker.func
     named = checker if hasattr(checker, "__qualname__") else type(checker)
@@ -77,13 +81,17 @@ class _Entry:
 
 
 class Checkers:
-    """One per client. Of several open producers of a group, the newest one's checker answers."""
+    """The checkers of one client, by producer group. Of several open producers of a group, the newest one's checker answers.
+
+    A check that names its checker goes to the newest checker with that name, if there is one.
+    """
 
     def __init__(self, instance: Instance) -> None:
         self.by_group: dict[str, list[_Entry]] = {}
         self._default_group = full_name(instance.namespace, DEFAULT_GROUP)
         self._instance = instance
         self._running: Counter[str] = Counter()
+        """The unique keys of the transactions whose blocks are running."""
         self._turns = trio.CapacityLimiter(AT_ONCE)
         self._waiting_bytes = 0
         instance.handle(RequestCode.CHECK_TRANSACTION_STATE, self._on_check)
@@ -121,9 +129,11 @@ class Checkers:
         return {PRODUCER_GROUP: self._group_for(sender.group, topic), CHECKER: entry.name}
 
     def _group_for(self, group: str, topic: str) -> str:
+        """The producer group of a transaction in `topic`. Only the default group is replaced, by one for that topic."""
         return f"{group}_{topic}"[:GROUP_CHARS_MAX] if group == self._default_group else group
 
     def _join(self, entry: _Entry, topic: str) -> None:
+        """Register the entry in the producer group for `topic`, and tell the brokers by a heartbeat."""
         group = self._group_for(entry.sender.group, topic)
         producers = self._instance.producers
         if entry not in self.by_group.setdefault(group, []):
@@ -133,7 +143,7 @@ class Checkers:
             self._instance.heartbeats.send_soon()
 
     async def _find_brokers(self, topic: str) -> None:
-        """The brokers of a known route get heartbeats."""
+        """Ask for the topic's route until it is known. Only the brokers of a known route get heartbeats, and so can send checks."""
         while True:
             with suppress(TrmqError):
                 await self._instance.route(topic)
@@ -142,7 +152,10 @@ class Checkers:
 
     @contextmanager
     def running(self, key: str) -> Iterator[None]:
-        """While its block runs, a transaction has no outcome. A checker would find no trace of the work yet, and roll it back."""
+        """Leave the checks of this transaction unanswered inside the block.
+
+        While the application's block runs, a transaction has no outcome. A checker would find no trace of the work yet, and roll it back.
+        """
         self._running[key] += 1
         try:
             yield
@@ -152,6 +165,7 @@ class Checkers:
                 del self._running[key]
 
     def _on_check(self, connection: Connection, command: Command) -> None:
+        """Handle CHECK_TRANSACTION_STATE: choose the checker, and start a task that calls it."""
         header = command.header(CheckTransactionState)
         size = len(command.body) + TASK_BYTES
         try:
@@ -174,6 +188,10 @@ class Checkers:
     async def _check(
         self, checker: Checker, own: bool, message: Received, header: CheckTransactionState, connection: Connection, size: int
     ) -> None:
+        """Call the checker, and send its outcome to the broker. If the checker fails or returns None, nothing is sent.
+
+        `own` is False if the transaction may be another checker's. Then this checker may commit it, but not roll it back.
+        """
         key = message.message_id
         found = None
         try:

@@ -108,14 +108,17 @@ class QueueChooser:
         return self.turns.choose([queue for queue in queues if queue.broker_name == broker_name])
 
     def _preferences(self, avoid: tuple[str, ...], down: Collection[str], now_ms: float) -> tuple[BrokerTest, ...]:
-        """The best broker is untried, up and fast. The second best is untried and up. The third best is untried."""
+        """Tests for a broker group's name, the strictest first.
+
+        The best broker is untried, up and fast. The second best is untried and up. The third best is untried.
+        """
         faults = self.faults
         bad = {*down, *avoid}
         lenient: tuple[BrokerTest, ...] = (lambda name: name not in bad), (lambda name: name not in avoid)
         return lenient if faults is None else (lambda name: name not in bad and faults.available(name, now_ms), *lenient)
 
     def report_latency(self, broker_name: str, latency_ms: float, now_ms: float) -> None:
-        """After a slow answer, the next sends begin at other brokers for a while."""
+        """Note how long a broker took to answer. After a slow answer, the next sends begin at other brokers for a while."""
         if self.faults is None:
             self.faults = LatencyFaults()
         self.faults.report(broker_name, latency_ms, now_ms)

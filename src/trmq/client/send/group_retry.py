@@ -34,7 +34,10 @@ PAUSE_MAX_S = 1.0
 
 @attrs.define(eq=False, slots=False)
 class GroupSender(Sender):
-    """A send stays for at most `stay_s`. Then it fails, or with `then_elsewhere` it uses its remaining tries at other groups."""
+    """A `Sender` for the producer's option `retry_in_group`.
+
+    A send stays for at most `stay_s`. Then it fails, or with `then_elsewhere` it uses its remaining tries at other groups.
+    """
 
     stay_s: float = 0.0
     then_elsewhere: bool = False
@@ -45,6 +48,8 @@ class GroupSender(Sender):
             raise ConfigError(f"retry_in_group={self.stay_s}: give the seconds for which a send stays at its broker group, more than 0")
 
     async def _try(self, send: Send, window: Window | None, target: MessageQueue, address: str, left: float) -> None:
+        """Make one try. Then stay at its broker group, unless the send is decided, or has stored nothing and has tries left."""
+        # Clear the flag for this try, to learn whether the outcome at this broker group is unknown.
         unknown_before = send.tries.unknown
         send.tries.unknown = False
         await super()._try(send, window, target, address, left)
@@ -54,20 +59,23 @@ class GroupSender(Sender):
             send.stays_until = inf
             return
         await self._stay(send, target, min(send.stays_until, trio.current_time() + self.stay_s))
+        # The time of the stay does not count for the timeout.
         send.deadline = trio.current_time() + left
         send.stays_until = inf
         if self._is_decided(send) or not self.then_elsewhere:
             send.tries.left = 0
 
     def _repeats_at(self, broker_name: str) -> bool:
+        """Whether this broker group recognises a repeat. Unlike in `Sender`, `retries` does not matter."""
         return broker_name in self.instance.health.elects
 
     def _repeat_until(self, send: Send, target: MessageQueue) -> float:
-        """The time in a backlog is a part of the stay."""
+        """Until when a send with an unknown outcome waits for the group's next master. That time in a backlog is a part of the stay."""
         send.stays_until = min(send.stays_until, trio.current_time() + self.stay_s)
         return min(send.stays_until, send.deadline) if self._repeats_at(target.broker_name) else -inf
 
     def _is_decided(self, send: Send) -> bool:
+        """Whether the send needs no further try: it is stored with an accepted status, or finally refused."""
         if send.stored is not None and (send.stored.status is SendStatus.SEND_OK or not self.retry_not_ok):
             return True
         code = send.problem.code if isinstance(send.problem, RemoteRefused) else None
@@ -79,6 +87,7 @@ class GroupSender(Sender):
         pause = PAUSE_FIRST_S
         while (now := trio.current_time()) < until and not self._is_decided(send):
             home = self.instance.home(queue)
+            # Nothing is stored, so the send may follow a static topic's queue to its new leader.
             if not send.tries.unknown and send.stored is None:
                 queue = MessageQueue(queue.topic, home, queue.queue_id)
             if (address := self.instance.live_master(queue.topic, queue.broker_name)) is not None and home == queue.broker_name:
@@ -90,6 +99,7 @@ class GroupSender(Sender):
                 send.stored = once.stored
                 send.tries.unknown = once.tries.unknown
                 send.carried = once.carried
+            # Pause, unless another master has appeared during this try.
             if self.instance.live_master(queue.topic, queue.broker_name) in (None, address) and not self._is_decided(send):
                 self.instance.refresh_soon(queue.topic)
                 with trio.move_on_at(min(until, trio.current_time() + pause)):

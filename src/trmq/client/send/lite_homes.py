@@ -1,4 +1,6 @@
-"""`LiteHomes`: finds the queue of a lite topic. One broker group keeps its order, so it must not move while a group is down.
+"""`LiteHomes`: finds the queue of a lite topic, its *home*.
+
+One broker group keeps the order of a lite topic. So the home must not move while any group is down.
 
 A route lacks the queues of a group without a master. The name servers' roster has them, until the group is retired or drops the topic.
 Where the roster does not know a group's topics, the client's memory of the earlier routes counts. If neither knows, sends fail.
@@ -34,7 +36,7 @@ LASTING_REFUSALS = ResponseCode.REQUEST_CODE_NOT_SUPPORTED, ResponseCode.NO_PERM
 
 
 class LiteHomes:
-    """One per client."""
+    """The homes of the lite topics for one client. Each parent topic in use has a `_Parent`."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
@@ -46,7 +48,7 @@ class LiteHomes:
         return () if parent is None else parent.queues
 
     def queue_of(self, message: Message) -> MessageQueue | None:
-        """None if the home is unknown, or if the message has no lite topic."""
+        """The home of the message's lite topic. None if the home is unknown, or if the message has no lite topic."""
         if not message.lite or message.sharding_key is None or not (queues := self.queues(message.topic)):
             return None
         return shard(queues, java_hash(message.sharding_key), lite=True)
@@ -75,15 +77,20 @@ class _Parent:
         self._closed: set[str] = set()
         """The route's read-only groups that really have a master."""
         self._uncounted: list[str] = []
+        """The groups that are away, and whose number of queues is unknown. While there is one, no home is known."""
         self._ever_answered = False
         self._route_is_new = True
+        """The route has changed since the last question for the roster began."""
         self._wanted = Signal()
         self._looked = Broadcast()
         instance.watch(route.topic, self._route_changed)
         self._route_changed()
 
     async def wait(self, timeout: float) -> None:
-        """If the roster for a new route does not come in time, the former one counts."""
+        """Wait until the homes are known for the present route. Raises a definite `ConnectionLost` if they are unknown after `timeout`.
+
+        If the roster for a new route does not come in time, the former roster counts.
+        """
         deadline = trio.current_time() + timeout
         while (self._route_is_new or not self._is_known) and trio.current_time() < deadline:
             with trio.move_on_at(deadline):
@@ -102,6 +109,7 @@ class _Parent:
         return self._ever_answered and not self._uncounted
 
     async def run(self) -> None:
+        """Read the roster and update `queues` after each change of the route. Poll while a group is away, or no name server answers."""
         while True:
             self._wanted.clear()
             route = self.route
@@ -123,15 +131,20 @@ class _Parent:
         self._wanted.set()
 
     def _with_master(self) -> set[str]:
+        """The groups that certainly have a master. A read-only group counts only if it is in `_closed`."""
         return self.route.masters().keys() - (self.route.read_only() - self._closed)
 
     def _away(self) -> list[str]:
-        """A group that no roster lists counts as long as the route table waits for its master."""
+        """The groups that have the topic, or may have it, and have no certain master.
+
+        A group that no roster lists counts as long as the route table waits for its master.
+        """
         if self.route.leaders:  # a static topic's route always has all queues
             return []
         return sorted(self._listed.union(self.route.read_only(), self._instance.table.masterless(self.route.topic)) - self._with_master())
 
     def _place(self) -> None:
+        """Set `queues` to the route's writable queues, plus the last known queues of the groups that are away."""
         route = self.route
         away = self._away()
         routed = Counter(queue.broker_name for queue in route.publish)
@@ -147,7 +160,10 @@ class _Parent:
         self.queues = sorted([*route.publish, *missing]) if missing else route.publish  # orderTopicConf lists all queues: keep its order
 
     async def _ask(self) -> bool:
-        """Whether a name server has answered. One that refuses the question for good has no roster to wait for."""
+        """Read the roster, and return whether a name server has answered.
+
+        A lasting refusal counts as an answer, because such a name server has no roster to wait for.
+        """
         try:
             await self._read_roster()
         except TrmqError as error:
@@ -158,6 +174,7 @@ class _Parent:
         return True
 
     async def _read_roster(self) -> None:
+        """Update from the roster which groups have the topic, how many queues they have, and which are really read-only."""
         name_servers = self._instance.name_servers
         topic = self.route.topic
         in_doubt = self.route.read_only() - self._closed

@@ -30,21 +30,26 @@ logger = logging.getLogger("trmq.client")
 
 GROUP = "_INNER_TRACE_PRODUCER"
 LINGER_S = 0.5
+"""How long records are collected before they are sent."""
 BUFFER_CHARS_MAX = 16 << 20
 BODY_CHARS_MAX = 128 << 10
+"""A trace message takes no further record when its body has this size."""
 
-# The keys of one trace message: a broker of 0.3 takes no more, and they must fit its properties, also at four bytes a character.
+# The limits for the keys of one trace message. A broker of 0.3 takes no more keys. They must also fit into the message's properties,
+# even at four bytes a character.
 KEYS_MAX = 1_000
 KEY_CHARS_MAX = 6_000
 
 
 class MessageTrace:
+    """Collects the trace records of one client, and sends them to `topic`. Messages of that topic itself are not traced."""
+
     def __init__(self, instance: Instance, topic: str) -> None:
         self._instance = instance
         self._topic = topic
         self._sender = Sender(instance, GROUP)
         self._records: deque[tuple[str, list[str]]] = deque()
-        """Each with the keys that find it."""
+        """The unsent records, each with the message keys by which a query finds it."""
         self._chars = 0
         self._due = Signal()
         self._sending = trio.Lock()
@@ -52,7 +57,7 @@ class MessageTrace:
         instance.nursery.start_soon(self._run)
 
     def sent(self, group: str, send: Send, address: str, answer: Command, began: float) -> None:
-        """A broker has stored a message or a batch."""
+        """Trace a send that a broker has stored. Each message of a batch gets a record."""
         message = send.message
         result = send.stored
         if result is None or answer.ext.get(TRACE_ON) == "false" or message.topic == self._topic:
@@ -82,7 +87,7 @@ class MessageTrace:
             )
 
     def take(self, group: str, take: Callable[[], Delivery | None]) -> Delivery | None:
-        """The result of `take`, which the application gets now."""
+        """Call `take` and return its message, which the application gets now. Trace the start of that delivery."""
         message = take()
         if message is not None and message.properties.get(TRACE_ON) != "false" and message.queue.topic != self._topic:
             request_id = self._instance.new_key()
@@ -93,6 +98,7 @@ class MessageTrace:
         return message
 
     def handled(self, group: str, message: Delivery, *, success: bool) -> None:
+        """Trace the end of a delivery, if its start was traced."""
         if (traced := getattr(message, "traced", None)) is not None:
             request_id, began_ms = traced
             now_ms = self._instance.host.wall_ms()
@@ -121,6 +127,7 @@ class MessageTrace:
             await self.flush()
 
     async def flush(self) -> None:
+        """Send all collected records. If one send fails, the remaining records are dropped too."""
         async with self._sending:
             while self._records:
                 body, keys = self._next_body()
@@ -132,6 +139,10 @@ class MessageTrace:
                     self._dropped(f"{error}; set traceTopicEnable=true on a broker, or create the topic")
 
     def _next_body(self) -> tuple[str, list[str]]:
+        """Take the oldest records from the buffer, and return the body and the keys of one trace message.
+
+        It stops at half of each limit for keys. `_add` cuts a record's keys to the other half, so the last record always fits.
+        """
         records: list[str] = []
         keys: dict[str, None] = {}
         chars = key_chars = 0

@@ -39,6 +39,7 @@ from trmq.wire.reply import ARRIVE_TIME, CORRELATION_ID, MSG_TYPE, REPLY_TO_CLIE
 
 logger = logging.getLogger("trmq.client")
 
+# How far a request has come. Each text ends the message of its `RequestTimeout`.
 NOT_SENT = "the cluster did not answer in time, so the request was not sent"
 MAYBE_SENT = "no broker has confirmed the request, but it may be stored"
 STORED = "the request is stored; check that a consumer reads the topic and replies"
@@ -47,6 +48,7 @@ STORED = "the request is stored; check that a consumer reads the topic and repli
 async def send_request(
     sender: Sender, topic: str, body: Body, timeout: float, queue: MessageQueue | None, selector: Selector | None, options: MessageOptions
 ) -> Received:
+    """Send a request, and return its reply. Raises `RequestTimeout`, which is definite only if the request was not sent."""
     message = _make_request(sender.instance, topic, body, timeout, options)
     with sender.in_use(message.unique_key), sender.instance.feature(Requests).expect(message.unique_key) as pending:
         with trio.move_on_after(timeout) as limit:
@@ -63,7 +65,7 @@ async def send_request(
 
 
 def _make_request(instance: Instance, topic: str, body: Body, timeout: float, options: MessageOptions) -> Message:
-    """The message's unique key is also its correlation id."""
+    """Build the message, with the three properties of a request. The message's unique key is also its correlation id."""
     if not 0 < timeout < inf:
         raise ConfigError(f"timeout={timeout}: a request needs a finite time limit above 0 seconds, because its reply can be lost")
     key = instance.new_key()
@@ -73,7 +75,10 @@ def _make_request(instance: Instance, topic: str, body: Body, timeout: float, op
 
 
 async def _send(sender: Sender, message: Message, queue: MessageQueue | None, selector: Selector | None, pending: PendingRequest) -> None:
-    """Raises only if the request is certainly not stored. Otherwise a reply may still come."""
+    """Make this client known to the masters, send the request, and note its progress in `pending`.
+
+    Raises only if the request is certainly not stored. Otherwise a reply may still come.
+    """
     route = sender.instance.known_route(message.topic)
     if route is None or not route.publish:
         route = await sender.routes.search(message.topic, sender.timeout)
@@ -92,7 +97,10 @@ async def _send(sender: Sender, message: Message, queue: MessageQueue | None, se
 
 
 def _check_masters(instance: Instance, topic: str) -> None:
-    """The request timed out before its send could, so the sender has not noticed a silent master. Later requests would go there too."""
+    """Probe the topic's masters.
+
+    The request timed out before its send could, so the sender has not noticed a silent master. Later requests would go there too.
+    """
     if (route := instance.known_route(topic)) is not None:
         for address in route.masters().values():
             instance.health.suspect(address)
@@ -112,12 +120,13 @@ class Requests:
         self.pending: dict[str, PendingRequest] = {}
         self._instance = instance
         self._announced: WeakKeyDictionary[Sender, set[str]] = WeakKeyDictionary()
-        """The masters that got a heartbeat since the producer was opened. An earlier producer has unregistered its group."""
+        """For each producer, the masters that got a heartbeat since it was opened. An earlier producer has unregistered its group."""
         self._announcing = trio.Lock()
         instance.handle(RequestCode.PUSH_REPLY_MESSAGE_TO_CLIENT, self._on_reply)
 
     @contextmanager
     def expect(self, correlation_id: str) -> Iterator[PendingRequest]:
+        """Accept the reply with this correlation id inside the block."""
         self.pending[correlation_id] = PendingRequest()
         try:
             yield self.pending[correlation_id]
@@ -139,7 +148,7 @@ class Requests:
             await ask_each(lost if lost == masters else filter(health.may_be_back, lost), health.introduce, patience=HEARTBEAT_WAIT)
 
     def _on_reply(self, connection: Connection, command: Command) -> bytes:
-        """A late or repeated reply is confirmed and dropped, as in Java's client."""
+        """Give a pushed reply to the request that waits for it. A late or repeated reply is confirmed and dropped, as in Java's client."""
         header = command.header(PushReplyMessage)
         properties = decode_properties(header.properties or "")
         pending = self.pending.get(properties.get(CORRELATION_ID, ""))
@@ -153,7 +162,7 @@ class Requests:
 
 
 def _received(header: PushReplyMessage, body: bytes, properties: bytes) -> Received:
-    """A pushed reply has no position in a log: its broker name is empty and its offsets are 0."""
+    """Make a `Received` from a pushed reply. A pushed reply has no position in a log: its broker name is empty and its offsets are 0."""
     return Received(
         queue=MessageQueue(header.topic, "", header.queue_id),
         offset=0,
@@ -181,7 +190,7 @@ def _host(text: str) -> bytes:
 
 
 async def send_reply(sender: Sender, request: Received, body: Body, properties: Mapping[str, str] | None, timeout: float | None) -> bool:
-    """Returns False if the requester is gone: an error would nack the request again and again."""
+    """Send the reply to `request`. Returns False if the requester is gone: an error would nack the request again and again."""
     added = _reply_properties(request)
     topic = request.properties[CLUSTER] + REPLY_TOPIC_SUFFIX
     instance = sender.instance

@@ -83,7 +83,10 @@ class Transaction:
         self._left_open = True
 
     async def _end(self, outcome: int) -> bool:
-        """Only the first call tells the broker. Apache's would store a second commit again."""
+        """Commit or roll back, and return whether the broker has confirmed it. Raises `ValueError` after the other outcome.
+
+        Only the first call tells the broker, because Apache's broker would store a second commit again.
+        """
         if self._outcome is None:
             self._outcome = outcome
             try:
@@ -98,6 +101,7 @@ class Transaction:
         return self._confirmed
 
     async def _tell(self, outcome: int) -> None:
+        """Send END_TRANSACTION through the backlog of the half message's broker group, within the producer's timeout."""
         sender = self._sender
         result = self._result
         key = self.message_id
@@ -121,6 +125,10 @@ class Transaction:
 
 
 def as_half(message: Message, check_after: int | None) -> Message:
+    """The message as a half message. `check_after` is the time in seconds before the broker may check the transaction.
+
+    A delay is kept under another property name until the commit (`HELD`). Raises `MessageIllegal`.
+    """
     added = {TRAN_MSG: "true"}
     if check_after is not None:
         if not isinstance(check_after, int) or check_after < 1:
@@ -135,6 +143,11 @@ def as_half(message: Message, check_after: int | None) -> Message:
 async def begin(
     sender: Sender, half: Message, queue: MessageQueue | None, selector: Selector | None, timeout: float | None
 ) -> AsyncIterator[Transaction]:
+    """Send the half message, and yield its transaction. A normal end of the block commits, unless it is decided or left open.
+
+    If the block raises, nothing is sent: the broker asks the checker later. Raises `SendFailed` if the half message gets another status
+    than SEND_OK.
+    """
     checkers = sender.instance.feature(Checkers)
     key = half.unique_key
     marks = checkers.marks(sender, half.topic)

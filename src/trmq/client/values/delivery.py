@@ -36,14 +36,19 @@ logger = logging.getLogger("trmq.client")
 
 _PLUGIN = "trmq.pytest_plugin"
 
-# The states of a delivery. One that is lined up waits in `serve` for an earlier message with its key.
+# The states of a delivery. Only an `OPEN` one can be acked, nacked or put back, and is `DECIDED` then. One that is `LINED_UP` waits in
+# `serve` for an earlier message with its sharding key.
 OPEN = 0
 DECIDED = 1
 LINED_UP = 2
 
 
 class DeliveryOwner(Protocol):
-    """The part of a consumer that a delivery uses."""
+    """The part of a consumer that a delivery uses.
+
+    `abandoned` reports a handler that was cancelled or interrupted. `after_failure` gives the log text for what happens next to a failed
+    message.
+    """
 
     raise_errors: bool
 
@@ -128,7 +133,8 @@ class Delivery(Received, Generic[V]):
             return False
         if pytest_phase() is not None:
             sys.modules[_PLUGIN].record(error)
-        check = is_failed_check(error)  # it is raised: if its loop went on, the test could wait for ever
+        # A failed check of a test is raised, not only logged. If the consumer's loop went on, the test could wait for ever.
+        check = is_failed_check(error)
         failed = check or isinstance(error, Exception)
         logged = failed and not self.owner.raise_errors
         if self.state == OPEN:

@@ -1,5 +1,7 @@
-"""Filters. Tags: "a || b", "*" for all; the broker compares hashes, and the client compares the strings again. `Sql`: only the broker
-evaluates it.
+"""The filters of consumers and readers: checks them, and makes a `Subscription` of each.
+
+A tag filter is like "a || b", or "*" for all. The broker compares the tags' hashes, and the client compares the strings again. Only the
+broker evaluates an `Sql` filter.
 
 Source: `FilterAPI`; ref:client#12.
 """
@@ -59,7 +61,7 @@ class Subscription:
 
 
 def subscribe(topic: str, expression: str, version: int) -> Subscription:
-    """Read a filter. Raises `ConfigError` for one that is wrong, or probably not meant so."""
+    """Parse a filter into a `Subscription`. Raises `ConfigError` for a filter that is wrong, or probably a mistake."""
     if isinstance(expression, Sql):
         try:
             read_selector(expression)  # Apache's broker would ignore a wrong end

@@ -19,6 +19,7 @@ from trmq.wire.names import SYSTEM_GROUP_PREFIX, SYSTEM_TOPIC_PREFIX, SYSTEM_TOP
 
 SEPARATOR = "%"
 NAMED = ("topic", "group", "check_topics", "source_group", "target_group")
+"""The names of the parameters that take topics or groups."""
 K = TypeVar("K", bound=type)
 
 
@@ -28,7 +29,7 @@ def check_namespace(namespace: str) -> None:
 
 
 def _split(name: str) -> tuple[str, str]:
-    """The prefix of a retry or dead-letter topic stays in front."""
+    """Split a name into the prefix of a retry or dead-letter topic, if any, and the rest. The namespace goes between the two."""
     prefix = RETRY_PREFIX if name.startswith(RETRY_PREFIX) else DLQ_PREFIX if name.startswith(DLQ_PREFIX) else ""
     return prefix, name[len(prefix) :]
 
@@ -42,6 +43,7 @@ def full_name(namespace: str, name: str) -> str:
 
 
 def short_name(namespace: str, name: str) -> str:
+    """The name that the application sees: the reverse of `full_name`."""
     if not namespace:
         return name
     prefix, rest = _split(name)
@@ -49,7 +51,10 @@ def short_name(namespace: str, name: str) -> str:
 
 
 def _completed(namespace: str, names: Any) -> Any:
-    """`names`: one name, several, or a mapping of names to filters. Other values, such as a prepared message, pass unchanged."""
+    """Apply `full_name` to an argument.
+
+    `names`: one name, several, or a mapping of names to filters. Other values, such as a prepared message, pass unchanged.
+    """
     if isinstance(names, str):
         return full_name(namespace, names)
     if isinstance(names, Mapping):
@@ -58,7 +63,7 @@ def _completed(namespace: str, names: Any) -> Any:
 
 
 def _completing(method: Callable[..., Any]) -> Callable[..., Any] | None:
-    """None if the method takes no name."""
+    """Wrap a method, so that its arguments in `NAMED` get the namespace, also their defaults. None if it has no such parameter."""
     parameters = list(inspect.signature(method).parameters.values())[1:]
     places = [(at, each.name, each.default) for at, each in enumerate(parameters) if each.name in NAMED]
     positional = sum(each.kind is each.POSITIONAL_OR_KEYWORD for each in parameters)
@@ -81,6 +86,7 @@ def _completing(method: Callable[..., Any]) -> Callable[..., Any] | None:
 
 @cache
 def _subclass(kind: type) -> type:
+    """A subclass of `kind` with the same name, whose public methods complete the names in their arguments."""
     members: dict[str, Any] = {"__module__": kind.__module__, "__doc__": kind.__doc__}
     for name, method in inspect.getmembers(kind, inspect.isfunction):
         if not name.startswith("_") and (completing := _completing(method)) is not None:

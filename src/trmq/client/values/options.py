@@ -22,7 +22,7 @@ logger = logging.getLogger("trmq.client")
 
 DUPLICATE_WINDOW_S = 600.0
 EARLIEST_MS = 100_000_000_000
-"""A time in 1973. Read as seconds, it is in the year 5138."""
+"""A smaller positive time is taken for a mistake. In ms it is a time in 1973. Read as seconds, it is in the year 5138."""
 
 
 class FromWhere(Enum):
@@ -72,7 +72,7 @@ class ConsumerSettings(TypedDict, total=False):
 
 @attrs.frozen(kw_only=True)
 class ConsumerOptions:
-    """See `Client.consumer` for the meaning of each."""
+    """The settings of one consumer. See `Client.consumer` for the meaning of each."""
 
     group: str
     subscriptions: tuple[Subscription, ...]
@@ -110,7 +110,7 @@ class ConsumerOptions:
 
 
 def subscriptions_of(topic: str | Sequence[str] | Mapping[str, str], expression: str, version: int) -> tuple[Subscription, ...]:
-    """`topic`: a name, several names, or a mapping of name to its own filter."""
+    """One subscription for each topic. Raises `ConfigError`. `topic`: a name, several names, or a mapping of name to its own filter."""
     wanted = {topic: expression} if isinstance(topic, str) else topic if isinstance(topic, Mapping) else dict.fromkeys(topic, expression)
     if isinstance(topic, Mapping) and expression != "*":
         logger.warning("filter=%r has no effect, because each topic has its own filter in the mapping", expression)
@@ -129,7 +129,7 @@ def check_group_name(group: str) -> None:
 
 
 def check(options: ConsumerOptions) -> ConsumerOptions:
-    """Raises `ConfigError` naming the setting that cannot work."""
+    """Return the options if they are valid. Raises `ConfigError` naming the setting that cannot work."""
     check_group_name(options.group)
     if options.orderly and options.broadcasting:
         raise ConfigError("orderly and broadcasting exclude each other: without a queue lock there is no order to keep")

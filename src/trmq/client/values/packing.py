@@ -53,6 +53,7 @@ def decompress(body: bytes, sys_flag: int) -> bytes:
 
 
 def _unzstd(body: bytes) -> bytes:
+    """Unpack all zstd frames of a body. `UNPACKED_BYTES_MAX` applies to their sum."""
     try:
         from compression import zstd  # type: ignore[import-not-found, unused-ignore]  # in the standard library from 3.14 on
     except ImportError:
@@ -68,6 +69,7 @@ def _unzstd(body: bytes) -> bytes:
 
 
 def _unpack(decompressor: Any, body: bytes, room: int) -> bytes:
+    """Unpack one compressed stream. Raises `ValueError` if it has more than `room` bytes, or is cut off."""
     plain = bytes(decompressor.decompress(body, room + 1))
     if len(plain) > room:
         raise ValueError(f"it unpacks to more than {UNPACKED_BYTES_MAX} bytes")

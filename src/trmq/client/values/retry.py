@@ -31,6 +31,7 @@ from trmq.wire.retry_policy import as_reason
 from .messages import Received
 
 STORED = (0, 10, 11, 12)
+"""The answers to a stored send: SUCCESS, FLUSH_DISK_TIMEOUT, SLAVE_NOT_AVAILABLE and FLUSH_SLAVE_TIMEOUT."""
 RETRIED = tuple(
     map(
         int,
@@ -48,7 +49,7 @@ RETRIED = tuple(
 )
 """Answers after which Java's producer tries another broker: {17, 14, 1, 2, 16, 204, 205, 1500}."""
 INDEFINITE = (int(ResponseCode.SYSTEM_ERROR),)
-"""Code 1 covers any exception in the broker, before or after the append."""
+"""The refusals after which the message may be stored. Code 1 covers any exception in the broker, before or after the append."""
 TOO_FEW_COPIES = ("IN_SYNC_REPLICAS_NOT_ENOUGH", "in-sync replicas not enough")
 """A code 1 whose remark begins like this (trmq, Apache) means that nothing was stored."""
 
@@ -110,14 +111,17 @@ UNCONFIRMED_MAX = 100_000
 
 
 class Unconfirmed:
-    """The messages whose nack was not confirmed. Such a nack may still store a copy, which fails and is copied again. With a slow disk or
-    slave the copies would multiply. So all messages with one id share one try every `COPY_PAUSE` seconds."""
+    """Limits the repeated nacks of the messages whose nack was not confirmed.
+
+    Such a nack may still store a retry copy, which fails and is copied again. With a slow disk or slave the copies would multiply. So all
+    messages with one id share one try every `COPY_PAUSE` seconds.
+    """
 
     def __init__(self) -> None:
         self._tried: OrderedDict[str, float] = OrderedDict()
 
     def take_turn(self, message_id: str, now: float) -> bool:
-        """Whether a copy may be made now."""
+        """Whether a retry copy may be made now. For an unconfirmed message, True begins the next pause."""
         if message_id in self._tried:
             if now - self._tried[message_id] < COPY_PAUSE:
                 return False
@@ -125,6 +129,7 @@ class Unconfirmed:
         return True
 
     def add(self, message_id: str, now: float) -> None:
+        """Note an unconfirmed nack. Beyond `UNCONFIRMED_MAX` ids, the oldest one is forgotten."""
         self._tried.setdefault(message_id, now)
         if len(self._tried) > UNCONFIRMED_MAX:
             self._tried.popitem(last=False)

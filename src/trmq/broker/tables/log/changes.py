@@ -24,12 +24,13 @@ from trmq.log import Put, StoreService
 from trmq.message import MEMBER_TOPIC_PREFIX, StoredMessage
 
 LOCK_QUEUE = 1
-"""The queue of `lock_journal`."""
+"""The queue of the member topic in which `lock_journal` writes the queue locks."""
 PROGRESS_TAGS = ["offset"], ["began"], ["delay"]
+"""The tags of the changes that `has_only_progress` accepts. Each is a list, for the comparison with `change[:1]`."""
 
 
 def log_topic(config: BrokerConfig) -> str:
-    """No client may write or read it."""
+    """The name of the broker group's member topic, which has the changes. No client may write or read it."""
     return MEMBER_TOPIC_PREFIX + config.broker_name
 
 
@@ -54,7 +55,10 @@ def append_changes(service: StoreService, topic: str, texts: list[bytes]) -> Put
 
 
 def has_only_progress(record: StoredMessage) -> bool:
-    """Whether this record has queue locks, or nothing but offsets. The master's own files have each move back that it has confirmed."""
+    """Whether this record has only queue locks or only offsets. A joining slave may give up such a record of its tail.
+
+    The master's own files have each move back of an offset that the master has confirmed.
+    """
     if not record.topic.startswith(MEMBER_TOPIC_PREFIX):
         return False
     with suppress(msgspec.DecodeError):
@@ -65,9 +69,11 @@ def has_only_progress(record: StoredMessage) -> bool:
 
 
 class Deletion(msgspec.Struct, array_like=True, tag="deletion", frozen=True):
-    """A topic lost its queues and offsets, or a group its offsets, when the log ended at `end`. `DeletedTopics` explains the name.
+    """The change that says: a topic lost its queues and offsets, or a consumer group its offsets, when the log ended at `end`.
 
-    This change is no value of an entry. It must come before the later changes of those offsets."""
+    `name` has the form of a key of `DeletedTopics`. Unlike an `Entry`, a deletion states no present value. So it must come before the later
+    changes of those offsets.
+    """
 
     name: str
     end: int
@@ -77,9 +83,11 @@ Change: TypeAlias = Entry | Deletion
 
 
 class ChangeDecoder:
+    """Decodes the bodies of change records. It knows `Deletion` and the given kinds of entries."""
+
     def __init__(self, kinds: Iterable[type[Entry]]) -> None:
         self._decoder: msgspec.json.Decoder[list[Change]] = msgspec.json.Decoder(GenericAlias(list, reduce(or_, kinds, Deletion)))
 
     def decode(self, body: Buffer) -> list[Change]:
-        """Raises `msgspec.DecodeError`. The record that begins an epoch has no changes."""
+        """The changes in a record's body. Raises `msgspec.DecodeError`. The record that begins an epoch has no changes."""
         return self._decoder.decode(body) if body[:1] == b"[" else []
