@@ -1,4 +1,6 @@
-"""A strict cattrs converter for data from outside, and its errors as one sentence.
+"""Converts the messages of typed topics between plain data and the application's types, with a strict cattrs converter.
+
+Here *read* is cattrs's "structure" (plain data to a type), and *write* is its "unstructure". `kind` is a type annotation.
 
 By default cattrs converts whatever it can: "abc" becomes ["a", "b", "c"], null becomes "None", and 1.9 becomes 1. This converter refuses
 such data. A hook that writes leaves a value of the wrong type unchanged where it can. Reading it back then names the field.
@@ -30,6 +32,7 @@ from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn
 Hook = Callable[[Any, Any], Any]
 
 PLAIN = {str: "a string", int: "a whole number", bool: "true or false", NoneType: "null"}
+"""The types that JSON carries as they are, each with its description for errors."""
 AS_TEXT = {
     datetime: "a time like 2030-01-31T12:00:00Z, or milliseconds since 1970",
     date: "a date like 2030-01-31",
@@ -39,7 +42,7 @@ AS_TEXT = {
     Decimal: "a decimal number",
     bytes: "bytes, in JSON as base64",
 }
-"""The types that JSON carries as a string."""
+"""The types that JSON carries as a string, each with its description for errors."""
 LISTS: dict[object, Callable[[Iterable[Any]], object]] = {
     **{kind: kind for kind in (list, tuple, set, frozenset, deque)},
     Sequence: tuple,
@@ -47,9 +50,10 @@ LISTS: dict[object, Callable[[Iterable[Any]], object]] = {
     Set: frozenset,
     MutableSet: set,
 }
+"""The types that JSON carries as a list, each with the class that a reader builds for it."""
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 EARLIEST_MS = 100_000_000_000
-"""A time in 1973. A smaller number is probably in seconds."""
+"""The smallest number that is read as a time in milliseconds: a day in 1973. A smaller number is probably in seconds."""
 PROBLEMS_MAX = 3
 SHOWN_MAX = 60
 
@@ -62,6 +66,7 @@ class Misfit(ValueError):
 
 
 def _shown(value: object) -> str:
+    """Describe a value for an error, in at most `SHOWN_MAX` characters."""
     if isinstance(value, list | dict):
         return "a list" if isinstance(value, list) else "an object"
     if value is None or isinstance(value, bool):
@@ -70,13 +75,14 @@ def _shown(value: object) -> str:
 
 
 def explain(error: Exception) -> str:
-    """The first problems of a failed `structure`, each with its place: "expected a list, got 'abc' @ $.items"."""
+    """Describe the first problems of a failed `structure`, each with its place: "expected a list, got 'abc' @ $.items"."""
     problems = cattrs.transform_error(error, format_exception=_problem)
     more = f"; and {len(problems) - PROBLEMS_MAX} more" if len(problems) > PROBLEMS_MAX else ""
     return "; ".join(problems[:PROBLEMS_MAX]) + more
 
 
 def _problem(error: BaseException, kind: type | None) -> str:
+    """Describe one error of a hook, for `cattrs.transform_error`."""
     if isinstance(error, KeyError):
         return "the field is missing"
     text = error.args[0] if error.args and isinstance(error.args[0], str) else str(error)  # a validator of attrs has more arguments
@@ -122,6 +128,7 @@ def make_converter(*, camel_case: bool = False, forbid_extra_keys: bool = False)
 
 
 def _origin(kind: Any) -> Any:
+    """The type without its arguments: `list` for `list[int]`."""
     return get_origin(kind) or kind
 
 
@@ -142,7 +149,7 @@ def _is_union(kind: Any) -> bool:
 
 
 def _has_choices(kind: Any) -> bool:
-    """Whether this is a union other than `X | None`, which cattrs reads strictly."""
+    """Whether this is a union of at least two types besides None. `X | None` needs no hook here, because cattrs reads it strictly."""
     return _is_union(kind) and len(set(get_args(kind)) - {NoneType}) > 1
 
 
@@ -150,7 +157,10 @@ def _has_choices(kind: Any) -> bool:
 
 
 def _read_plain(value: Any, kind: Any) -> Any:
-    """cattrs calls this for subclasses too, such as a `StrEnum`."""
+    """Read a string, an integer, a boolean, null or an enum. The value must have exactly the right type: True is no integer.
+
+    cattrs calls this for subclasses too, such as a `StrEnum`.
+    """
     if kind in PLAIN:
         if type(value) is not kind:
             raise Misfit(PLAIN[kind], value)
@@ -164,6 +174,7 @@ def _read_plain(value: Any, kind: Any) -> Any:
 
 
 def _written(choice: object) -> object:
+    """The form that one choice of a `Literal` has in a message."""
     return choice.value if isinstance(choice, Enum) else choice
 
 
@@ -182,7 +193,10 @@ def _read_float(value: Any, kind: Any) -> Any:
 
 
 def _read_any(value: Any, _: Any = None) -> Any:
-    """The reader of JSON may give a subclass of float, for the digits of a `Decimal`. The application gets plain ones."""
+    """Read a value of the type `Any`: return it with plain floats at every depth.
+
+    The JSON decoder may give a subclass of float, which keeps the digits for a `Decimal`. The application must not get that subclass.
+    """
     if type(value) is dict:
         return {key: each if type(each) in PLAIN else _read_any(each) for key, each in value.items()}
     if type(value) is list:
@@ -203,6 +217,7 @@ def _write_bytes(value: Any) -> Any:
 
 
 def _read_text(value: Any, kind: Any) -> Any:
+    """Read a value of one of the types in `AS_TEXT`. A `datetime` may also be milliseconds since 1970. A `Decimal` must be finite."""
     base = next(each for each in kind.__mro__ if each in AS_TEXT)
     with suppress(ValueError, ArithmeticError):
         if base is datetime and type(value) is int and value >= EARLIEST_MS:
@@ -217,13 +232,18 @@ def _read_text(value: Any, kind: Any) -> Any:
 
 
 def _hook(kind: Any, converter: cattrs.Converter) -> Hook:
+    """Return the converter's hook that reads `kind`."""
     try:
         return converter.get_structure_hook(kind)
-    except RecursionError:  # the way of cattrs to say that a class contains itself
+    except RecursionError:  # cattrs raises this for a class that contains itself; look the hook up for each value instead
         return converter.structure
 
 
 def _item_error(error: Exception, place: Any, item: Any, whole: Any) -> Exception:
+    """Wrap the error of one item as cattrs does, so that `explain` names its `place`: an index or a key.
+
+    `item` is the item's type, and `whole` is the collection's type.
+    """
     error.add_note(cattrs.IterableValidationNote(f"at {_shown(place)}", place, item))
     return cattrs.IterableValidationError(f"While structuring {whole}", [error], whole)
 
@@ -239,6 +259,7 @@ def _item_types(kind: Any) -> tuple[tuple[Any, ...], bool]:
 
 
 def _list_reader(kind: Any, converter: cattrs.Converter) -> Hook:
+    """Make the hook that reads a JSON list as `kind`: a type in `LISTS`, or a named tuple."""
     items, fixed = _item_types(kind)
     hooks = [(_hook(item, converter), item) for item in items]
     make = LISTS.get(_origin(kind)) or kind._make
@@ -259,6 +280,7 @@ def _list_reader(kind: Any, converter: cattrs.Converter) -> Hook:
 
 
 def _list_writer(kind: Any, converter: cattrs.Converter) -> Callable[[Any], Any]:
+    """Make the hook that writes a collection as a list. It leaves a value of the wrong shape unchanged."""
     items, fixed = _item_types(kind)
 
     def write(value: Any) -> Any:
@@ -270,6 +292,7 @@ def _list_writer(kind: Any, converter: cattrs.Converter) -> Callable[[Any], Any]
 
 
 def _dict_reader(kind: Any, converter: cattrs.Converter) -> Hook:
+    """Make the hook that reads a JSON object as a dict. If the key type is an integer, keys of digits are converted."""
     key_type, item = get_args(kind) or (Any, Any)
     read_key = _hook(key_type, converter)
     read_item = _hook(item, converter)
@@ -300,6 +323,7 @@ class _Classes:
     camel_case: bool
 
     def _renamed(self, kind: Any) -> dict[str, str]:
+        """Map each field's name to its name in the message. Empty without `camel_case`."""
         names = [field.name for field in _fields(_origin(kind))] if self.camel_case else []
         return {name: re.sub(r"(?<=[^_])_(\w)", lambda found: found[1].upper(), name) for name in names}
 
@@ -318,6 +342,7 @@ class _Classes:
         return read
 
     def writer(self, kind: Any, converter: cattrs.Converter) -> Callable[[Any], Any]:
+        """Make the hook that writes a class. It refuses a value that the reader could not rebuild."""
         write_fields = make_dict_unstructure_fn(kind, converter, **self._overrides(kind))
         origin = _origin(kind)
         unsent = [field.name for field in _fields(origin) if not field.init and (field.eq if attrs.has(origin) else field.compare)]
@@ -332,7 +357,10 @@ class _Classes:
         return write
 
     def _chooser(self, classes: Sequence[Any], converter: cattrs.Converter) -> Hook:
-        """Reads one of several classes. It is chosen by a `Literal` field, or by a field that the others lack."""
+        """Make the hook that reads an object as one of several classes. Raises `TypeError` if nothing tells them apart.
+
+        The class is chosen by a `Literal` field, or by a field that the others lack.
+        """
         names = " | ".join(map(name_of, classes))
         changes = [getattr(_hook(each, converter), "overrides", None) or self._overrides(each) for each in classes]
         renamed = {name: change.rename for some in changes for name, change in some.items() if change.rename}
@@ -343,6 +371,7 @@ class _Classes:
 
         def read(value: Any, _: Any) -> Any:
             try:
+                # `choose` knows the fields by their Python names. So add each renamed field under that name.
                 chosen: Any = choose(value | {name: value[written] for name, written in renamed.items() if written in value})
             except (KeyError, ValueError, TypeError):
                 raise Misfit(f"the fields of {names}", value) from None
@@ -351,7 +380,11 @@ class _Classes:
         return read
 
     def union_reader(self, kind: Any, converter: cattrs.Converter) -> Hook:
-        """An object is read as one of the classes. Other values try each other member; `str` is the last, because it fits most."""
+        """Make the hook that reads a union. Raises `TypeError` for members that look alike in a message.
+
+        An object is read as one of the classes, if the union has any. Other values try the other members in turn: `int` first, then
+        `float`, and `str` last, because it fits most.
+        """
         members = get_args(kind)
         if len(texts := [name_of(each) for each in members if each is str or each in AS_TEXT]) > 1:
             raise TypeError(f"{' and '.join(texts)} are both written as a string, so one union cannot hold both")
@@ -377,7 +410,10 @@ def _fields(origin: Any) -> Sequence[Any]:
 
 
 def _check_subclass(value: Any, classes: Sequence[Any], kind: Any) -> None:
-    """A value of a subclass arrives as its base class. So it must have no more fields."""
+    """Raise `ValueError` unless `value` is an instance of one of `classes`, and has no further fields.
+
+    A value of a subclass arrives as its base class, so further fields would be lost.
+    """
     if not (bases := [each for each in classes if isinstance(value, each)]):
         raise Misfit(name_of(kind), value)
     known = {field.name for base in bases for field in _fields(base)}
@@ -386,7 +422,10 @@ def _check_subclass(value: Any, classes: Sequence[Any], kind: Any) -> None:
 
 
 def _check_unsent(value: Any, names: Sequence[str]) -> None:
-    """A field with `init=False` is not sent. So the class must compute the same value again."""
+    """Raise `ValueError` unless the class computes the same values for the fields `names` again.
+
+    These fields have `init=False`, so they are not sent.
+    """
     again = attrs.evolve(value) if attrs.has(type(value)) else replace(value)
     for name in names:
         if getattr(again, name, None) != getattr(value, name, None):
@@ -398,7 +437,10 @@ def _holds_class(kind: Any) -> bool:
 
 
 def _check_collections(members: Sequence[Any]) -> None:
-    """A class ignores unknown fields. So it could read the items of another list or dict in its union, and drop their data."""
+    """Raise `TypeError` if a union has two members that are both lists or both objects, and one of them holds a class.
+
+    A class ignores unknown fields. So it could read the items of another list or dict in its union, and drop their data.
+    """
     one_class = [each for each in members if _is_class(each)][:1]
     for alike in (list(filter(_is_list, members)), [*one_class, *filter(_is_dict, members)]):
         if len(alike) > 1 and any(map(_holds_class, alike)):
@@ -406,7 +448,10 @@ def _check_collections(members: Sequence[Any]) -> None:
 
 
 def _by_literal(classes: Sequence[Any]) -> Callable[[Any], Any] | None:
-    """Chooses by a `Literal` field whose values differ in all classes. cattrs does not see it in a dataclass with postponed annotations."""
+    """Return a function that chooses an object's class by a `Literal` field whose values differ in all classes, or None.
+
+    cattrs does not see such a field in a dataclass with postponed annotations.
+    """
     hints = [get_type_hints(_origin(each)) for each in classes]
     for name in hints[0]:
         if all(get_origin(some.get(name)) is Literal for some in hints):
@@ -419,11 +464,12 @@ def _by_literal(classes: Sequence[Any]) -> Callable[[Any], Any] | None:
 
 
 def _union_writer(kind: Any, converter: cattrs.Converter) -> Callable[[Any], Any]:
+    """Make the hook that writes a member of a union, by the type of the value."""
     classes = tuple(_origin(each) for each in get_args(kind) if _is_class(each))
 
     def write(value: Any) -> Any:
         if _is_class(type(value)) and type(value) not in classes:
-            _check_subclass(value, classes, kind)  # with the same fields, a stranger would arrive as another class
+            _check_subclass(value, classes, kind)  # a class outside the union could be read as a member with the same fields
         return converter.unstructure(value)
 
     return write

@@ -1,4 +1,4 @@
-"""Both ends of the default HA protocol, as state machines without I/O.
+"""Both ends of the default HA protocol, by which a slave copies its master's log. They are state machines without I/O.
 
 The slave connects to the master's HA port. There is no handshake, and neither side identifies itself:
 
@@ -38,7 +38,7 @@ BATCH_BYTES = 1 << 20
 FRAME_BYTES_MAX = 64 << 20
 """The frame size is configurable, but no master sends more. A larger size shows that the peer speaks another protocol."""
 UNIT_BYTES_MAX = 64 << 20
-"""No record or blank is larger. This limits the bytes that a peer can make the slave buffer."""
+"""No record is larger, and no blank (the filler at the end of a segment). This limits the bytes that the slave must buffer."""
 COPIED_BYTES_MAX = 64 << 10
 """The kernel needs a copy of the received bytes. For a larger record that costs more than it saves."""
 SILENCE_SHARE_MIN = 0.9
@@ -89,7 +89,10 @@ def beginning(requested: int, min_phy: int, max_phy: int, segment_size: int, las
 
 
 class Handshake(NamedTuple):
-    """What a slave says of itself in the auto-switch protocol (`epoch_transfer`). A learner copies the log, but never counts."""
+    """What a slave says about itself in the auto-switch protocol (`epoch_transfer`).
+
+    A learner copies the log, but never counts as a replica.
+    """
 
     broker_id: int
     learner: bool = False
@@ -128,6 +131,7 @@ class MasterEnd:
         count = len(data) // REPORT.size
         self._rest = data[count * REPORT.size :]
         for (word,) in REPORT.iter_unpack(data[: count * REPORT.size]):
+            # A trmq slave sends its token before its first report. `_report` refuses any other negative word.
             if word < 0 and self.requested is None and self.token is None:
                 self.token = word
             else:
@@ -135,6 +139,7 @@ class MasterEnd:
         return count > 0
 
     def _report(self, offset: int, max_phy: int) -> None:
+        """Check one reported offset, and note it as acknowledged. The first report is also the offset where the slave wants to begin."""
         if offset < 0:
             raise PeerRefused(f"it sent {offset}, which is not an offset")
         if offset > max_phy:
@@ -149,8 +154,11 @@ class MasterEnd:
             self.requested = offset
 
     def begin(self, min_phy: int, max_phy: int, segment_size: int, *, last_segment: bool = False) -> int:
-        """Choose the first offset to send: the end of the slave's log. An empty slave begins at the log's start, or with `last_segment` at
-        the last segment, like Apache's. Raises `PeerRefused` if that offset has expired."""
+        """Choose and return the first offset to send: the end of the slave's log.
+
+        An empty slave begins at the log's start. With `last_segment` it begins at the last segment, like Apache's. Raises `PeerRefused` if
+        that offset has expired.
+        """
         assert self.requested is not None
         start = beginning(self.requested, min_phy, max_phy, segment_size, last_segment)
         if start < min_phy:
@@ -161,7 +169,7 @@ class MasterEnd:
         return start
 
     def next_slice(self, max_phy: int, segment_size: int) -> tuple[int, int] | None:
-        """(offset, size) of the next frame, which now counts as sent. None if the whole log is sent."""
+        """Return the (offset, size) of the next frame, and count it as sent. None before `begin`, and if the whole log is sent."""
         start = self.next_offset
         if not 0 <= start < max_phy:
             return None
@@ -175,9 +183,9 @@ class MasterEnd:
 
 
 class SlaveEnd:
-    """The slave's end of one connection: frames in, whole records out.
+    """The slave's end of one connection: it takes the master's frames, and returns whole, checked records.
 
-    `end` is the end of the log that the records are to be appended to, None while it is empty.
+    `end` is the log offset behind the last returned record. It is None while the slave's log is empty and no data has arrived.
     """
 
     __slots__ = ("_body_left", "_decode_header", "_head", "_header_size", "_tail", "_topics", "end", "segment_size")
@@ -187,8 +195,8 @@ class SlaveEnd:
         self.segment_size = segment_size
         self._header_size = HEADER_SIZE
         self._decode_header: Callable[..., tuple[int, int]] = HEADER.unpack_from
-        self._head = b""
-        self._body_left = 0
+        self._head = b""  # the received part of an incomplete frame header
+        self._body_left = 0  # the bytes of the current frame's body that have not arrived
         self._tail = bytearray()  # the incomplete record that begins at `end`
         self._topics: set[bytes] = set()  # names that are known to be UTF-8
 
@@ -204,6 +212,7 @@ class SlaveEnd:
         if not (self._tail or self._head or self._body_left) and size > header_size:
             offset, length = self._decode_header(view)
             if header_size + length == size:  # the usual case: one whole frame
+                # The kernel checks all records of the frame in one call. If it stops early, the Python code below decides.
                 if offset == self.end and kernel.compiled and type(data) is bytes and length < COPIED_BYTES_MAX:
                     edge = offset - offset % self.segment_size + self.segment_size
                     if kernel.native.sound_end(data, offset - header_size, edge - BLANK_SIZE_MIN, edge, offset) == offset + length:
@@ -212,6 +221,7 @@ class SlaveEnd:
                 self._begin_frame(offset, length, 0)
                 self._body_left = 0
                 return self._take(view[header_size:])
+        # The general case: `data` may begin and end anywhere, and may have several frames. Collect their bodies without the headers.
         bodies: list[Buffer] = []
         gathered = len(self._tail)
         while at < size:
@@ -243,15 +253,21 @@ class SlaveEnd:
         return self._take(memoryview(run))
 
     def _take(self, run: memoryview) -> tuple[int, memoryview] | None:
+        """Return the offset and bytes of the whole records that `run` begins with, or None. Keep the rest in `_tail`, and move `end`."""
         assert self.end is not None
         start = self.end
         whole = self._whole(run)
+        # Otherwise `run` is `_tail` itself, and its record is still incomplete. So nothing needs to be copied.
         if whole or not self._tail:
             self._tail = bytearray(run[whole:])
         self.end += whole
         return (start, run[:whole]) if whole else None
 
     def _begin_frame(self, offset: int, length: int, gathered: int) -> None:
+        """Check a frame's header, and expect its body. `gathered` counts the bytes behind `end` that have arrived already.
+
+        The first frame with data tells an empty slave where its log begins. Raises `PeerRefused`.
+        """
         if not 0 <= length <= FRAME_BYTES_MAX:
             raise PeerRefused(f"a frame of {length} bytes at offset {offset}: the peer is not the HA port of a RocketMQ master")
         if self.end is None:
@@ -269,7 +285,10 @@ class SlaveEnd:
         self._body_left = length
 
     def _whole(self, run: memoryview) -> int:
-        """The number of leading bytes of `run` that are whole records, or blanks that close a segment. `run` begins at `end`."""
+        """Check the records in `run`, and return the number of leading bytes that are whole records, or blanks that close a segment.
+
+        `run` begins at `end`. Raises `PeerRefused` for a damaged record, and for bytes that are no record.
+        """
         assert self.end is not None
         at = 0
         size = len(run)
@@ -288,6 +307,7 @@ class SlaveEnd:
                     self._refuse(base + at, length, magic, own, room)
                 if at + length > size:
                     return at
+                # The kernel skips all the valid records from here on. If it accepts none, Python checks this one and words the error.
                 if kernel.compiled and length < COPIED_BYTES_MAX:
                     data = data or bytes(run)
                     if (end := kernel.native.sound_end(data, base, edge - BLANK_SIZE_MIN, edge, base + at) - base) > at:
@@ -302,6 +322,8 @@ class SlaveEnd:
                 if body and crc32(run[body_at : body_at + body]) & 0x7FFFFFFF != crc:
                     raise PeerRefused(DAMAGED.format(base + at, "its body does not match its checksum"))
                 end = at + length
+                # Behind the body come the topic's length (`wide` bytes), the topic, the properties' length (2 bytes) and the properties.
+                # The properties must end exactly where the record ends.
                 wide = 1 if magic == MAGIC_V1 else 2
                 topic_at = body_at + body + wide
                 if body < 0 or topic_at + 2 > end:
@@ -326,6 +348,7 @@ class SlaveEnd:
         return at
 
     def _check_topic(self, topic: bytes, phy: int) -> None:
+        """Raise `PeerRefused` unless the topic of the record at `phy` is UTF-8. Remember a valid name, to skip its next check."""
         try:
             topic.decode()
         except UnicodeDecodeError:

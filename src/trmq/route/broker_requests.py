@@ -36,15 +36,27 @@ log = logging.getLogger(__name__)
 
 @attrs.frozen
 class BrokerRequests:
+    """Decodes the requests of brokers, applies them to the `Registry`, and answers them.
+
+    A handler that is a generator works in steps. At each `yield`, other requests may change the registry.
+    """
+
     _registry: Registry
     _watch: LivenessWatch
     _tell: Callable[[Iterable[Notice]], None]
+    """Sends the notices that a group's lowest broker id has changed."""
     _order_topics: Callable[[], fastjson.Steps[bytes]]
+    """Encodes the order configuration of all topics, for the answer to a registration."""
     _new_master: Callable[[str, str], None]
+    """Gets the name of a broker group and the address of its new master, to tell the clients."""
     _configuration: ConfigRequests
     _usage_log: UsageLog = attrs.field(factory=lambda: UsageLog(log), init=False)
 
     def register(self, conn: Connection, command: Command) -> HandlerSteps:
+        """Register a broker with its topics, and tell it its group's master and generation.
+
+        A large table of topics is applied in parts. If a part is refused, the earlier parts stay registered.
+        """
         header = command.header(headers.RegisterBroker)
         if header.body_crc32 and zlib.crc32(command.body) & CRC_MASK != header.body_crc32:
             return encode_response(command, ResponseCode.SYSTEM_ERROR, remark="crc32 not match")
@@ -54,12 +66,14 @@ class BrokerRequests:
         new = self._registry.known_version(member.cluster, member.address) is None
         was_master = self._registry.master_address(member.broker_name) == member.address
         topics = yield from _read_topics(command, bool(header.compressed))
+        # The broker at this address has returned under another broker name. It must leave its old group first.
         if former := self._registry.former(member):
             yield from self._remove(former)
         for part in registration_parts(self._registry, member, topics):
             if (refused := refusal(self._registry, member, (header.ha_server_addr, header.zone_name), part)) is not None:
                 return encode_response(command, ResponseCode.SYSTEM_BUSY, remark=refused)
             yield from self._fence(member.broker_name, header.trmq_generation or 0)
+            # Clients must not find a standby, or a broker whose generation a forced switch has ended.
             if header.trmq_standby or (header.trmq_generation or 0) < self._registry.fencing.generation(member.broker_name):
                 done = yield from self._register_hidden(conn, header, topics.data_version)
                 break
@@ -79,7 +93,7 @@ class BrokerRequests:
         return (yield from self._registered(command, member, done, new=new))
 
     def _fence(self, name: str, generation: int) -> fastjson.Steps[None]:
-        """Note a broker's generation, and hide the members of earlier ones."""
+        """Note the generation of a registering broker of group `name`, and hide the group's members of earlier generations."""
         registry = self._registry
         if generation > registry.fencing.generation(name):
             log.warning("broker group %s has had a forced switch: only its brokers of generation %d get clients", name, generation)
@@ -94,6 +108,7 @@ class BrokerRequests:
                 yield
 
     def _register_hidden(self, conn: Connection, header: headers.RegisterBroker, version: DataVersion) -> fastjson.Steps[Registered]:
+        """Register a broker that clients must not find. If it was its group's only member, the group's topics are dropped."""
         member = _member(header)
         while self._registry.drop_some_topics(member):
             yield
@@ -117,6 +132,7 @@ class BrokerRequests:
     def _register_part(
         self, conn: Connection, header: headers.RegisterBroker, part: TopicConfigSerializeWrapper, *, whole: bool
     ) -> Registered:
+        """Register one part of a broker's topics, and watch the broker's timeout. `whole` says that the table was not split."""
         now = trio.current_time()
         timeout = self._timeout_s(header)
         member = _member(header)
@@ -130,14 +146,16 @@ class BrokerRequests:
         return done
 
     def _announce(self, member: BrokerMember, done: Registered) -> None:
-        """Tell the group of a new lowest id, and an older master that it was replaced."""
+        """Tell the group that its lowest broker id has changed, and tell an older master that `member` has replaced it."""
         if done.notice is not None:
             self._tell([done.notice])
-        if isinstance(done.replaced, Connection):  # it registers again at once, and the answer names the new master
+        # On this notice the old master registers again at once, and the answer names the new master.
+        if isinstance(done.replaced, Connection):
             fields = headers.NotifyMinBrokerIdChange(member.broker_id, member.broker_name, member.address)
             done.replaced.oneway(RequestCode.NOTIFY_MIN_BROKER_ID_CHANGE, fields)
 
     def _registered(self, command: Command, member: BrokerMember, done: Registered, *, new: bool) -> HandlerSteps:
+        """Log a finished registration, and encode its answer. `new` says that the broker was unknown before."""
         if member.broker_id == MASTER_ID and done.master_address is not None:
             log.info(
                 "broker %s at %s is no longer the master: the new master is at %s", member.broker_name, member.address, done.master_address
@@ -150,7 +168,11 @@ class BrokerRequests:
         return encode_response(command, ResponseCode.SUCCESS, told, body=body)
 
     def unregister(self, conn: Connection, command: Command) -> HandlerSteps:
-        """Without an address, an operator retires a group that is down. Apache's name server finds nothing to remove then."""
+        """Remove a broker that leaves, or retire a broker group.
+
+        With a request that has no address, an operator retires a group that is down: the name server forgets its roster entry and its
+        generation. Apache's name server finds nothing to remove for such a request.
+        """
         header = command.header(headers.UnregisterBroker)
         member = _member(header)
         if not member.address and headers.VIA_PROXY in command.ext and self._registry.fencing.generation(member.broker_name):
@@ -166,6 +188,7 @@ class BrokerRequests:
         return encode_response(command, ResponseCode.SUCCESS)
 
     def _remove(self, member: BrokerMember) -> fastjson.Steps[None]:
+        """Unregister a member, and send the resulting notices. Many topics are dropped in steps."""
         if not self._registry.are_small([(member.cluster, member.address)]):
             yield
         while self._registry.drop_some_topics(member):
@@ -173,6 +196,7 @@ class BrokerRequests:
         self._tell(self._registry.unregister([member]))
 
     def data_version(self, conn: Connection, command: Command) -> HandlerSteps:
+        """Tell a broker whether its data version differs from the registered one. The request also counts as a heartbeat."""
         header = command.header(headers.QueryDataVersion)
         version = yield from decode_in_steps(command.body, DataVersion)
         member = _member(header)
@@ -193,6 +217,7 @@ class BrokerRequests:
         )
 
     def register_topic(self, conn: Connection, command: Command) -> HandlerSteps:
+        """Add the queues in the request's body to one topic's route. Queues of unknown broker groups are logged and skipped."""
         header = command.header(headers.RegisterTopic)
         if command.body:
             found = yield from decode_in_steps(command.body, TopicQueues)
@@ -206,7 +231,7 @@ class BrokerRequests:
 
 
 def _ask_to_register(live: LiveBroker) -> None:
-    """The answer then tells a trmq broker its group's generation."""
+    """Send a notice that makes a trmq broker register again. The answer to that registration tells it its group's generation."""
     if isinstance(live.link, Connection):
         live.link.oneway(RequestCode.NOTIFY_MIN_BROKER_ID_CHANGE, headers.NotifyMinBrokerIdChange(broker_name=live.member.broker_name))
 
@@ -216,7 +241,7 @@ def _member(header: headers.RegisterBroker | headers.UnregisterBroker | headers.
 
 
 def _read_topics(command: Command, compressed: bool) -> fastjson.Steps[TopicConfigSerializeWrapper]:
-    """The topics of a registration. The mappings of static topics are encoded here once, since routes only repeat them."""
+    """Decode the topics of a registration. The mappings of static topics are encoded here once, because routes only repeat them."""
     topics = yield from read_topics(command, compressed)
     for name, mapping in topics.topic_queue_mapping_info_map.items():
         topics.topic_queue_mapping_info_map[name] = fastjson.Written(in_order(mapping))

@@ -51,7 +51,7 @@ from .views import MASTER_ID, show_acting_masters, show_balancers
 ALWAYS_THERE = SELF_TEST_TOPIC
 """Every broker has this topic. So a registration without it is incremental."""
 FEW = 200
-"""This many brokers and topics are removed in a fraction of a millisecond."""
+"""The most brokers and topics together that `are_small` accepts. They are removed in a fraction of a millisecond."""
 PART = 10_000
 """A trmq broker splits its registration into parts of this many topics."""
 DOWN_MAX = 1_000
@@ -60,16 +60,17 @@ DOWN_MAX = 1_000
 
 @attrs.define(eq=False)
 class Registry:
-    """The brokers, their groups and their clusters.
+    """The name server's knowledge of live brokers, their groups, their clusters and their topics.
 
-    A broker that comes or goes changes its group, its cluster and its liveness in one step.
+    A broker that comes or goes changes its group, its cluster and its liveness in one step. `_live` also has the hidden brokers, and
+    `_groups` does not.
     """
 
     config: NamesrvConfig = attrs.field(factory=NamesrvConfig)
     order_conf: Callable[[str], str | None] = lambda topic: None
     """Returns the order configuration of a topic. Called only with `orderMessageEnable`."""
     balancers: dict[str, str] = attrs.field(default=attrs.Factory(lambda self: self.config.balancers, takes_self=True), init=False)
-    """Read once: the key cannot change while the server runs."""
+    """broker name -> the address that routes show in place of the group's brokers. The setting cannot change while the server runs."""
     queues: QueueTable = attrs.field(factory=QueueTable, init=False)
     fencing: Fencing = attrs.field(factory=Fencing, init=False)
     _groups: dict[str, BrokerData] = attrs.field(factory=dict, init=False)
@@ -79,12 +80,13 @@ class Registry:
     """broker name -> the clusters of its members, usually one: the inverse of `_clusters`."""
     _live: dict[Key, LiveBroker] = attrs.field(factory=dict, init=False)
     _links: dict[Hashable, set[Key]] = attrs.field(factory=dict, init=False)
+    """connection -> the live brokers whose last registration came through it."""
     down: dict[str, str] = attrs.field(factory=dict, init=False)
     """broker name -> cluster, of the groups that have no broker now. At the start, these are the groups of the roster."""
     groups_bytes: dict[str, int] = attrs.field(factory=dict, init=False)
     """broker name -> its `group_bytes`."""
     later: Callable[[str, Steps[None]], object] = lambda broker_name, steps: run(steps)
-    """Runs the first step at once and the rest later. They replace any unfinished steps for the same group."""
+    """Runs long work for a broker group: the first step at once, and the rest later. It replaces the group's unfinished work."""
 
     # ------------------------------------------------------------------------------------------------- registration
     def register(
@@ -100,7 +102,11 @@ class Registry:
         zone: str | None = None,
         whole: bool = True,
     ) -> Registered:
-        """Register a broker and, by the rules above, its topics. `acting_master` is None before 5.0. `whole`: `body` was not split."""
+        """Register a broker, and its topics by the rules in the module's docstring.
+
+        `timeout` is in seconds, and None means the configured one. `acting_master` says whether a slave may act for a missing master. It is
+        None for brokers before 5.0. `whole` says that `body` was not split into parts.
+        """
         group = self._groups.get(member.broker_name)
         if not self.has_id(member) and len(body.topic_config_table) == 1:
             # An incremental registration came before the first full one. The broker would be known with only one topic.
@@ -119,10 +125,12 @@ class Registry:
         lowest_changed = bool(addresses) and member.broker_id < min(addresses)
         for other in [i for i, address in addresses.items() if address == member.address and i != member.broker_id]:
             del addresses[other]  # a role switch: one address has one id
+        # A deposed master registers while its successor is live. It stays out of the routes, and learns the successor's address.
         if self._fenced(member, body.data_version):
             self._forget((member.cluster, member.address))
             self._changed_group(member.broker_name, before)
             return Registered(*self._master_of(member))
+        # If this broker takes the id of a live one with an older state version, the caller must tell that one.
         older = self._live.get((member.cluster, addresses.get(member.broker_id, "")))
         replaced = older.link if older is not None and self._newer(body.data_version, older.version) else None
         first = first or member.broker_id not in addresses
@@ -131,6 +139,7 @@ class Registry:
         self._clusters_of.setdefault(member.broker_name, {})[member.cluster] = None
         self._changed_group(member.broker_name, before)
 
+        # In a group without a master, the slave with the lowest id supplies the topics.
         prime_slave = acting_master is not None and member.broker_id != MASTER_ID and member.broker_id == min(addresses)
         if member.broker_id == MASTER_ID or prime_slave:
             self._take_topics(member, body, everything=first, read_only=prime_slave and group.enable_acting_master, whole=whole)
@@ -144,7 +153,7 @@ class Registry:
         return Registered(*self._master_of(member), notice=notice)
 
     def register_hidden(self, live: LiveBroker) -> Registered:
-        """Register a broker without its topics, and take it out of its group."""
+        """Register a broker that clients must not find: it is live, but has no topics and is taken out of its group."""
         member = live.member
         if former := self.former(member):
             self.unregister([former])
@@ -157,7 +166,10 @@ class Registry:
         return Registered(*self._master_of(member), notice=next(iter(notices), None))
 
     def outdated_member(self, name: str) -> LiveBroker | None:
-        """One member, if the group is listed with an earlier generation than its highest. All must be hidden before a newer one joins."""
+        """Return one member of a group that is listed with an earlier generation than its highest known one, or None.
+
+        The caller must hide all such members before a broker of the newer generation joins.
+        """
         group = self._groups.get(name)
         if group is None or group.generation >= self.fencing.generation(name):
             return None
@@ -165,7 +177,7 @@ class Registry:
         return next((self._live[key] for key in keys if key in self._live and self._live[key].member.broker_name == name), None)
 
     def former(self, member: BrokerMember) -> BrokerMember | None:
-        """The earlier member at this address, if it had another broker name."""
+        """Return the member that is registered at the same address under another broker name, or None."""
         known = self._live.get((member.cluster, member.address))
         return known.member if known is not None and known.member.broker_name != member.broker_name else None
 
@@ -180,6 +192,7 @@ class Registry:
         return one.state_version > other.state_version
 
     def _fenced(self, member: BrokerMember, version: DataVersion) -> bool:
+        """Whether another live broker has this member's id, and a newer state version than `version`."""
         there = self._groups[member.broker_name].broker_addrs.get(member.broker_id)
         live = self._live.get((member.cluster, there)) if there not in (None, member.address) else None
         return live is not None and self._newer(live.version, version)
@@ -187,10 +200,15 @@ class Registry:
     def _take_topics(
         self, member: BrokerMember, body: TopicConfigSerializeWrapper, *, everything: bool, read_only: bool, whole: bool
     ) -> None:
+        """Copy a registration's topics into the queue table.
+
+        A known topic is updated only if the data version has changed, or with `everything`. `read_only` removes the write permission. With
+        `deleteTopicWithBrokerRegistration`, a master's complete table also removes the topics that it does not list.
+        """
         name = member.broker_name
         table = body.topic_config_table
         complete = whole and ALWAYS_THERE in table and len(table) < PART and not body.topic_queue_mapping_info_map
-        # A slave with a new disk registers before it has copied the topics.
+        # Only a master's table deletes topics: a slave with a new disk registers before it has copied them.
         if complete and member.broker_id == MASTER_ID and self.config.delete_topic_with_broker_registration:
             for topic in self.queues.topics_of.get(name, set()) - table.keys():
                 self.queues.drop(topic, name)
@@ -206,6 +224,7 @@ class Registry:
     def _refresh(
         self, member: BrokerMember, version: DataVersion, now: float, link: Hashable, ha_address: str, timeout: float | None
     ) -> None:
+        """Replace the broker's entry among the live brokers, and note its connection. Its timeout begins again at `now`."""
         key = (member.cluster, member.address)
         self._forget(key)
         seconds = timeout if timeout is not None else self.config.broker_timeout_ms / 1000
@@ -252,28 +271,34 @@ class Registry:
         return self._leave(self._live[key] for key in sorted(self._links.get(link, ())))
 
     def _leave(self, brokers: Iterable[LiveBroker]) -> tuple[list[LiveBroker], list[Notice]]:
+        """Unregister the first of `brokers`, as many as fit into one step. Returns the removed ones, and the notices to send."""
         gone = []
         for live in first_brokers(brokers, lambda live: len(self.queues.topics_of.get(live.member.broker_name, ()))):
+            # This broker has too many topics for one step. It stays, and a later call continues with it.
             if self.drop_some_topics(live.member):
                 break
             gone.append(live)
         return gone, self.unregister(live.member for live in gone)
 
     def drop_some_topics(self, member: BrokerMember) -> bool:
-        """Drop some topics of a leaving broker, if it has too many for one step. Returns whether it dropped any."""
+        """Drop some topics of a leaving broker, if it has too many for one step. Returns whether it dropped any.
+
+        Only a group's last member takes the topics with it. Call this until it returns False, and then unregister the broker.
+        """
         name = member.broker_name
         group = self._groups.get(member.broker_name)
         topics = self.queues.topics_of.get(name, set())
         if len(topics) <= TOPICS_A_STEP or group is None or list(group.broker_addrs.values()) != [member.address]:
             return False
-        if live := self._live.get((member.cluster, member.address)):  # if it stays, it must register all topics again
+        # The broker may stay after all. With a changed data version, it must register all its topics again.
+        if live := self._live.get((member.cluster, member.address)):
             live.version = msgspec.structs.replace(live.version, counter=-1)
         for topic in list(islice(topics, TOPICS_A_STEP)):
             self.queues.drop(topic, name)
         return True
 
     def are_small(self, brokers: Iterable[Key]) -> bool:
-        """Whether these brokers are small enough to be removed at once, even if many others leave in the same round."""
+        """Whether these brokers have so few topics that they can be removed at once, even if many others leave at the same time."""
         return (
             sum(1 + len(self.queues.topics_of.get(self._live[key].member.broker_name, ())) for key in brokers if key in self._live) <= FEW
         )
@@ -283,7 +308,11 @@ class Registry:
         return self._links
 
     def unregister(self, members: Iterable[BrokerMember]) -> list[Notice]:
-        """Remove members. Also removes groups without members, clusters without groups, and topics without queues."""
+        """Remove members, and return a notice for each group whose lowest broker id has changed.
+
+        Also removes groups without members, clusters without groups, and topics without queues. There are no notices without
+        `notifyMinBrokerIdChanged`.
+        """
         notices = {}
         for member in members:
             live = self._live.get((member.cluster, member.address))
@@ -317,11 +346,13 @@ class Registry:
             yield
 
     def _note_down(self, name: str, cluster: str) -> None:
+        """Remember that a group has no member. Beyond `DOWN_MAX` such groups, forget the oldest."""
         self.down[name] = cluster
         if len(self.down) > DOWN_MAX:
             del self.down[next(iter(self.down))]
 
     def _remove_group(self, name: str) -> None:
+        """Remove a group that has lost its last member, with its topics, and note it as down."""
         self._note_down(name, self._groups[name].cluster)
         del self._groups[name], self.groups_bytes[name]
         for cluster in list(self._clusters_of.get(name, ())):
@@ -346,7 +377,7 @@ class Registry:
 
     # ------------------------------------------------------------------------------------------------------ routes
     def route(self, topic: str) -> TopicRouteData | None:
-        """The route of `topic`, or None. The answer shares no mutable part with the tables."""
+        """Build the route of `topic`, or return None if it has none. The answer shares no mutable part with the tables."""
         queues = self.queues.topics.get(topic)
         names = in_java_order(queues or ())
         groups = [self._groups[name] for name in names if name in self._groups]
@@ -359,14 +390,18 @@ class Registry:
             order_topic_conf=order,
             topic_queue_mapping_by_broker=self.queues.mappings.get(topic),
         )
-        if not topic.startswith(MEMBER_TOPIC_PREFIX):  # Apache's brokers read their group's members in that route
+        # Apache's brokers read their group's members from the route of such a topic. So that route keeps the real ids and addresses.
+        if not topic.startswith(MEMBER_TOPIC_PREFIX):
             if self.config.support_acting_master:
                 show_acting_masters(found)
             show_balancers(found, self.balancers)
         return found
 
     def answer(self, topic: str, *, quoted_keys: bool) -> bytes | None:
-        """The body of a route answer in one of the two JSON forms, cached until the route changes."""
+        """Return the encoded route of `topic`, or None if it has none. It is cached until the route changes.
+
+        `quoted_keys` chooses standard JSON, in place of fastjson's bare integer keys.
+        """
         body = self.queues.answers.get(topic, quoted_keys)
         if body is None and topic in self.queues.topics:
             found = self.route(topic)
@@ -380,6 +415,7 @@ class Registry:
 
     # ------------------------------------------------------------------------------------------------------- lists
     def cluster_info(self, *, with_down: bool = False) -> ClusterInfo:
+        """Return a copy of all groups and clusters. `with_down` adds the groups without a member, and each group's hidden brokers."""
         groups = {name: msgspec.structs.replace(group, broker_addrs=dict(group.broker_addrs)) for name, group in self._groups.items()}
         if with_down:
             groups |= {name: BrokerData(name, {}, cluster) for name, cluster in self.down.items()}
@@ -419,7 +455,7 @@ class Registry:
         return TopicList(list(found))
 
     def system_topics(self) -> TopicList:
-        """Clusters and broker names, each of which is a topic too, and the address of some broker."""
+        """List the names of all clusters and broker groups, each of which is a topic too. The list also has the address of some broker."""
         names: dict[str, None] = {}
         for cluster, members in self._clusters.items():
             names[cluster] = None
@@ -439,6 +475,7 @@ class Registry:
         )
 
     def _forget(self, key: Key) -> None:
+        """Remove a broker from the live brokers, the hidden brokers and its connection. Its group does not change."""
         live = self._live.pop(key, None)
         if live is not None:
             self.fencing.discard(live.member)
@@ -449,6 +486,10 @@ class Registry:
                 del self._links[live.link]
 
     def _changed_group(self, broker_name: str, before: tuple[Mapping[int, str], bool, str | None]) -> None:
+        """Update a group's size, and drop the cached routes of its topics if the group differs from `before`.
+
+        `before` has the earlier addresses, `enable_acting_master` and zone.
+        """
         group = self._groups[broker_name]
         self.groups_bytes[broker_name] = group_bytes(group, self._clusters_of.get(broker_name, ()))
         if before != (group.broker_addrs, group.enable_acting_master, group.zone_name):

@@ -1,4 +1,4 @@
-"""The name server: the registry behind the remoting protocol, with a clock, a disk and connections.
+"""The name server: it serves the `Registry` over the remoting protocol, and runs the tasks that need a clock, a disk or connections.
 
 Handlers are synchronous, so the tables need no lock. A route request is answered at once. Large requests run in steps, and other requests
 are answered in between. Only three things wait: the write of a configuration file, the notices to brokers and clients, and the
@@ -63,12 +63,15 @@ CHANGES: dict[int, tuple[str, ...]] = {
     RequestCode.ADD_WRITE_PERM_OF_BROKER: ("brokerName",),
     RequestCode.DELETE_TOPIC_IN_NAMESRV: ("topic", "clusterName", "trmqBrokerName"),
 }
-"""Requests of operators, each with its fields for the audit log. A value of the KV table may be a secret."""
+"""Requests of operators, each with its fields for the audit log. A value of the KV table is left out, because it may be a secret."""
 
 
 class NameServer:
-    """One name server. `folder` holds its two files, relative to the disk's root. `origins` gives the source of each key of `config`, if
-    known (`Loaded.origins`)."""
+    """One name server. `run` serves it, and the remoting server calls the methods of the `Service` protocol.
+
+    `folder` holds its two files, relative to the disk's root. `origins` gives the source of each key of `config`, if known
+    (`Loaded.origins`).
+    """
 
     def __init__(self, host: Host, config: NamesrvConfig | None = None, folder: str = "", origins: Mapping[str, str] | None = None) -> None:
         self._host = host = server_host(host, config or NamesrvConfig())
@@ -100,6 +103,7 @@ class NameServer:
 
     @property
     def waits_for_brokers(self) -> bool:
+        """Whether route requests get "not ready", because the server has just started and brokers may not have registered yet."""
         return self.config.need_wait_for_service and trio.current_time() < self._ready_at
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
@@ -123,6 +127,7 @@ class NameServer:
 
     # ---------------------------------------------------------------------------------------- the `Service` protocol
     def handle(self, conn: Connection, command: Command) -> Answer:
+        """Check the user if the request needs one, and pass the request to its handler."""
         if command.code == RequestCode.TRMQ_NONCE and self._users is not None:
             return self._users.tell_nonce(conn, command)
         handler = self._handlers.get(command.code)
@@ -135,21 +140,26 @@ class NameServer:
         return handler(conn, command) if command.code in AT_ONCE else self._in_steps(handler, conn, command)
 
     def _is_deleted_already(self, command: Command) -> bool:
-        """Whether a tool deletes a topic that has no route, which changes nothing.
+        """Whether this is a signed request to delete a topic that has no route. It changes nothing, so its user is not checked.
 
         Any user with the right may delete a topic at the masters, which then remove its route. That user's tool still sends this request,
-        and would report its refusal as a failure. The name server cannot check that user."""
+        and would report its refusal as a failure. The name server cannot check that user.
+        """
         if command.code != RequestCode.DELETE_TOPIC_IN_NAMESRV or not command.ext.get(SIGNATURE):
             return False
         header = command.header(headers.DeleteTopicFromNamesrv)
         return not self.registry.groups_with_topic(header.topic, header.cluster_name or None)
 
     def _in_steps(self, handler: Callable[[Connection, Command], Answer], conn: Connection, command: Command) -> HandlerSteps:
-        """Handle a request in steps, because a large body or table may make it slow."""
+        """Handle a request in steps, because a large body or table may make it slow. An operator's change goes to the audit log.
+
+        Raises `RemoteProtocolError` for a body above `requestBodyBytesMax`, unless it is a registration.
+        """
         size_max = self.config.request_body_bytes_max
         if len(command.body) > size_max and command.code != RequestCode.REGISTER_BROKER:
             remark = f"the body has {len(command.body)} bytes, requests of type {command.code} may have {size_max} (requestBodyBytesMax)"
             raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
+        # A master writes its own group's entry in the roster. That is no change by an operator, so it is not audited.
         is_part_of_registration = command.code == RequestCode.PUT_KV_CONFIG and self._configuration.is_own_entry(conn, command)
         details = None if is_part_of_registration else _change_details(command)
         if details is None:
@@ -177,12 +187,14 @@ class NameServer:
         self._watch.ended(conn)
 
     async def _end_with_the_disk(self) -> None:
+        """Wait for `disk_failed`, and raise its error in the server's nursery. That stops the server."""
         await self._disk_has_failed.wait()
         assert self._disk_error is not None
         raise self._disk_error
 
     # --------------------------------------------------------------------------------------------------- routes
     def _route(self, conn: Connection, command: Command) -> Answer:
+        """Answer a request for a topic's route, usually from the cache. The client may also ask for notices of new masters."""
         header = command.header(headers.GetRouteInfo)
         if headers.TELL_NEW_MASTERS in command.ext:
             self._masters.clients[conn] = None
@@ -194,13 +206,17 @@ class NameServer:
         return _route_answer(command, header.topic, self.registry.answer(header.topic, quoted_keys=standard))
 
     def _zone_route(self, conn: Connection, command: Command) -> bytes:
-        """Java's hook writes the old form here even for new clients, and every client reads it."""
+        """Answer with a route that is filtered for the client's zone. It is not cached.
+
+        The JSON has bare integer keys. Java's hook writes that old form even for new clients, and every client reads it.
+        """
         header = command.header(headers.GetRouteInfo)
         route = self.registry.route(header.topic)
         body = encode_route(keep_zone(route, header.zone_name or ""), quoted_keys=False) if route is not None else None
         return _route_answer(command, header.topic, body)
 
     def _cluster_info(self, conn: Connection, command: Command) -> HandlerSteps:
+        """Answer with all clusters and broker groups. A proxy may also announce itself in this request, and gets the live proxies."""
         yield  # thousands of requests may wait here, so copy the table afterwards
         info = self.registry.cluster_info(with_down=command.ext.get(WITH_DOWN) == "true")
         if WITH_PROXIES in command.ext and command.body and not conn.closed:
@@ -215,6 +231,8 @@ class NameServer:
     def _list(
         self, enabled: Callable[[NamesrvConfig], bool], make: Callable[[Command], TopicList | fastjson.Steps[TopicList]]
     ) -> Callable[[Connection, Command], Answer]:
+        """Make the handler for one kind of topic list. `enabled` says whether the configuration allows it, and `make` builds it."""
+
         def handler(conn: Connection, command: Command) -> HandlerSteps:
             if not enabled(self.config):
                 return encode_response(command, ResponseCode.SYSTEM_ERROR, remark="disable")
@@ -238,14 +256,17 @@ class NameServer:
         return encode_response(command, ResponseCode.SUCCESS, headers.AddWritePermOfBrokerResponse(add_topic_count=count))
 
     def _delete_topic(self, conn: Connection, command: Command) -> bytes:
+        """Remove a topic's queues: all, those of one cluster, or those of one broker group at the request of its master."""
         header = command.header(headers.DeleteTopicFromNamesrv)
         if not header.trmq_broker_name:
             self.registry.delete_topic(header.topic, header.cluster_name or None)
-        elif self.registry.is_link_of_master(conn, header.trmq_broker_name):  # its successor may have created the topic again
+        elif self.registry.is_link_of_master(conn, header.trmq_broker_name):  # a deposed master's topic may have been created again
             self.registry.queues.drop(header.topic, header.trmq_broker_name)
         return _ok(command)
 
     def _table(self) -> dict[int, Callable[[Connection, Command], Answer]]:
+        """Return the handler for each request code."""
+
         def topics(c: NamesrvConfig) -> bool:
             return c.enable_topic_list
 
@@ -285,7 +306,7 @@ class NameServer:
 
 
 def _accepted_users(host: Host, config: NamesrvConfig) -> ConfiguredUsers | None:
-    """None if the name server takes changes from everybody. Raises `ConfigError`."""
+    """Return the users that may make changes, or None if the name server takes changes from everybody. Raises `ConfigError`."""
     if not config.cluster_authentication_enabled:
         return None
     config.require_inner_user("clusterAuthenticationEnabled")

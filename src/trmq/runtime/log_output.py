@@ -30,7 +30,7 @@ from trmq.errors import ConfigError
 
 LINES_MAX = 1000
 
-# A line above `LINE_CHARS_MAX` is shortened to `SHORT_CHARS`.
+# If a line is longer than `LINE_CHARS_MAX`, its message is cut to `SHORT_CHARS`, and its traceback is left out.
 LINE_CHARS_MAX = 32 * 1024
 SHORT_CHARS = 1000
 
@@ -54,7 +54,7 @@ class BackgroundHandler(logging.Handler):
     def __init__(self, write: Write, *, lines_max: int = LINES_MAX) -> None:
         super().__init__()
         self.dropped = 0
-        self._reported = 0
+        self._reported = 0  # the part of `dropped` that the log has mentioned
         self._write = write
         self._lines: queue.Queue[str | None] = queue.Queue(lines_max)
         self._ending = False
@@ -70,6 +70,7 @@ class BackgroundHandler(logging.Handler):
             self.handleError(record)
 
     def _line(self, record: logging.LogRecord) -> str:
+        """Format a record, and shorten it if the line is too long."""
         line = self.format(record)
         if len(line) > LINE_CHARS_MAX:  # a line may quote a peer's input, and the queue holds many lines
             record = copy(record)
@@ -80,6 +81,7 @@ class BackgroundHandler(logging.Handler):
         return line
 
     def _run(self) -> None:
+        """The thread's loop: write the queued lines until `close`, and report the number of dropped lines."""
         while (line := self._get()) is not None:
             self._write_line(line)
             dropped = self.dropped
@@ -88,6 +90,8 @@ class BackgroundHandler(logging.Handler):
                 self._reported = dropped
 
     def _get(self) -> str | None:
+        """Wait for the next line. Returns None when the handler is closed and all lines are taken."""
+        # If the queue was full, `close` could not add its None. Without this check, the thread would wait for ever.
         if self._ending and self._lines.empty():
             return None
         return self._lines.get()
@@ -99,7 +103,7 @@ class BackgroundHandler(logging.Handler):
             pass  # the log is closed or the disk is full, so the error cannot be reported
 
     def close(self) -> None:
-        """Wait up to `CLOSE_S` for unwritten lines. Later records are dropped."""
+        """End the thread, and wait up to `CLOSE_S` for it to write the queued lines. Later records are dropped."""
         self._ending = True
         try:
             self._lines.put_nowait(None)  # wakes the thread; with a full queue it is awake, or stuck
@@ -110,7 +114,10 @@ class BackgroundHandler(logging.Handler):
 
 
 def standard_error() -> Write:
-    """Standard error without a buffer: a thread stuck in a buffer's lock would keep the interpreter from ending."""
+    """Return a function that writes to standard error without a buffer.
+
+    A thread that is stuck in a buffer's lock would keep the interpreter from ending.
+    """
     try:
         file = FileIO(sys.stderr.fileno(), "wb", closefd=False)
     except (OSError, AttributeError, ValueError):  # standard error is closed, or is not a real file
@@ -128,7 +135,7 @@ def standard_error() -> Write:
 
 
 class TextFormatter(logging.Formatter):
-    """`2026-12-17 08:35:09.123 WARNING trmq.replica: not following a master: ...`, in local time.
+    """Formats a record as text, in local time: `2026-12-17 08:35:09.123 WARNING trmq.replica: not following a master: ...`.
 
     A record with the attribute `group` has that name in brackets before its message.
     """
@@ -141,7 +148,8 @@ class TextFormatter(logging.Formatter):
     def formatMessage(self, record: logging.LogRecord) -> str:
         group = getattr(record, "group", None)
         record = copy(record)
-        record.message = inert(f"[{group}] {record.message}" if group else record.message, 4)  # a client's text begins no line
+        # A message may quote a client's text. Escape control characters and indent further lines, so that it cannot forge a log line.
+        record.message = inert(f"[{group}] {record.message}" if group else record.message, 4)
         return super().formatMessage(record)
 
 
@@ -178,6 +186,7 @@ class RotatingFile:
         self._file.write(data)
 
     def _rotate(self) -> None:
+        """Rename each file to the next higher number, the oldest first, and begin a new file."""
         self._file.close()
         names = [self._path, *(self._path.with_name(f"{self._path.name}.{number}") for number in range(1, self._files_max))]
         for newer, older in reversed(list(pairwise(names))):

@@ -20,7 +20,7 @@ CHANGING = frozenset({"create", "write", "truncate", "remove", "rename", "sync",
 
 
 class Dead(BaseException):
-    """This incarnation has crashed. It can no longer use the disk or the network."""
+    """Raised when a crashed incarnation uses its disk or network. An *incarnation* is a host from one start to its crash."""
 
 
 class Call(NamedTuple):
@@ -33,6 +33,8 @@ class Call(NamedTuple):
 
 
 class _Fault(NamedTuple):
+    """A planned error: the next call of `op` on a path that matches the pattern `path` fails with the errno `code`."""
+
     op: str
     path: str
     code: int
@@ -63,7 +65,7 @@ class SimDevice:
         self.handles: int | None = None
         self.handles_open = 0
         self.handles_lent = 0
-        """The reserve of the process, while it is free. It is beyond `handles`."""
+        """The files that may be opened beyond `handles`, while the process has freed its reserve of descriptors."""
         self.meter = DiskMeter(trio.current_time)
         self.mounts: set[str] = set()
         self.memory_only = False
@@ -95,12 +97,12 @@ class SimDevice:
         self._faults.extend([_Fault(op, path, code)] * times)
 
     def flip(self, path: str, offset: int, bit: int = 0) -> None:
-        """Flip one bit of a file in both layers: bit rot."""
+        """Flip one bit of a file, in the page cache and in the durable layer: bit rot."""
         byte = self._platter.names[path].cache.read(offset, 1)[0]
         self.rot(path, offset, bytes([byte ^ 1 << bit]))
 
     def rot(self, path: str, offset: int, data: bytes) -> None:
-        """Overwrite a part of a file in both layers. Programs that have the file open are not told."""
+        """Overwrite a part of a file, in the page cache and in the durable layer. Programs that have the file open are not told."""
         node = self._platter.names[path]
         node.cache.write(offset, data)
         node.durable.write(offset, data)
@@ -153,20 +155,21 @@ class SimDevice:
             raise Dead("this incarnation was killed; the next one has the disk that crash() returned")
 
     def _need_handle(self, path: str) -> None:
-        """Raises `TooManyFiles` at the limit. Like a real system, it does so even if `path` does not exist."""
+        """Raise `TooManyFiles` if no file descriptor is free. Like a real system, it does so even if `path` does not exist."""
         self._alive()
         if self.handles is not None and self.handles_open >= self.handles + self.handles_lent:
             self.struck["too-many-files"] += 1
             raise TooManyFiles(f"cannot open {path}: too many open files")
 
     def _die(self) -> None:
+        """End this incarnation, and wake its waiting calls so that they raise `Dead`."""
         self._dead = True
         self._interrupted.set()
         if self.on_death is not None:
             self.on_death()
 
     def _call(self, op: str, path: str, offset: int = 0, size: int = 0, *, defer_error: bool = False) -> int:
-        """Record a call, count down the fuse, and inject a planned error. With `defer_error`, return the errno instead of raising."""
+        """Record a call, count down the fuse, and raise a planned error. With `defer_error`, return its errno instead, or 0."""
         self._alive()
         call = Call(op, path, offset, size)
         if self.trace is not None:
@@ -183,6 +186,7 @@ class SimDevice:
         return self._inject(op, path, defer_error) if self._faults else 0
 
     def _inject(self, op: str, path: str, defer_error: bool) -> int:
+        """Use up the first planned fault that matches this call, and raise its error or return its errno. Returns 0 if none matches."""
         for number, fault in enumerate(self._faults):
             if fault.op == op and fnmatchcase(path, fault.path):
                 del self._faults[number]
@@ -194,12 +198,16 @@ class SimDevice:
         return 0
 
     def _reported(self, path: str, error: Unreadable) -> Unreadable:
+        """Pass a failed read to `on_unreadable`, and return the error for the caller to raise."""
         if self.on_unreadable is not None:
             self.on_unreadable(path, error)
         return error
 
     async def _wait(self, op: str, path: str) -> None:
-        """Wait for the latency of an operation. Like a system call, this cannot be cancelled. A crash ends it with `Dead`."""
+        """Wait for the latency of an operation, and tell `meter` about it.
+
+        Like a system call, this cannot be cancelled. A crash ends it with `Dead`.
+        """
         if op == "load":
             with self.meter.timing(Work.READ):
                 await self._delay(op, path)
@@ -229,6 +237,7 @@ def text_of(code: int) -> str:
 
 
 def error_of(code: int, what: str) -> OSError | DiskFull | DiskFailed | Unreadable:
+    """Return the exception for the errno `code`. `what` is the operation and its path, such as "read commitlog/0"."""
     if code in FULL:
         return DiskFull(f"no space left: {what}")
     if code == errno.EIO and what.startswith("read "):

@@ -64,6 +64,7 @@ class SimDisk(SimDevice):
         return self._next(platter)
 
     def _next(self, platter: Platter) -> SimDisk:
+        """Make a disk on `platter` with this disk's limits and delays. It has no fuse and no planned faults."""
         other = SimDisk(capacity=self.capacity, rng=random.Random(self.random.random()))
         other.latency = self.latency
         other.struck = self.struck
@@ -81,6 +82,7 @@ class SimDisk(SimDevice):
         return 8192 if self.handles is None else self.handles
 
     def write(self, writes: Sequence[Write]) -> None:
+        """Do a group of writes. If `hold` blocks them, do only the first few (a random number), and raise `WouldBlock`."""
         seconds = self.hold() if self.hold is not None else 0.0
         if seconds <= 0:
             self.meter.in_a_row[Work.WRITE] = 0
@@ -94,6 +96,7 @@ class SimDisk(SimDevice):
             file.write_at(offset, data)
 
         async def over() -> None:
+            """Wait until the hold is over, and then do all the writes. If several tasks wait, only the first one writes."""
             with trio.move_on_at(due):
                 await self._interrupted.wait()
             self._alive()
@@ -112,13 +115,17 @@ class SimDisk(SimDevice):
         self._alive()
 
     async def load(self, missing: NotInMemory) -> None:
+        """Bring the whole file into the page cache, after the latency of a read."""
         await self._wait("load", missing.file.path)
         node = self._platter.names.get(missing.file.path)
         if node is not None:
             node.cold = False
 
     async def probe(self, log_folder: str) -> bool:
-        """See `Host.probe_disk`."""
+        """Wait for the present delay of each kind of disk work, so that `meter` measures it. See `Host.probe_disk`.
+
+        Returns whether the disk has free space.
+        """
         delays_s: dict[Work, Callable[[], float]] = {
             Work.WRITE: lambda: 0.0 if self.hold is None else self.hold(),
             Work.FLUSH: lambda: self._latency_of("sync", f"{log_folder}/probe"),
@@ -191,6 +198,7 @@ class SimDisk(SimDevice):
         self._platter.rename(old, new)
 
     async def sync_files(self, files: Sequence[File]) -> None:
+        """Sync the files concurrently. Raises the first `DiskFailed` after all syncs have ended."""
         failed: list[DiskFailed] = []
 
         async def sync(file: File) -> None:
@@ -211,6 +219,7 @@ class SimDisk(SimDevice):
             await self.sync_directory(folder)
 
     async def sync_directory(self, folder: str) -> None:
+        """Make the folder's creations, renames and removals durable, but only those that were made before this call."""
         await trio.lowlevel.checkpoint_if_cancelled()
         changes = self._platter.changes_in(folder)
         error = self._call("sync_directory", folder, defer_error=True)
@@ -256,6 +265,7 @@ class SimDisk(SimDevice):
         return max((mount for mount in self.mounts if f"{path}/".startswith(f"{mount}/")), key=len, default="")
 
     def _create(self, path: str, size: int) -> Node:
+        """Create a file of `size` zero bytes, and its folders. Its name is not durable yet. Raises `DiskFull` at the limit `inodes`."""
         if self.inodes is not None and len(self._platter.names) >= self.inodes:
             self.struck["disk-full"] += 1
             raise DiskFull(f"no space left for another file: {path}")

@@ -23,7 +23,11 @@ class Dirty(NamedTuple):
 
 
 class Node:
-    """The content of a file, without its name."""
+    """The content of a file, without its name, like an inode.
+
+    Reads see `cache`, and `durable` survives a power cut. `dirty` has the writes that wait for a sync, and `order` is the number of the
+    last write.
+    """
 
     __slots__ = ("cache", "cold", "created_size", "dirty", "durable", "order", "unreadable")
 
@@ -44,6 +48,7 @@ class Node:
         self.unreadable = [(start, end) for start, end in before + behind if start < end]
 
     def note(self, offset: int, data: bytes | None) -> None:
+        """Add a write to the dirty list, or a truncation to `offset` if `data` is None."""
         self.order += 1
         self.dirty.append(Dirty(self.order, offset, data))
 
@@ -58,6 +63,7 @@ class Node:
             _apply(self.durable, entry)
 
     def settle_creation(self) -> None:
+        """Make the size durable with which the file was created."""
         if self.created_size > self.durable.size:
             self.durable.resize(self.created_size)
         self.created_size = 0
@@ -75,7 +81,10 @@ class Node:
 
 
 class Change(NamedTuple):
-    """An atomic change of names: path → file, or None for a removed path."""
+    """An atomic change of names: a creation, a rename or a removal.
+
+    `names` maps each path to its file, or to None if it is removed. A sync of any of `folders` makes the change durable.
+    """
 
     folders: set[str]
     names: dict[str, Node | None]
@@ -97,6 +106,7 @@ class Platter:
         return sorted({path[len(prefix) :].split("/", 1)[0] for path in every if path.startswith(prefix)} - {""})
 
     def rename(self, old: str, new: str) -> None:
+        """Rename a file, or a folder with all its content, as one `Change`. Raises `FileNotFoundError`."""
         moved: dict[str, Node | None] = {}
         for path in [old] if old in self.names else [p for p in self.names if p.startswith(f"{old}/")]:
             node = self.names.pop(path)
@@ -112,7 +122,7 @@ class Platter:
         self.changes.append(Change({folder_of(old), folder_of(new)}, moved))
 
     def remove_folder(self, folder: str) -> None:
-        """Once the removal of a folder is durable, so are the changes that emptied it."""
+        """Remove an empty folder. A sync of its parent then also makes the changes durable that emptied it."""
         self.folders.discard(folder)
         for change in self.changes_in(folder):
             change.folders.add(folder_of(folder))
@@ -131,7 +141,7 @@ class Platter:
         self.changes = [change for change in self.changes if id(change) not in covered]
 
     def nodes(self) -> list[Node]:
-        """Every file under any view, in a stable order."""
+        """Every file that has a visible name, a durable name, or a name in a pending change. The order is stable."""
         seen: dict[int, Node] = {}
         for view in (self.names, self.durable_names):
             for path in sorted(view):
@@ -143,6 +153,7 @@ class Platter:
         return list(seen.values())
 
     def copy(self) -> Platter:
+        """Return an independent copy without the locks. Names that share a file also share it in the copy."""
         copies = {id(node): node.copy() for node in self.nodes()}
         other = Platter()
         other.names = {path: copies[id(node)] for path, node in self.names.items()}
@@ -162,6 +173,7 @@ def _apply(layer: Pages, entry: Dirty) -> None:
 
 
 def apply_names(view: dict[str, Node], change: Change) -> None:
+    """Apply a change to the durable names `view`. A file's initial size becomes durable with its name."""
     for path, node in change.names.items():
         if node is None:
             view.pop(path, None)
@@ -171,7 +183,11 @@ def apply_names(view: dict[str, Node], change: Change) -> None:
 
 
 def lose_power(platter: Platter, rng: random.Random, kept: Kept | None, *, torn: bool = True) -> None:
-    """Keep a random part of the unsynced data: sectors that may be torn, or whole pages if `torn` is False (a system crash)."""
+    """Change `platter` as a power cut does: keep a part of the unsynced writes and changes of names, and lose the rest.
+
+    `kept` chooses the part. With None, each file draws its own. Writes survive in sectors, and the last one may be torn. If `torn` is False
+    (a system crash), they survive in whole pages.
+    """
     for node in platter.nodes():
         how: Kept = kept if kept is not None else rng.choice(KEPT)
         if how == "all" or (how != "none" and rng.random() < 0.5):
@@ -210,6 +226,7 @@ def _survivors(dirty: list[Dirty], how: Kept, rng: random.Random, torn: bool) ->
 
 
 def _sectors(entry: Dirty, grain: int) -> Iterator[Dirty]:
+    """Split a write at each multiple of `grain` bytes in the file. A truncation stays whole."""
     if entry.data is None:
         yield entry
         return

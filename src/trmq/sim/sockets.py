@@ -1,4 +1,4 @@
-"""The sockets of a simulated host: streams and listeners."""
+"""The sockets of a simulated host: streams and listeners. `sim.net` connects them, and a `Pipe` carries each direction's bytes."""
 
 from __future__ import annotations
 
@@ -28,17 +28,17 @@ class Endpoint:
         self.listeners: dict[int, SimListener] = {}
         self.sockets_exhausted = False
         self.sockets_lent = 0
-        """How many it can open all the same, from its reserve."""
+        """How many sockets it can still open from its reserve of descriptors while `sockets_exhausted` is set."""
         self._port = 40_000
 
     def exhaust_sockets(self, *, exhausted: bool) -> None:
-        """Without a free descriptor, a process cannot connect, and incoming connections stay in the backlog."""
+        """Begin or end a shortage of descriptors. During it, the process cannot connect, and incoming connections stay in the backlog."""
         self.sockets_exhausted = exhausted
         for listener in self.listeners.values():
             listener._arrived.unpark_all()
 
     def take_socket(self) -> bool:
-        """Returns whether a descriptor was free."""
+        """Take a descriptor for a new socket, from the reserve if there is a shortage. Returns whether one was free."""
         if not self.sockets_exhausted:
             return True
         is_free = self.sockets_lent > 0
@@ -46,6 +46,7 @@ class Endpoint:
         return is_free
 
     def alive(self) -> None:
+        """Raise `Dead` if this incarnation has crashed."""
         if self.dead:
             raise Dead(f"{self!r}")
 
@@ -70,10 +71,12 @@ class SimStream(trio.abc.HalfCloseableStream):
         host.streams[self] = None
 
     def _check(self, pipe: Pipe) -> None:
+        """Raise if `pipe` cannot be used: the host has crashed, the stream is closed, or the connection is broken."""
         if self._host.dead:
             self._host.alive()
         if self.closed:
             raise trio.ClosedResourceError("this stream was closed")
+        # A test has planned to break the connection after a number of bytes, and this end has received them all.
         if pipe.drop_after == 0 and pipe is self._in:
             self.reset("connection reset by drop_after")
         if pipe.broken:
@@ -109,7 +112,7 @@ class SimStream(trio.abc.HalfCloseableStream):
                     self._check_out()
 
     def send_now(self, data: Buffer) -> int:
-        """Send as much as fits into the window, without waiting."""
+        """Send as much as fits into the window, without waiting. Returns the number of bytes sent."""
         if self._sending:
             raise trio.BusyResourceError("another task is sending on this stream")
         if self._host.dead:
@@ -171,6 +174,7 @@ class SimStream(trio.abc.HalfCloseableStream):
         self.hang_up()
 
     def hang_up(self) -> None:
+        """Close this end in order, even if its host is dead. The network does this for the streams of a killed process."""
         self.closed = True
         self._host.streams.pop(self, None)
         self._out.end()
@@ -179,8 +183,10 @@ class SimStream(trio.abc.HalfCloseableStream):
         self._out.wake()
 
     def abort(self) -> None:
-        """Close with a reset: bytes in flight never arrive. A cut network drops the reset too. The peer then gets a reset for its next
-        send that passes."""
+        """Close with a reset: bytes in flight never arrive.
+
+        A cut network drops the reset too. The peer then gets a reset for its first send after the cut has ended.
+        """
         if self.closed or self._host.dead:
             return
         self.closed = True
@@ -195,7 +201,7 @@ class SimStream(trio.abc.HalfCloseableStream):
             self.reset("connection reset by the peer")
 
     def fall_silent(self) -> None:
-        """The host lost power. The peer is not told."""
+        """Leave the connection without telling the peer, because the host has lost power."""
         self._in.silent = True
         self._in.wake()
         self._out.wake()
@@ -217,9 +223,11 @@ class SimListener(trio.abc.Listener[SimStream]):
         return len(self._waiting) >= BACKLOG
 
     def serves(self, host: Endpoint) -> bool:
+        """Whether `host` can connect to this listener. Only its own host reaches a listener on 127.0.0.1."""
         return host is self.host or self.address[0] != "127.0.0.1"
 
     def offer(self, stream: SimStream) -> None:
+        """Put the server's end of a new connection into the backlog."""
         self._waiting.append(stream)
         self._arrived.unpark_all()
 
@@ -245,6 +253,7 @@ class SimListener(trio.abc.Listener[SimStream]):
         await checkpoint()
 
     def close_and_take(self) -> list[SimStream]:
+        """Stop listening, and return the connections in the backlog instead of resetting them. See `host.close_and_take`."""
         if self.closed or self.host.dead:
             return []
         streams = list(self._waiting)
@@ -253,6 +262,7 @@ class SimListener(trio.abc.Listener[SimStream]):
         return streams
 
     def shut(self) -> None:
+        """Stop listening, even if the host is dead, and reset the connections in the backlog."""
         self.closed = True
         self.host.listeners.pop(self.address[1], None)
         self._arrived.unpark_all()

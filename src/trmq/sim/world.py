@@ -42,7 +42,7 @@ class Clock:
     def __init__(self) -> None:
         self.skew_ms = 0
         self.is_synchronised = False
-        """What the system reports."""
+        """Whether the system reports that a time service keeps this clock right. It is independent of `skew_ms`."""
         self.slept_ms = 0
         self._rate = 1.0
         self._since = 0.0
@@ -62,11 +62,12 @@ class Clock:
         self._rate = rate
 
     def sleep(self, ms: int) -> None:
-        """The machine has slept. Its wall clock and its uptime count that, and Trio's clock does not."""
+        """Simulate that the machine was suspended for `ms`. Its wall clock and its uptime count that time, and Trio's clock does not."""
         self.skew_ms += ms
         self.slept_ms += ms
 
     def now_ms(self) -> int:
+        # A wrong clock counts as a fault when a program reads it, and only once for each change of skew or rate.
         fault = (self.skew_ms, self._rate)
         if fault not in ((0, 1.0), self._counted):
             self._counted = fault
@@ -94,7 +95,7 @@ class World:
         return random.Random(f"{name}/{self.seed}")
 
     def host(self, name: str, ip: str | None = None) -> SimHost:
-        """The current incarnation of a host, made or booted if there is none."""
+        """Return the current incarnation of a host. Boots a new one if the host is new or has crashed. `ip` applies only to a new host."""
         last = self.hosts.get(name)
         if last is not None and not last.crashed:
             assert not last.dead, f"{name} was stopped by its disk's fuse: call crash() before starting it again"
@@ -128,7 +129,7 @@ class World:
 
 
 class SimDescriptors:
-    """Implements `host.Descriptors`."""
+    """The simulated reserve of file descriptors, which a process frees during a shortage. Implements `host.Descriptors`."""
 
     def __init__(self, host: SimHost) -> None:
         self._host = host
@@ -158,6 +159,7 @@ class SimHost(Endpoint):
         self.clock = clock
         self.disk = disk
         self.next_disk = disk
+        """The disk that the next incarnation gets. `crash` sets it."""
         self.descriptors = SimDescriptors(self)
         self.random = world.rng(f"host {name} {incarnation}")
         self._pace_random = world.rng(f"pace {name} {incarnation}")
@@ -167,6 +169,7 @@ class SimHost(Endpoint):
         self.boot_id = self.next_boot_id = f"{name}-{incarnation}"
         self.crashed = False  # `crash` was called; a disk's fuse sets only `dead`
         self.paused: Callable[[], None] | None = None
+        """While the host is paused, the function that resumes its tasks."""
         self._scope = trio.CancelScope()
         disk.on_death = self._die
 
@@ -190,8 +193,8 @@ class SimHost(Endpoint):
     def crash(self, how: Crash | Literal["disk"] = "kill", *, kept: Kept | None = None) -> None:
         """End this incarnation: disconnect its disk and network, then cancel its tasks.
 
-        * "kill": the kernel survives. Peers see closed connections, and the page cache stays. Unlike a real kernel, it does not refuse
-          new connections: they wait for the next incarnation.
+        * "kill": the operating system survives. Peers see closed connections, and the page cache stays. Unlike a real system, it does not
+          refuse new connections: they wait for the next incarnation.
         * "os", "power": peers see nothing. `kept` chooses which unsynced writes survive (None: random).
         * "disk": like "power", and the next incarnation has an empty disk.
         """
@@ -210,7 +213,7 @@ class SimHost(Endpoint):
         self.resume()
 
     def pause(self) -> None:
-        """Stop the program, like SIGSTOP. Its kernel still receives data, and time continues."""
+        """Stop the program, like SIGSTOP. Its operating system still receives data, and time continues."""
         self.paused = self.paused or determinism.hold_back(self)
 
     def resume(self) -> None:
@@ -229,7 +232,10 @@ class SimHost(Endpoint):
         return await self.disk.probe(log_folder)
 
     def step_clock(self) -> float:
-        """Work takes no simulated time. A loop gives way after about 32 items; with an eighth of the seeds also at random before."""
+        """Return the clock by which long loops measure their steps. Work takes no simulated time, so each call advances this clock.
+
+        A loop then ends its step after about 32 items. With an eighth of the seeds, the clock also jumps at random and ends steps earlier.
+        """
         self._worked_s += 2 * STEP_S if self._stalls and self._pace_random.random() < 1 / 8 else STEP_S / 30
         return self._worked_s
 

@@ -1,4 +1,6 @@
-"""Reads an SQL92 expression by recursive descent, and refuses one that would cost too much.
+"""Parses a consumer's SQL92 filter into a `Selector`, by recursive descent. Refuses an expression that would cost too much.
+
+`tokens` splits the text, and `terms` gives each operator its meaning. The grammar:
 
 or         = and { OR and }
 and        = equality { AND equality }
@@ -30,18 +32,20 @@ TOO_DEEP = f"an expression may be nested {DEPTH_MAX} deep"
 
 
 class Selector(NamedTuple):
+    """A parsed filter, ready to be applied to messages."""
+
     value: terms.Value
-    """True, False or None for the properties of a message."""
+    """The function that takes a message's properties, and returns True, False or None (unknown)."""
     names: frozenset[str]
     """The properties that `value` reads."""
     cost: int
-    """The work for one message, in operators."""
+    """The work for one message: the number of operators, plus the characters in the patterns of CONTAINS."""
     steps: tuple[terms.Step, ...]
-    """The same as `value`, for the kernel."""
+    """The same expression as `value`, in postfix order for the kernel."""
 
 
 def read_selector(text: str) -> Selector:
-    """Raises `BadSelector`."""
+    """Parse a whole expression. Raises `BadSelector` if it is invalid or exceeds a limit."""
     if len(text) > CHARS_MAX:
         raise BadSelector(CHARS_MAX, f"an expression may have {CHARS_MAX} characters, this one has {len(text)}")
     parser = _Parser(text)
@@ -55,6 +59,12 @@ def read_selector(text: str) -> Selector:
 
 
 class _Parser:
+    """Reads one expression, with a method for each rule of the grammar, and counts its cost.
+
+    `next` is the first token that is not consumed. `_open` counts the brackets and unary operators around it. In the methods, `sign` is the
+    operator's token, and `wanted` is False if NOT precedes the operator.
+    """
+
     def __init__(self, text: str) -> None:
         self._tokens = tokens(text)
         self.next = next(self._tokens)
@@ -62,34 +72,41 @@ class _Parser:
         self.operators = self.searched_chars = self._open = 0
 
     def _take(self) -> Token:
+        """Consume and return the next token. At the end of the text, `next` stays the END token."""
         taken = self.next
         self.next = next(self._tokens, self.next)
         return taken
 
     def _skip(self, kind: str) -> bool:
+        """Consume the next token if it is of this kind. Returns whether it was."""
         return self.next.kind == kind and bool(self._take())
 
     def _expect(self, kind: str, wanted: str) -> Token:
+        """Consume and return the next token, which must be of this kind. `wanted` describes it for the error."""
         if self.next.kind != kind:
             raise BadSelector(self.next.at, f"expected {wanted}, found {self.next}")
         return self._take()
 
     def _operator(self) -> Token:
+        """Consume and return the next token, and count it against `OPERATORS_MAX`."""
         self.operators += 1
         if self.operators > OPERATORS_MAX:
             raise BadSelector(self.next.at, f"an expression may have {OPERATORS_MAX} operators; use IN for a list of values")
         return self._take()
 
     def _string(self) -> str:
+        """Consume a string literal, and return its text. Two single quotes in it stand for one."""
         return self._expect(STRING, "a string in single quotes").text[1:-1].replace("''", "'")
 
     def either(self) -> Term:
+        """Read the rule `or`: a whole expression."""
         return self._series("OR", self._both)
 
     def _both(self) -> Term:
         return self._series("AND", self._equality)
 
     def _series(self, keyword: str, read: Callable[[], Term]) -> Term:
+        """Read operands with `read`, as long as `keyword` joins them. Each must be a condition, unless there is only one."""
         parts = [(self.next, read())]
         while self.next.kind == keyword:
             self._operator()
@@ -131,6 +148,7 @@ class _Parser:
         return term
 
     def _search(self, term: Term, sign: Token, wanted: bool) -> Term:
+        """Read the pattern behind CONTAINS, STARTSWITH or ENDSWITH, and return the search for it in `term`."""
         pattern = self._string()
         self.searched_chars += len(pattern) if sign.kind == "CONTAINS" else 0
         if self.searched_chars > SEARCHED_CHARS_MAX:
@@ -138,6 +156,7 @@ class _Parser:
         return terms.searched(term, sign.kind, pattern, wanted)
 
     def _between(self, term: Term, sign: Token, wanted: bool) -> Term:
+        """Read the bounds behind BETWEEN, and return two comparisons of `term`: joined by AND, or for NOT BETWEEN by OR."""
         low = self._unary()
         self._expect("AND", "AND and the upper bound")
         self.operators += 1
@@ -150,6 +169,7 @@ class _Parser:
         return terms.joined(both, False)
 
     def _among(self, term: Term, sign: Token) -> Term:
+        """Read the list of strings behind IN, and return the test whether the property `term` is one of them."""
         if term.name is None:
             raise BadSelector(sign.at, "IN needs the name of a property on its left")
         self._expect("(", "( after IN")
@@ -188,8 +208,10 @@ class _Parser:
 
 
 def _number(token: Token) -> float:
+    """Return the value of a number's token. Raises `BadSelector` outside Java's ranges, and for an integer with a leading zero."""
     if token.kind == FLOAT:
         value = float(token.text)
+        # The number has overflowed, or it has underflowed: it became zero although it has other digits.
         if math.isinf(value) or (not value and token.text.lower().partition("e")[0].strip("0.")):
             raise BadSelector(token.at, f"{token} is outside the range of a double")
         return value
@@ -202,12 +224,14 @@ def _number(token: Token) -> float:
 
 
 def _shallow(term: Term, token: Token) -> Term:
+    """Return `term`, or raise `BadSelector` at `token` if it is nested deeper than `DEPTH_MAX`."""
     if term.depth > DEPTH_MAX:
         raise BadSelector(token.at, TOO_DEEP)
     return term
 
 
 def _as_condition(term: Term, first: Token) -> Term:
+    """Return `term` as a condition, or raise `BadSelector` at its `first` token. A bare property is allowed, but never true."""
     if term.name is not None:
         return terms.bare(term)
     if term.kind is not bool:
@@ -216,6 +240,7 @@ def _as_condition(term: Term, first: Token) -> Term:
 
 
 def _equal(left: Term, sign: Token, right: Term) -> Term:
+    """Build `left = right`. Raises `BadSelector` for NULL, and for TRUE or FALSE on the left of another kind of literal."""
     if any(term.is_literal and term.value({}) is None for term in (left, right)):
         raise BadSelector(sign.at, "NULL cannot be compared; write IS NULL or IS NOT NULL")
     if left.is_literal and right.is_literal and left.kind is bool and right.kind is not bool:
@@ -224,6 +249,7 @@ def _equal(left: Term, sign: Token, right: Term) -> Term:
 
 
 def _ordered(left: Term, order: str, right: Term, sign: Token) -> Term:
+    """Build a comparison such as `left < right`. Raises `BadSelector` if an operand is a condition, NULL or a string literal."""
     if any(term.kind is bool or (term.is_literal and term.kind is str) for term in (left, right)):
         raise BadSelector(sign.at, f"{sign} compares only properties and numbers; write a number without quotes")
     return terms.ordered(left, order, right)

@@ -1,6 +1,7 @@
-"""Why a consumer group does not keep up. It judges the states that the brokers give, and asks nobody.
+"""Finds out why a consumer group does not keep up. `findings` judges the states that the brokers give, without any I/O.
 
-The commands and the console judge the states of all broker groups together. A broker's metrics judge its own.
+The commands and the console judge the states of all broker groups together. A broker's metrics judge only that broker's state. A queue
+*stands* if it has unfinished messages, and its committed offset has not moved for too long.
 """
 
 from __future__ import annotations
@@ -18,26 +19,27 @@ from trmq.wire.group_state import GroupState, MemberState, QueueState, TopicStat
 from trmq.wire.limits import TURN_S
 
 STUCK_MS = 60_000
-"""A healthy offset can stand for 35 s: a pull that its filter gives nothing is held for 30 s, and the commit follows within 5 s."""
+"""The shortest time after which a queue counts as standing. A healthy offset can stay for 35 s: a pull that finds nothing for its filter is
+held for 30 s, and the commit follows within 5 s."""
 TURNS_MIN = 3
-"""A slow group takes its queues in turn. One stands still only after it has missed this many turns."""
+"""A slow group serves its queues in turn. A queue stands only after it has missed this many turns."""
 
-# Of the deliveries in a minute.
+# A retry storm needs both in one minute: this number of failures, and this share of the deliveries.
 STORM_FAILURES_MIN = 20
 STORM_SHARE = 0.5
 
 AT_LIMIT = 0.8
 """A group that finishes this share of its rate limit is slowed by the limit, and not by its handlers."""
 NAMED_MAX = 3
-"""Members in one sentence, and findings of one cause."""
+"""The most members that one sentence names, and the most findings of one cause."""
 YEAR_10000_MS = 253_402_300_800_000
 """A pause with a later end lasts until it is resumed."""
 ONE_OFF_PREFIX = "trmq_consume"
-"""Of the groups that `trmq consume` makes when it is given none. Nobody waits for them."""
+"""The prefix of the groups that `trmq consume` makes when it is given none. Nobody waits for them, so they never count as stuck."""
 
 
 class Cause(StrEnum):
-    """In the order in which they are shown."""
+    """The reasons why a group may not keep up, in the order in which they are shown."""
 
     PAUSED = "paused"
     REFUSED = "refused"
@@ -53,7 +55,7 @@ class Cause(StrEnum):
 
 
 class Place(NamedTuple):
-    """One queue of a group."""
+    """One queue of a consumer group, with its state. `broker` is the name of its broker group."""
 
     broker: str
     topic: TopicState
@@ -73,7 +75,10 @@ class Place(NamedTuple):
 
 @attrs.frozen
 class Finding:
-    """`stuck`: messages stay unfinished until somebody acts. `values` are the facts in `text`, for a translation."""
+    """One cause that applies to a group, with a description (`text`) and advice (`remedy`) for the operator.
+
+    `stuck` says that messages stay unfinished until somebody acts. `values` are the facts in `text`, for a translation.
+    """
 
     cause: Cause
     stuck: bool
@@ -98,6 +103,7 @@ class Group:
         self.topics = [topic for state in states for topic in state.topics]
         self.members: dict[str, MemberState] = {}
         for member in (member for state in states for member in state.members):
+            # Several brokers list the same member. Prefer an entry that knows its subscriptions (`digest`).
             if not (known := self.members.get(member.client_id)) or not known.digest:
                 self.members[member.client_id] = member
         self.member_count = max(len(self.members), *(state.member_count for state in states))
@@ -113,11 +119,16 @@ class Group:
         """The queues that do not advance although they have work, the oldest first."""
         lagging = [place for place in self.places if place.queue.lag]
         done_per_s = sum(topic.done_per_s for topic in self.topics)
+        # The time in which the group, at its present rate, finishes `TURNS_MIN` messages for each lagging queue.
         turns_ms = max(STUCK_MS, TURNS_MIN * 1000 * len(lagging) / done_per_s if done_per_s else 0)
         at_work = {place.queue.owner for place in lagging if place.queue.has_moved and place.queue.still_ms < STUCK_MS}
 
         def patience_ms(queue: QueueState) -> float:
-            """A slow member takes its queues in turn. One that advances in none of them has no such excuse, however quiet the group is."""
+            """How long the queue's offset may stay where it is.
+
+            A slow member serves its queues in turn, so it gets `turns_ms`. A member that advances in none of its queues gets only
+            `STUCK_MS`, however slow the group is.
+            """
             return turns_ms if queue.is_popped or not queue.owner or queue.owner in at_work else STUCK_MS
 
         # Under a rate limit, the queues take turns at their broker. The wait for a turn is nobody's fault.
@@ -128,6 +139,10 @@ class Group:
 
 
 def _stands_still(place: Place, patience_ms: float) -> bool:
+    """Whether the queue has a lag, and both its offset and its oldest message have waited for at least `patience_ms`.
+
+    A popped queue must also be held by a consumer, or be left without deliveries.
+    """
     queue = place.queue
     if not queue.lag or min(queue.still_ms, queue.age_ms) < patience_ms:
         return False
@@ -143,6 +158,7 @@ def _is_held(place: Place) -> bool:
     queue = place.queue
     if not queue.is_popped:
         return bool(queue.owner and queue.in_flight)
+    # The oldest message blocks an orderly queue, and later messages wait behind it.
     if queue.attempts and queue.ready:
         return True
     # A simple consumer may have given the message back with a long delay. So it counts only if that consumer takes nothing else.
@@ -150,10 +166,11 @@ def _is_held(place: Place) -> bool:
 
 
 def findings(group: Group) -> list[Finding]:
-    """A cause that explains a standing queue hides the later causes of that queue."""
+    """Return all causes that apply to the group. A cause that explains a standing queue hides the later causes of that queue."""
     standing = group.standing()
     found = [*_refused(group, standing)]
     if absent := [*_no_member(group, standing)]:
+        # If refusals explain all standing queues, the missing members are not reported as a second cause.
         is_explained = bool(found) and len(standing) == sum(len(finding.places) for finding in found)
         found += [] if is_explained else absent
     else:
@@ -165,7 +182,8 @@ def findings(group: Group) -> list[Finding]:
         found += _too_slow(group, standing)
         found += _idle_members(group)
     found = [*_paused(group), *found, *_limited(group)]
-    if group.name.startswith(ONE_OFF_PREFIX) or len(group.pauses) == len(group.states):  # nobody waits for it
+    # Nobody waits for a one-off group, or for a group that is paused at all its brokers.
+    if group.name.startswith(ONE_OFF_PREFIX) or len(group.pauses) == len(group.states):
         return [attrs.evolve(finding, stuck=False) for finding in found]
     return found
 
@@ -183,6 +201,7 @@ def _paused(group: Group) -> Iterator[Finding]:
 
 
 def _limited(group: Group) -> Iterator[Finding]:
+    """Report the group's rate limits, and whether messages arrive faster than the limits allow."""
     if not (rates := group.rate_limits):
         return
     rate = max(rates.values())
@@ -205,11 +224,12 @@ def _is_at_limit(state: GroupState) -> bool:
 
 
 def _only(group: Group, brokers: Collection[str]) -> str:
-    """These broker groups as text, or nothing if they are all."""
+    """Name the broker groups `brokers` in one text. It is empty if they are all the broker groups of `group`."""
     return ", ".join(sorted(brokers)) if len(brokers) < len(group.states) else ""
 
 
 def _refused(group: Group, standing: list[Place]) -> Iterator[Finding]:
+    """Report that the brokers refuse the group: because of a setting, or by access control."""
     if by_setting := [topic.refusal for topic in group.topics if topic.refusal]:
         places = [place for place in standing if place.topic.refusal]
         reason = places[0].topic.refusal if places else by_setting[0]
@@ -239,6 +259,7 @@ def _refused(group: Group, standing: list[Place]) -> Iterator[Finding]:
 
 
 def _no_member(group: Group, standing: list[Place]) -> Iterator[Finding]:
+    """Report a group that has a lag and no member."""
     is_read_anyway = any(topic.deliveries for topic in group.topics) and any(place.queue.is_popped for place in group.places)
     if group.member_count or not group.lag or (is_read_anyway and not standing):  # a client that pops may send no heartbeats
         return
@@ -252,10 +273,13 @@ def _no_member(group: Group, standing: list[Place]) -> Iterator[Finding]:
 
 
 def _different_subscriptions(group: Group, standing: list[Place]) -> Iterator[Finding]:
+    """Report members whose topics or filters differ. In a group that broadcasts, they may differ."""
     members = [member for member in group.members.values() if member.digest]
     if group.broadcasts:
         return
-    if group.pops:  # each pops only its own topics, and an endpoint may not have seen them all. But each passes what its filter rejects.
+    # Members that pop may have different topics: each pops only its own, and an endpoint may not have seen them all. But their filters for
+    # one topic must be equal, because a pop skips the messages that its filter rejects for the whole group.
+    if group.pops:
         first: dict[str, MemberState] = {}
         pairs = ((first.setdefault(topic, member), member, topic) for member in members for topic in member.filters)
         differing = next(([one, other] for one, other, topic in pairs if one.filters[topic] != other.filters[topic]), [])
@@ -273,11 +297,15 @@ def _different_subscriptions(group: Group, standing: list[Place]) -> Iterator[Fi
 
 
 def subscriptions_of(member: MemberState) -> str:
+    """Describe a member's subscriptions, such as "orders, payments (paid || refunded)"."""
     return ", ".join(topic if text == "*" else f"{topic} ({text})" for topic, text in member.filters.items())
 
 
 def _dead_lock_holders(group: Group) -> Iterator[Finding]:
-    """After a failover, a living holder pulls before its next heartbeat makes it a member."""
+    """Report the clients that are not members, but still hold the locks of queues with a lag.
+
+    A queue with an owner does not count: after a failover, a living holder pulls before its next heartbeat makes it a member.
+    """
     by_holder: dict[str, list[Place]] = {}
     for place in group.places:
         queue = place.queue
@@ -300,7 +328,10 @@ def _dead_lock_holders(group: Group) -> Iterator[Finding]:
 
 
 def _standing(group: Group, standing: list[Place]) -> Iterator[Finding]:
-    """A member that is stuck in one queue may have stopped fetching its others, because its cache is full."""
+    """Explain the remaining standing queues: either a member is stuck, or no member fetches them.
+
+    A member that is stuck in one queue may have stopped fetching its others, because its cache is full. So those count for that member too.
+    """
     holders = {place.queue.owner for place in standing if _is_held(place)} - {""}
     by_owner: dict[str, list[Place]] = {}
     left_alone: list[Place] = []
@@ -335,6 +366,7 @@ def _standing(group: Group, standing: list[Place]) -> Iterator[Finding]:
 
 
 def _member_stuck(group: Group, owner: str, places: list[Place]) -> Finding:
+    """Build the finding for one stuck member. It describes the first of `places`, and counts the others."""
     first = places[0]
     queue = first.queue
     who = owner or "A member"
@@ -355,6 +387,7 @@ def _member_stuck(group: Group, owner: str, places: list[Place]) -> Finding:
 
 
 def _retry_storm(group: Group) -> Iterator[Finding]:
+    """Report that a large share of the last minute's deliveries has failed."""
     failures = sum(topic.failures for topic in group.topics)
     deliveries = sum(topic.deliveries for topic in group.topics)
     if failures >= max(STORM_FAILURES_MIN, STORM_SHARE * deliveries):
@@ -365,7 +398,11 @@ def _retry_storm(group: Group) -> Iterator[Finding]:
 
 
 def _too_slow(group: Group, standing: list[Place]) -> Iterator[Finding]:
-    """A queue is behind if a message has waited long for its first delivery, or for its turn in a consumer's cache."""
+    """Report queues that advance but are behind, and estimate when the group catches up.
+
+    A queue is behind if a message has waited long for its first delivery, or for its turn in a consumer's cache. Retry topics do not count,
+    and neither do brokers at which the group is paused or at its rate limit.
+    """
     stands = {place.key for place in standing}
     held_back = {state.broker for state in group.states if state.paused_until_ms or _is_at_limit(state)}
     behind = [
@@ -393,7 +430,10 @@ def _too_slow(group: Group, standing: list[Place]) -> Iterator[Finding]:
 
 
 def _idle_members(group: Group) -> Iterator[Finding]:
-    """Each topic's queues go to the first members, so the topic with the most queues decides."""
+    """Report that a group has more members than queues, unless it pops or broadcasts.
+
+    Each topic's queues go to the first members, so the topic with the most queues decides.
+    """
     queues = _most_queues(group)
     if 0 < queues < group.member_count and not (group.pops or group.broadcasts):
         idle = group.member_count - queues
@@ -403,6 +443,7 @@ def _idle_members(group: Group) -> Iterator[Finding]:
 
 
 def _most_queues(group: Group) -> int:
+    """The number of queues of the group's largest topic, over all broker groups. Retry topics do not count."""
     counts = Counter[str]()
     for topic in group.topics:
         if not topic.topic.startswith(RETRY_PREFIX):
@@ -427,7 +468,7 @@ def _count(number: int, one: str, many: str) -> str:
 
 
 def duration(ms: float) -> str:
-    """In the largest unit of which it has two."""
+    """Format a duration in the largest unit of which it has at least two: "90 s", "3 min"."""
     for unit, unit_ms in ("days", 86_400_000), ("h", 3_600_000), ("min", 60_000):
         if ms >= 2 * unit_ms:
             return f"{ms / unit_ms:.0f} {unit}"

@@ -1,7 +1,7 @@
 """`Contexts`: makes an `ssl.SSLContext` from PEM files, and a new one when they change.
 
-Each handshake looks at the files, so nothing polls. If the new files cannot be used, the old context stays: a certificate and its key are
-not replaced in the same instant. A revocation applies even then.
+Each handshake looks at the files, so nothing polls. If the new files cannot be used, the old context stays, because an operator does not
+replace a certificate and its key in the same instant. A revocation applies even then, because `TrustWatch` reads the trust file by itself.
 
 OpenSSL reads files and the date from the machine, not from a `Host`. So this module does too, also in a simulation.
 """
@@ -53,7 +53,11 @@ SERVER_KEYS = Names(*(f"tls.server.{key}" for key in ("trustCertPath", "certPath
 
 
 class Contexts:
-    """For one side of connections. With `optional`, a server also accepts a client without a certificate. Raises `ConfigError`."""
+    """Supplies the current `ssl.SSLContext` for one side of connections: a server's if `names` is `SERVER_KEYS`, else a client's.
+
+    With `optional`, a server also accepts a client without a certificate. The constructor raises `ConfigError` if the settings or the files
+    cannot be used.
+    """
 
     def __init__(
         self, tls: Tls, names: Names, protocols: str = "TLSv1.2,TLSv1.3", ciphers: str = "", *, optional: bool = False, alpn: str = ""
@@ -78,15 +82,20 @@ class Contexts:
             in_use[self] = SERVER if names is SERVER_KEYS else CLIENT
 
     def certificate_end(self) -> datetime:
-        """The end of the certificate that the next handshake gets. So a renewal shows, also if no client has connected since."""
+        """Return when the certificate for the next handshake expires.
+
+        It looks at the files first. So a renewal shows even if no client has connected since.
+        """
         self.current()
         return self._end
 
     def recent_trust(self) -> Trust | None:
-        """None without a trust file."""
+        """Return the recent content of the trust file, for checks of open connections. None if no trust file is in use."""
         return None if self._watch is None else self._watch.recent()
 
     def current(self) -> ssl.SSLContext:
+        """Return the context for a new connection. Loads the files again if they have changed, and only logs a failure of that."""
+        # The thread that looks at the trust file has not returned, so the volume may hang. A look from here would block the event loop.
         if self._watch is not None and self._watch.hangs:
             return self._context
         seen = file_stamps(self._paths)
@@ -104,6 +113,7 @@ class Contexts:
         return self._context
 
     def _load(self) -> ssl.SSLContext:
+        """Build a context from the settings and the files, or return the user's own context. Raises `ConfigError`."""
         tls = self._tls
         names = self.names
         server = self.names is SERVER_KEYS
@@ -132,6 +142,7 @@ class Contexts:
         return context
 
     def _load_own(self, context: ssl.SSLContext, certificate: str | os.PathLike[str], key: str | os.PathLike[str]) -> None:
+        """Load this side's certificate and private key into `context`. Raises `ConfigError` with the probable cause of a failure."""
         names = self.names
         password = self._tls.key_password
         end = _checked_end(names.certificate, certificate)
@@ -158,6 +169,7 @@ class Contexts:
 
 
 def _load_trust(context: ssl.SSLContext, name: str, path: str | os.PathLike[str]) -> Trust:
+    """Load the trust file into `context`, and return its content. Raises `ConfigError`, which names the setting `name`."""
     text = _read(name, path)
     try:
         context.load_verify_locations(path)
@@ -170,6 +182,7 @@ def _load_trust(context: ssl.SSLContext, name: str, path: str | os.PathLike[str]
 
 
 def _has_retired_cipher(key_text: bytes) -> bool:
+    """Whether a PEM key is encrypted with RC4 or RC2, which OpenSSL 3 has switched off."""
     found = _ENCRYPTED_KEY.search(key_text)
     return found is not None and _RETIRED_CIPHER.search(b64decode(found[1])) is not None
 
@@ -182,7 +195,10 @@ def _read(name: str, path: str | os.PathLike[str]) -> bytes:
 
 
 def _choose_algorithms(context: ssl.SSLContext, protocols: str, ciphers: str) -> None:
-    """Python cannot restrict the suites of TLS 1.3. A list that has only such suites switches TLS 1.2 off."""
+    """Apply the settings `tls.protocols` and `tls.ciphers` to `context`. Raises `ConfigError`.
+
+    Python cannot restrict the suites of TLS 1.3. A list that has only such suites switches TLS 1.2 off.
+    """
     versions = [VERSIONS[name.strip()] for name in protocols.split(",")]
     suites = [name.strip() for name in ciphers.split(",") if name.strip()]
     older = [_openssl_name(name) for name in suites if not name.startswith(("TLS_AES_", "TLS_CHACHA20_"))]
@@ -198,12 +214,15 @@ def _choose_algorithms(context: ssl.SSLContext, protocols: str, ciphers: str) ->
 
 
 def _openssl_name(suite: str) -> str:
-    """TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 becomes ECDHE-RSA-AES128-GCM-SHA256."""
+    """Translate a suite's standard name for OpenSSL: TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 becomes ECDHE-RSA-AES128-GCM-SHA256."""
     return re.sub(r"^TLS_(RSA_)?|WITH_|CBC_|(?<=AES)_|(?<=POLY1305)_SHA256", "", suite).replace("_", "-")
 
 
 def _checked_end(name: str, path: str | os.PathLike[str]) -> datetime:
-    """OpenSSL loads an expired certificate without an error, and then each peer refuses it."""
+    """Return when the file's first certificate expires. Raises `ConfigError` if there is none, or if it is not valid now.
+
+    OpenSSL loads an expired certificate without an error, and then each peer refuses it.
+    """
     text = _read(name, path)
     try:
         begins, ends = validity(from_pem(text)[0])

@@ -1,4 +1,4 @@
-"""`TlsStream`: TLS on a stream of any host.
+"""`TlsStream`: TLS on a stream of any host. In this file a *record* is a TLS record, not an entry of the commit log.
 
 Rejected: `trio.SSLStream`. It cannot send without waiting, so each answer would need a task, and it takes locks for each call.
 """
@@ -25,33 +25,37 @@ HEAD_BYTES = 5
 SEALED_BYTES_MAX = RECORD_BYTES + 2048
 
 EMPTY_RECORDS_MAX = 16
-"""Records without content in one read, such as key updates and session tickets. A read full of key updates would take 35 ms."""
+"""The most records without content in one read, such as key updates and session tickets. A read full of key updates would take 35 ms."""
 TOO_MANY_KEYS = "it asks for a new TLS handshake or key again and again"
 CHUNK_BYTES = 64 * 1024
 """The size of one read or write. It limits the memory that no budget counts, and the time for a flood of tiny records."""
 HANDSHAKE_BYTES_MAX = 64 * 1024
 REPLY_BYTES_MAX = 1024
-"""OpenSSL answers each request for a new handshake or key. The answers stay in memory until the next write, which may never come."""
+"""The limit for OpenSSL's unsent answers to requests for a new handshake or key. They stay in memory until the next write, which may never
+come."""
 
-# Received bytes without content are waste, except `FREE_BYTES` in each read. They cost time, and no reader sees them.
+# *Waste* is received bytes that give no decrypted content, beyond `FREE_BYTES` in each read. It costs time, and no reader sees it.
+# A stream with more than `WASTE_BYTES_MAX` of waste must wait for its turn before it reads again.
 WASTE_BYTES_MAX = 2 * RECORD_BYTES
 FREE_BYTES = 256
 
 
 class HandshakeFailed(OSError):
-    """The text says why, and what helps."""
+    """A TLS handshake has failed. The text says why, and what helps."""
 
 
 class TlsStream(trio.abc.Stream):
-    """Call `begin` and `shake_hands` first. `aclose` sends no close_notify: a frame has a length, so a reader notices a cut.
+    """A stream that encrypts and decrypts the bytes of the stream `below`. Call `begin` and `shake_hands` first.
 
-    The streams that share `wasteful` take turns after much waste, one in each round of the event loop.
+    `aclose` sends no close_notify: each frame of the protocol above has a length, so a reader notices a cut.
+
+    Streams with much waste take turns by the shared lock `wasteful`: one of them reads in each round of the event loop.
     """
 
     _tls: ssl.SSLObject
     _contexts: Contexts
     _trust: Trust | None = None
-    """The last one that has admitted the peer."""
+    """The last version of the trust file that has admitted the peer. None before the handshake, and without a trust file."""
 
     def __init__(self, host: Host, below: trio.abc.Stream, wasteful: trio.Lock | None = None) -> None:
         self.below = below
@@ -62,10 +66,10 @@ class TlsStream(trio.abc.Stream):
         self._received = b""  # decrypted, but not returned yet
         self._ended = False
         self._unsent: Buffer = b""  # encrypted, but not taken by the transport
-        self._owed = 0
+        self._owed = 0  # 1 while `send_now` has reported an encrypted byte as not sent
 
     def begin(self, contexts: Contexts, server_name: str | None) -> None:
-        """`server_name` is None on the server's side."""
+        """Create the TLS state from the current context, without any traffic. `server_name` is None on the server's side."""
         context = contexts.current()
         self._contexts = contexts
         self._in = ssl.MemoryBIO()
@@ -73,7 +77,11 @@ class TlsStream(trio.abc.Stream):
         self._tls = context.wrap_bio(self._in, self._out, server_side=server_name is None, server_hostname=server_name)
 
     async def shake_hands(self, data: bytes = b"", turn: Callable[[], Awaitable[None]] | None = None) -> None:
-        """`data` has been read already. `turn` is awaited before each later step. Raises `HandshakeFailed`, `trio.BrokenResourceError`."""
+        """Do the TLS handshake, and check the peer against the trust file.
+
+        `data` has the peer's first bytes, if the caller has read them already. `turn` is awaited after each read, so that the caller can
+        limit the work for handshakes. Raises `HandshakeFailed` or `trio.BrokenResourceError`.
+        """
         total = 0
         while True:
             total += self._in.write(data)
@@ -92,6 +100,7 @@ class TlsStream(trio.abc.Stream):
                 await turn()
 
     def _step(self) -> bool:
+        """Advance the handshake with the bytes that have arrived. Returns whether it is complete. Raises `HandshakeFailed`."""
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -106,7 +115,10 @@ class TlsStream(trio.abc.Stream):
         return explain(error, self._contexts.names, self._tls.server_hostname)
 
     def _check_trust(self, refusal: type[Exception] = trio.BrokenResourceError) -> None:
-        """No data passes in either direction unless the trust file admits the peer."""
+        """Raise `refusal` unless the trust file admits the peer. Each version of the file is checked once.
+
+        Sending and receiving both call this, so no data passes after the peer's certificate is revoked.
+        """
         trust = self._contexts.recent_trust()
         if trust is not self._trust and trust is not None:
             if problem := trust.objection(self._tls):
@@ -123,6 +135,7 @@ class TlsStream(trio.abc.Stream):
             await trio.lowlevel.checkpoint()
             self._received += self._decrypt(self._in.read())  # records may have come with the end of the handshake
         while not (self._received or self._ended):
+            # The peer floods this stream with bytes that give no content. Many such streams must not fill the event loop's time.
             if self._waste > WASTE_BYTES_MAX and self._wasteful is not None:
                 async with self._wasteful:
                     await trio.lowlevel.checkpoint()
@@ -136,7 +149,10 @@ class TlsStream(trio.abc.Stream):
         return plain
 
     def _decrypt(self, data: Buffer) -> bytes:
-        """The content of all complete records. OpenSSL gets one at a time, or it would work through all empty ones in one call."""
+        """Return the content of the records that `data` completes, and keep the incomplete rest. Raises `trio.BrokenResourceError`.
+
+        OpenSSL gets one record at a time. Otherwise it would work through all the empty ones in one call.
+        """
         if self._trust is not None:
             self._check_trust()
         data = self._incomplete + data
@@ -169,9 +185,12 @@ class TlsStream(trio.abc.Stream):
     # --- sending
 
     def send_now(self, data: Buffer) -> int:
-        """As `Host.send_now`. The next call must begin with the first byte that was not sent.
+        """Send without waiting, like `Host.send_now`, and return how many bytes of `data` count as sent.
 
-        The transport may take a part of a record. Then the last encrypted byte counts as not sent (`_owed`), so the caller comes back.
+        The next call must begin with the first byte that was not sent.
+
+        The transport may take only a part of the encrypted bytes. The rest stays in `_unsent`. The last byte that was encrypted is then
+        reported as not sent (`_owed`), so that the caller calls again. That call sends the rest, and skips that byte.
         """
         done = 0
         size = len(data)
@@ -189,6 +208,7 @@ class TlsStream(trio.abc.Stream):
         return size
 
     def _write(self, records: Buffer) -> bool:
+        """Give encrypted bytes to the transport, and keep in `_unsent` what it does not take. Returns whether it took all."""
         sent = self._host.send_now(self.below, records) if records else 0
         self._unsent = memoryview(records)[sent:] if sent < len(records) else b""
         return not self._unsent
@@ -206,6 +226,7 @@ class TlsStream(trio.abc.Stream):
         return self._out.read()
 
     async def send_all(self, data: Buffer) -> None:
+        # After an incomplete `send_now`, the first byte of `data` is already encrypted in `_unsent`.
         rest = memoryview(data)[self._owed :]
         records = self._unsent
         self._unsent = b""

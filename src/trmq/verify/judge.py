@@ -1,5 +1,6 @@
-"""The verdict: the rules of `trmq_specs.checker` that a client can check, and the producer's view of acknowledgements.
+"""Judges a run of `trmq verify`: by the rules of `trmq_specs.checker` that a client can check, and by the producer's view of the answers.
 
+A clause's *witnesses* are the observations that have tested it. The rules H1 to H8 are listed in `trmq_specs.checker`.
 A clause without witnesses is "not exercised"; it never passes for lack of evidence. Loss is checked only for broker groups that were
 readable at the end. `copies_promised` decides the meaning of SEND_OK, and the report states it with the reason.
 """
@@ -26,6 +27,7 @@ UNSEEN = "not exercised"
 SETTLED_S = 1.0
 """A master has noticed a stopped slave after this time."""
 LATE_S = 2.0
+"""An answer may come this much later than the broker's own timeout."""
 AT_ONCE = 0.8
 """A fraction of slaveTimeout. An earlier answer did not wait for the timeout, however slow the machine is."""
 CLOSING_S = 10.0
@@ -54,7 +56,7 @@ class Witness:
 
 @attrs.define
 class Finding:
-    """The result for one clause."""
+    """The result for one clause. `witnesses` counts the observations that have tested it, and `says` is its text."""
 
     clause: str
     says: str
@@ -78,6 +80,7 @@ class Promise:
 
 
 def promises(members: BrokerWatcher, plan: Plan) -> list[Promise]:
+    """State what SEND_OK is taken to mean in each broker group that has a known master."""
     found = []
     for group in members.groups:
         master = members.master(group)
@@ -103,7 +106,10 @@ def _reason(master: WatchedBroker, copies: int) -> str:
 
 
 def judge(observer: Observer, members: BrokerWatcher, plan: Plan, read: set[str], notes: list[str]) -> list[Finding]:
-    """Checks all clauses. `read` names the broker groups whose queues were read completely at the end."""
+    """Check all clauses, and return a finding for each. Explanations for the report are appended to `notes`.
+
+    `read` names the broker groups whose queues were read completely at the end.
+    """
     report = check(History(tuple(believable(observer.events, read))))
     findings = []
     for rule in RULES:
@@ -119,7 +125,10 @@ def judge(observer: Observer, members: BrokerWatcher, plan: Plan, read: set[str]
 
 
 def excuse_reused_offsets(findings: list[Finding], places: set[str], notes: list[str]) -> None:
-    """A group need not receive a message that reuses an offset which the group has already passed."""
+    """Remove the violations of H8 (delivery) for undelivered messages that have reused an offset. `places` has their ids.
+
+    A group need not receive a message at an offset which the group has already passed.
+    """
     (given,) = (finding for finding in findings if finding.clause == CLAUSES["H8"])
     kept = [witness for witness in given.violations if not any(trace.id in places and not trace.given for trace in witness.traces)]
     if skipped := len(given.violations) - len(kept):
@@ -132,7 +141,10 @@ def excuse_reused_offsets(findings: list[Finding], places: set[str], notes: list
 
 
 def follows_from_loss(findings: list[Finding], notes: list[str]) -> None:
-    """Reports a lost message only once, as a loss. Its offset is reused, and order relative to it has no meaning."""
+    """Remove the violations of H2, H5 and H7 that name a lost message, so that H1 reports the loss only once.
+
+    A lost message's offset is reused, and order relative to that message has no meaning.
+    """
     by_clause = {finding.clause: finding for finding in findings}
     lost = {trace.id for witness in by_clause[CLAUSES["H1"]].violations for trace in witness.traces}
     for rule in ("H2", "H5", "H7"):
@@ -145,7 +157,7 @@ def follows_from_loss(findings: list[Finding], notes: list[str]) -> None:
 
 
 def used_again(observer: Observer) -> set[str]:
-    """The messages whose final offset had earlier delivered another message, which is now lost."""
+    """Return the ids of the messages whose offset had earlier delivered another message, which the final read did not find."""
     before: dict[tuple[str, QueueName, int], set[str]] = {}
     there: dict[tuple[str, QueueName, int], str] = {}
     for event in observer.events:
@@ -163,7 +175,7 @@ def new_finding(id: str) -> Finding:
 
 
 def believable(events: list[ClusterEvent], read: set[str]) -> Iterator[ClusterEvent]:
-    """Drops the successful sends to unreadable groups, because their remaining messages are unknown."""
+    """Yield the events without the successful sends to broker groups that were not read: it is unknown what those still have."""
     for event in events:
         if isinstance(event, SendFinished) and event.group and event.group not in read:
             continue
@@ -171,6 +183,7 @@ def believable(events: list[ClusterEvent], read: set[str]) -> Iterator[ClusterEv
 
 
 def named_in(text: str, observer: Observer) -> tuple[MessageTrace, ...]:
+    """Return the traces of the messages whose ids occur in a violation's text."""
     words = [word.strip(",.;") for word in text.split()]
     return tuple(observer.traces[word] for word in dict.fromkeys(words) if word in observer.traces)
 
@@ -179,6 +192,7 @@ def named_in(text: str, observer: Observer) -> tuple[MessageTrace, ...]:
 
 
 def acknowledgements(observer: Observer, members: BrokerWatcher, plan: Plan) -> list[Finding]:
+    """Check each answer to a send against the three clauses of `AS_SEEN`, and return their findings."""
     in_time = new_finding("P-ACK-4")
     copied = new_finding("P-ACK-8")
     at_once = new_finding("P-ACK-9")
@@ -203,6 +217,11 @@ def acknowledgements(observer: Observer, members: BrokerWatcher, plan: Plan) -> 
 def _without_slaves(
     trace: MessageTrace, attempt: Attempt, members: BrokerWatcher, plan: Plan, need: int, copied: Finding, at_once: Finding
 ) -> None:
+    """Judge an answered send if too few slaves were running to give it `need` copies.
+
+    It adds to `copied` (P-ACK-8): the answer must not be SEND_OK. If all slaves were down and the master is not elected, it also adds to
+    `at_once` (P-ACK-9): the master must answer without waiting for them.
+    """
     slaves = [member for member in members.known.values() if member.group == attempt.group and member.address != attempt.node]
     away = [member for member in slaves if was_away(member, attempt, plan)]
     if not slaves or len(slaves) - len(away) >= need - 1:
@@ -227,12 +246,15 @@ def _without_slaves(
 
 
 def _waited(master: WatchedBroker, attempt: Attempt) -> bool:
-    """Whether the master delayed its answer. Around the master's own outage, the attempt includes the client's wait for a connection."""
+    """Whether the master has delayed its answer for most of its `slaveTimeout`.
+
+    An attempt near the master's own outage does not count, because it includes the client's wait for a connection.
+    """
     return attempt.ended - attempt.at > AT_ONCE * master.seconds("slaveTimeout", 3.0) and not stood_still(master, attempt)
 
 
 def was_away(member: WatchedBroker, attempt: Attempt, plan: Plan) -> str:
-    """The member's state if it was unavailable during the whole attempt, or "" if it may have been running."""
+    """Return DOWN or PAUSED if the broker was certainly in that state during the whole attempt, or "" if it may have been running."""
     for state, since, until in member.away:
         slack = CLOSING_S if plan.fault == "close" and state == DOWN else SETTLED_S
         if state != SILENT and since + slack <= attempt.at and attempt.ended <= until:
@@ -241,4 +263,5 @@ def was_away(member: WatchedBroker, attempt: Attempt, plan: Plan) -> str:
 
 
 def stood_still(member: WatchedBroker, attempt: Attempt) -> bool:
+    """Whether the broker had an outage of any kind during the attempt, or within two seconds of it."""
     return any(since - 2.0 <= attempt.ended and attempt.at <= until + 2.0 for _, since, until in member.away)

@@ -1,8 +1,8 @@
-"""Watches the cluster over separate connections: its brokers, their settings, and whether they answer.
+"""Watches the brokers during `trmq verify`, over separate connections: which there are, their settings, and whether they answer.
 
-A member is *down* if its address refuses connections, and *silent* if it does not answer in time. Silence may only mean a slow machine, so
-it counts only during a --pause, and only for probes sent after the pause began. An outage is recorded as the interval in which it is
-certain: from the end of the first failed probe to the start of the last one.
+A *member* is a broker here. It is *down* if its address refuses connections, and *silent* if it does not answer in time. Silence may only
+mean a slow machine. So a member counts as *paused* only during a --pause, and only for probes sent after the pause began. An outage is
+recorded as the interval in which it is certain: from the end of the first failed probe to the start of the last one.
 """
 
 from __future__ import annotations
@@ -69,6 +69,7 @@ class WatchedBroker:
         return self.config.get("flushDiskType") == "SYNC_FLUSH"
 
     def seconds(self, key: str, otherwise: float) -> float:
+        """Return the broker's setting `key`, converted from milliseconds to seconds. `otherwise` applies if it is unknown."""
         text = self.config.get(key, "")
         return int(text) / 1000 if text.isdigit() else otherwise
 
@@ -87,7 +88,11 @@ def copies_promised(member: WatchedBroker, expect: Expect) -> int:
 
 
 class BrokerWatcher:
-    """The known brokers. `struck_at` is the position in the history at which the current fault began."""
+    """Finds the brokers at the name server, probes each in a task of its own, and adds their starts and outages to the history.
+
+    `faults.Injector` tells it about each fault. `struck_at` is the position in the history at which the current fault began, or None.
+    `pausing` says that the fault is a pause. Tasks wait in `changed` for a change of the brokers' states.
+    """
 
     def __init__(self, plan: Plan, observer: Observer, client: Client, host: Host, nursery: trio.Nursery) -> None:
         self.plan = plan
@@ -114,6 +119,7 @@ class BrokerWatcher:
         return sorted({member.group for member in self.known.values()})
 
     def all_groups_have_a_master(self) -> bool:
+        """Whether each group's master is up, and has answered a probe since the last fault was undone."""
         masters = map(self.master, self.groups)
         return all(master is not None and master.state == UP and master.seen_s >= self.mended_s for master in masters)
 
@@ -121,20 +127,24 @@ class BrokerWatcher:
         return [member for member in self.known.values() if member.state != UP]
 
     def may_be_changing_its_role(self, member: WatchedBroker) -> bool:
-        """Call this for a member that is away. Such a short outage is no sign that a fault command has hit it."""
+        """Whether the member's outage is so short that an election may explain it. Call this only for a member that is away.
+
+        Such an outage is no sign that a fault command has hit the member.
+        """
         what, since, until = member.away[-1]
         return bool(member.election) and what == DOWN and until - since < min(ROLE_CHANGE_S, self.plan.down / 2)
 
     # --- probing
 
     async def look(self) -> None:
-        """Asks the name server once for its brokers. Errors of the request propagate."""
+        """Ask the name server once for its brokers, and note those that are new or have another role. Errors of the request propagate."""
         for info in await self.client.admin.cluster():
             before = self.known.get(info.address)
             if before is None or (before.group, before.broker_id) != (info.broker_name, info.broker_id):
                 await self._introduce(info)
 
     async def _introduce(self, info: BrokerInfo) -> None:
+        """Read the settings of a broker that is new or has another role, and record its start. A new one gets a probing task."""
         member = WatchedBroker(info.address, info.broker_name, info.broker_id, seen_s=self.observer.now)
         try:
             member.config = await self.client.admin.broker_config(info.address)
@@ -152,6 +162,7 @@ class BrokerWatcher:
             self._nursery.start_soon(self._probe, info.address)
 
     def _serves(self, member: WatchedBroker) -> None:
+        """Add to the history that the member serves, with its role and the number of copies that it promises."""
         need = copies_promised(member, self.plan.expect)
         role = SLAVE if member.broker_id else SYNC_MASTER if need > 1 else "ASYNC_MASTER"
         self.observer.events.append(
@@ -178,6 +189,7 @@ class BrokerWatcher:
             self.changed.unpark_all()
 
     async def _probe(self, address: str) -> None:
+        """Send status requests to one broker until cancelled, and record whether it answers."""
         while True:
             asked = self.observer.now
             try:
@@ -194,6 +206,7 @@ class BrokerWatcher:
             await trio.sleep(PROBE_EVERY)
 
     def _answers(self, address: str, asked: float) -> None:
+        """Note that the broker has answered the probe sent at `asked`. If that ends a stop or a pause, add it to the history."""
         member = self.known[address]
         seen = member.seen_s
         member.seen_s = asked
@@ -203,7 +216,7 @@ class BrokerWatcher:
         member.state = UP
         if was == DOWN:
             if member.election and not member.broker_id:
-                # the next look finds its real id
+                # An elected master has returned, and may have been replaced. It counts as a slave until the next `look` finds its real id.
                 member.config = {**member.config, "brokerRole": SLAVE}
                 member.broker_id = 1
             self._serves(member)
@@ -212,6 +225,7 @@ class BrokerWatcher:
         self.changed.unpark_all()
 
     def _is_away(self, address: str, state: str, asked: float) -> None:
+        """Note that the probe sent at `asked` has failed: extend the broker's outage, or begin one. `state` is DOWN or SILENT."""
         member = self.known[address]
         now = self.observer.now
         what = state
@@ -221,6 +235,7 @@ class BrokerWatcher:
             began = member.away[-1][1]
             was_unsure = self.may_be_changing_its_role(member)
             member.away[-1] = (what, began, max(began, asked))
+            # The outage has become too long for a change of role. So record the stop again, this time as the effect of the fault.
             if was_unsure and not self.may_be_changing_its_role(member):
                 self._stopped(member)
             return
@@ -236,6 +251,9 @@ class BrokerWatcher:
         self.changed.unpark_all()
 
     def _stopped(self, member: WatchedBroker) -> None:
-        """A kill destroys no copy, so it excuses no loss."""
+        """Add to the history that the member has stopped, and by which kind of fault.
+
+        A stop that the --kill command has not clearly caused is recorded as "kill". That kind destroys no copy, so it excuses no loss.
+        """
         harmless = self.struck_at is None or self.pausing or self.may_be_changing_its_role(member)
         self.observer.insert(NodeStopped(member.address, "kill" if harmless else self.plan.fault, self.observer.now), self.struck_at)

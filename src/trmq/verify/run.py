@@ -1,4 +1,4 @@
-"""One run: find the brokers, create a topic, send and consume, cause and undo faults, read everything, give the verdict."""
+"""One run of `trmq verify`: find the brokers, create a topic, send and consume, cause and undo faults, read everything, and judge."""
 
 from __future__ import annotations
 
@@ -25,10 +25,17 @@ from .reading import read_brokers, to_events
 from .workload import Workload
 
 FIRST_QUESTION = 4.0
+"""Seconds for connecting to a name server at the start, and again for its answer."""
 SEND_END = 20.0
+"""Seconds that the last sends may take, beyond the plan's duration and patience."""
 SETTLE = 1.0
+"""Seconds to wait before the final read."""
 DRAIN_IDLE = 25.0
+"""The wait for the consumers ends after this many seconds without a delivery."""
 GOOD_BYE = 15.0
+"""Seconds for deleting the run's topic and group."""
+
+# The exit codes. BROKEN: a clause was violated. FAILED: the run is incomplete.
 OK = 0
 FAILED = 1
 BROKEN = 6
@@ -63,6 +70,7 @@ class Result:
 
     @property
     def verdict(self) -> str:
+        """The outcome in one word. A violation counts even in an unfinished run, and a run that has tested no clause is "incomplete"."""
         if any(finding.state == VIOLATED for finding in self.findings):
             return "violated"
         if self.interrupted:
@@ -98,7 +106,7 @@ async def verify(plan: Plan, host: Host, interrupt: trio.Event, say: Callable[[s
 
 
 async def check_name_server(plan: Plan, host: Host) -> None:
-    """Raises unless a name server answers at one of the addresses."""
+    """Check that a name server answers at one of the addresses. Raises `NameServerUnreachable` or `NotRocketMQ` for the last one."""
     problem: TrmqError | None = None
     other = "does not speak RocketMQ's protocol"
     for address in parse_name_servers(plan.namesrv):
@@ -128,6 +136,11 @@ async def check_name_server(plan: Plan, host: Host) -> None:
 
 @attrs.define
 class Verification:
+    """The phases of one run, and the state that they share. Call `play`, and then always `clean_up`.
+
+    `say` prints progress for the user. `problem` says why the run cannot finish, and `notes` collects remarks for the report.
+    """
+
     plan: Plan
     observer: Observer
     client: Client
@@ -143,6 +156,7 @@ class Verification:
     read_count: int = 0
 
     async def play(self, nursery: trio.Nursery) -> Result:
+        """Run all phases, from creating the topic to the verdict. The consumers work until the final read is over."""
         await self.prepare()
         self.observer.sent_from = self.observer.now
         nursery.start_soon(self.members.keep_looking)
@@ -167,6 +181,7 @@ class Verification:
         return self._result(injector, promised, read, sent_until)
 
     def _result(self, injector: Injector, promised: list[Promise], read: set[str], sent_until: float) -> Result:
+        """Judge the observations, and build the result. `read` names the broker groups that were read at the end."""
         result = Result(
             self.plan,
             self.observer,
@@ -189,6 +204,10 @@ class Verification:
         return result
 
     async def prepare(self) -> None:
+        """Find the brokers, and create the run's topic and consumer group.
+
+        Raises `ConfigError` without a master, or if the topic exists.
+        """
         await self.members.look()
         if not self.members.known or not any(member.broker_id == 0 for member in self.members.known.values()):
             raise ConfigError(f"the name server at {self.plan.namesrv} knows no master broker: start one, or name another cluster")
@@ -206,6 +225,7 @@ class Verification:
         await self._wait_for_route()
 
     async def _wait_for_route(self) -> None:
+        """Wait up to 5 s until the route has queues at every master, and keep the queues. Raises `ConfigError` if it has none."""
         with trio.move_on_after(5.0):
             while True:
                 route = await self.client.admin.route(self.plan.topic)
@@ -234,6 +254,7 @@ class Verification:
         await injector.mend()
 
     async def _faults(self, injector: Injector, workload: Workload, scope: trio.CancelScope) -> None:
+        """Cause the planned faults. If that fails, note the problem, stop the workload and cancel `scope`."""
         try:
             await injector.run(self.plan.duration)
         except TrmqError as error:
@@ -242,6 +263,7 @@ class Verification:
             scope.cancel()
 
     async def _until_over(self, workload: Workload, start: float) -> None:
+        """Stop the workload when the plan's duration is over, or when the user interrupts."""
         with trio.move_on_at(start + self.plan.duration):
             await self.interrupt.wait()
         workload.stop.set()
@@ -262,7 +284,11 @@ class Verification:
                 await workload.stop.wait()
 
     async def wait_for_masters(self, mending: bool) -> None:
-        """With `mending`, a broker is restarting, and gets its full time even after an interrupt."""
+        """Wait until every broker group has a master that answers, for at most the plan's `patience`.
+
+        After a problem or an interrupt, the wait is at most 5 s. But `mending` says that a broker is restarting, and it gets its full time
+        even after an interrupt.
+        """
         patience = self.plan.patience
         if self.problem or (self.interrupt.is_set() and not mending):
             patience = min(5.0, patience)
@@ -275,7 +301,7 @@ class Verification:
             self.problem = "the cluster did not come back: " + ", ".join(f"{m.address} is {m.state}" for m in self.members.away())
 
     async def final_read(self) -> set[str]:
-        """Reads all queues and waits for the consumers. Returns the groups that were read."""
+        """Read all queues at the brokers, and wait for the consumers. Returns the broker groups that were read."""
         await trio.sleep(SETTLE)
         looks = await read_brokers(self.members, self.queues)
         events, read = to_events(looks, self.plan.topic, self.observer.now)
@@ -293,7 +319,10 @@ class Verification:
         return read
 
     async def drain(self, there: set[str]) -> None:
-        """Waits until the consumers have received all readable messages, or nothing new for a while."""
+        """Wait until the consumers have received all messages with the ids `there`, or nothing new for a while.
+
+        Unless the user interrupts, the history then says that the consumers have had their time (`TopicDrained`).
+        """
         self.say(f"{len(there):,} messages read; waiting for the consumers")
         while not there <= self.observer.had and not self.interrupt.is_set():
             with trio.move_on_after(min(DRAIN_IDLE, self.plan.patience)) as limit:
@@ -304,7 +333,7 @@ class Verification:
             self.observer.events.append(TopicDrained(self.observer.consumer_group, self.plan.topic, self.observer.now))
 
     async def clean_up(self) -> None:
-        """Deletes the run's topic and group. A broker that is down keeps them."""
+        """Delete the run's topic and consumer group, unless the plan keeps them. They stay if a broker group has no master."""
         if self.plan.keep:
             return
         if not self.members.all_groups_have_a_master():

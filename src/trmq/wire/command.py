@@ -54,7 +54,11 @@ _any_object = msgspec.json.Decoder(dict[str, Any], float_hook=str).decode
 
 
 class Command(msgspec.Struct, gc=False, rename={"raw": "extFields", "fields": " fields", "body": " body", "serialize": " serialize"}):
-    """One decoded frame. The header type defines the meaning of its fields."""
+    """One request or response, as decoded from a frame.
+
+    `code` is a request code or a response code. `opaque` is the request's id, which its response repeats. `serialize` is the header's form:
+    `JSON` or `ROCKETMQ` (binary). The extFields are the parameters: `ext` gives them as strings, and `header` as a typed struct.
+    """
 
     code: Int32
     opaque: Int32
@@ -96,7 +100,7 @@ class Command(msgspec.Struct, gc=False, rename={"raw": "extFields", "fields": " 
         return len(self.body) + len(self.raw) + sum(map(len, texts)) + TEXT_BYTES * len(texts)
 
     def header(self, kind: type[H]) -> H:
-        """The extFields as `kind`. Raises `RemoteProtocolError` (INVALID_PARAMETER) naming the field that is missing or bad."""
+        """Decode the extFields as `kind`. Raises `RemoteProtocolError` (INVALID_PARAMETER) naming the field that is missing or bad."""
         if self.fields is None:
             if len(self.raw) > TYPED_BYTES_MAX:
                 return _tolerant_header(_tolerant_fields(self.raw), kind)
@@ -126,14 +130,17 @@ class LocalCommand(Command, gc=False):
         return self.content if isinstance(self.content, kind) else _tolerant_header(self.ext, kind)
 
     def succeed(self, fields: Header, body: bytes) -> bytes:
-        """Answer with SUCCESS. Returns an empty frame, which stands for the answer and must be written like any other."""
+        """Answer with SUCCESS, by adding the answer to `answers`.
+
+        Returns an empty frame. It stands for the answer, and the caller must write it like any other frame.
+        """
         assert self.answers is not None
         self.answers.append(LocalCommand(0, self.opaque, FLAG_RESPONSE, body=body, content=fields))
         return b""
 
 
 def _tolerant_fields(raw: msgspec.Raw) -> dict[str, str]:
-    """Fields as Java reads them: bare numbers and booleans count as their text, nulls as absent."""
+    """Decode extFields into strings, as Java does: bare numbers and booleans count as their text, and nulls as absent."""
     if not bytes(raw):
         return {}
     try:
@@ -152,6 +159,7 @@ def _tolerant_fields(raw: msgspec.Raw) -> dict[str, str]:
 
 
 def _tolerant_header(ext: dict[str, str], kind: type[H]) -> H:
+    """Convert string fields to `kind`, if necessary without the empty ones. Raises `RemoteProtocolError` (INVALID_PARAMETER)."""
     try:
         return msgspec.convert(ext, kind, strict=False)
     except ValueError as error:
@@ -199,7 +207,7 @@ _OUTER_NAMES = ("code", "opaque", "flag", "language", "version", "remark")
 
 
 def decode_binary_header(header: bytes) -> Command:
-    """The command of a ROCKETMQ header, without its body. Raises `RemoteProtocolError` (fatal) if lengths do not add up."""
+    """Decode a binary (ROCKETMQ) header into a command without a body. Raises `RemoteProtocolError` (fatal) if it is damaged."""
     size = len(header)
     if size < 21:
         raise _bad_binary(f"{size} bytes are fewer than its fixed part of 21")
@@ -222,6 +230,7 @@ _names = {number: name for name, number in LANGUAGES.items()}
 
 
 def _binary_fields(header: bytes, at: int, end: int) -> dict[str, str]:
+    """Decode the extFields in `header[at:end]`. Each is: key length 2 | key | value length 4 | value."""
     fields: dict[str, str] = {}
     key_size_at = _KEY.unpack_from
     value_size_at = _VALUE.unpack_from
@@ -251,7 +260,7 @@ def _bad_binary(reason: str) -> RemoteProtocolError:
 
 
 def fields_of(header: Header | Mapping[str, str] | None) -> dict[str, str]:
-    """Wire names to texts, as Java's `toString` writes them; None members are left out."""
+    """Convert a header to extFields: wire names with texts, as Java's `toString` writes them. None members are left out."""
     if header is None:
         return {}
     if not isinstance(header, Header):
@@ -296,9 +305,13 @@ def _binary_header(code: int, opaque: int, flag: int, language: str, version: in
 
 
 def encode_command(command: Command) -> bytes:
-    """The frame of a decoded command. Its signature stays valid. Raises `RemoteProtocolError` if its fields cannot be read."""
+    """Encode a decoded command as a frame again. Its signature stays valid.
+
+    Raises `RemoteProtocolError` if its fields cannot be read.
+    """
     make = _json_header if command.serialize == JSON else _binary_header
     language = command.language if command.language in LANGUAGES else "OTHER"
+    # The remark marks a repeated or forwarded send. The kernel reads no remark, so the flag must leave the request to its handler.
     flag = command.flag | FLAG_MARKED if (command.remark or "").startswith(MARKS) else command.flag
     header = make(command.code, command.opaque, flag, language, command.version, command.remark, command.ext)
     return _frame(header, command.serialize, command.body)
@@ -316,8 +329,10 @@ def encode_request(
     version: int = VERSION,
     mark: str | None = None,
 ) -> bytes:
-    """A request frame. extFields are always present: brokers do not check for null. Raises `LocalProtocolError` for a code that
-    a binary header cannot carry. `mark` is one of `repeat`."""
+    """Encode a request as a frame. It always has extFields, because brokers do not check them for null.
+
+    `mark` marks a repeated or forwarded send (`wire.repeat`). Raises `LocalProtocolError` for a code that a binary header cannot carry.
+    """
     flag = FLAG_ONEWAY if oneway else 0
     if mark is not None:
         flag |= FLAG_MARKED
@@ -331,9 +346,10 @@ def encode_request(
 def encode_response(
     request: Command, code: int, fields: Header | Mapping[str, str] | None = None, *, remark: str | None = None, body: Buffer = b""
 ) -> bytes:
-    """The answer to `request`: its opaque and its header form, our version, extFields always present (ref:protocol#T4).
+    """Encode the answer to `request`, with its opaque, its header form and our version. It always has extFields (ref:protocol#T4).
 
-    A refusal that the client would misread gets a safe form. For silence, that is an empty frame."""
+    A refusal that the client would misread gets a safe form (`wire.misread`). If that form is to send nothing, the frame is empty.
+    """
     if code:
         match safe_refusal(request, code):
             case "silence":
@@ -352,7 +368,7 @@ _PLAIN_OK = b'{"code":0,"extFields":{},"flag":1,"language":"JAVA","opaque":%d' +
 
 
 def plain_ok(request: Command) -> bytes:
-    """The answer SUCCESS without fields, as to an ack."""
+    """Encode the answer SUCCESS without fields, such as the answer to an ack."""
     if request.serialize != JSON:
         return encode_response(request, ResponseCode.SUCCESS)
     header = _PLAIN_OK % request.opaque
@@ -374,7 +390,7 @@ def send_ok(
     trace_on: bool = True,
     more: Mapping[str, str] | None = None,
 ) -> bytes:
-    """The answer to a stored message (codes 0, 10, 11, 12).
+    """Encode the answer to a send that was stored (codes 0, 10, 11, 12).
 
     `msg_id` holds the comma-joined offset message ids, `queue_offset` belongs to the first. `extra` is the transactionId (Apache
     sends the UNIQ_KEY there), "" leaves it out; `more` takes rare fields such as recallHandle or batchUniqId.
@@ -398,14 +414,15 @@ def send_ok(
 
 
 def with_code(answer: bytes, code: int) -> bytes:
-    """A frame of `send_ok` with another response code in place of 0."""
+    """Return a frame of `send_ok` with another response code in place of 0."""
     if answer[4] == ROCKETMQ:
         return answer[:8] + code.to_bytes(2) + answer[10:]
+    # The JSON header begins with `{"code":0`, so its first zero is the code.
     return _frame(answer[8:].replace(b"0", b"%d" % code, 1), JSON, b"")
 
 
 def send_ok_for(region: str, trace_on: bool) -> Callable[..., bytes]:
-    """`send_ok` with a broker's regionId and traceOn. A producer traces a message only if the answer allows it."""
+    """Return `send_ok` for a broker's regionId and traceOn. A producer traces a message only if the answer allows it."""
     return send_ok if region == DEFAULT_REGION and trace_on else partial(send_ok, region=region, trace_on=trace_on)
 
 
@@ -420,7 +437,9 @@ def pull_answer(
     slices: Sequence[Buffer],
     size: int,
 ) -> bytes:
-    """The answer to a pull: `slices` are whole records, `size` bytes together, copied once. `remark` is the store status ("FOUND").
+    """Encode the answer to a pull.
+
+    `slices` are whole records with `size` bytes together, which are copied once. `remark` is the store status, such as "FOUND".
 
     `suggest` is the broker id to pull from next; `next_offset` is the client's next offset, also with codes 19, 20, 21 (ref:protocol#T5).
     """

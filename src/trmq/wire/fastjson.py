@@ -35,8 +35,10 @@ KEY_TOKENS_MAX = 32
 
 @attrs.frozen
 class ObjectKey:
-    """An object key that is not a message queue: its members, sorted by name. They are hashed as text, because an attacker could choose
-    numbers with the same hash."""
+    """A JSON object that is used as a key, and is not a message queue. `members` are sorted by name.
+
+    They are hashed as text, because an attacker could choose numbers with the same hash.
+    """
 
     members: tuple[tuple[str, Any], ...] = attrs.field(eq=repr)
 
@@ -48,7 +50,7 @@ read_standard = msgspec.json.Decoder(float_hook=float).decode
 
 
 def loads(data: bytes | bytearray | memoryview | str) -> Any:
-    """The value of a JSON text. Raises `RemoteProtocolError` (INVALID_PARAMETER) with the position of the error."""
+    """Decode a JSON text, standard or in the dialect. Raises `RemoteProtocolError` (INVALID_PARAMETER) with the error's position."""
     try:
         return read_standard(data)
     except (ValueError, RecursionError):
@@ -110,14 +112,15 @@ def read_in_steps(data: bytes | bytearray | memoryview | str, enums: Mapping[str
     except UnicodeDecodeError as error:
         raise RemoteProtocolError(f"the JSON text is not UTF-8 at byte {error.start}", ResponseCode.INVALID_PARAMETER) from None
     outer: list[tuple[Any, Any]] = []  # the containers open around `here`, each with the key that its next value belongs to
-    document: list[Any] = []
-    here: Any = document
-    key = _NO_KEY
+    document: list[Any] = []  # receives the outermost value
+    here: Any = document  # the innermost open container
+    key = _NO_KEY  # in an object: the key that waits for its value
     key_began = 0  # the token that opened the object which is being read as a key
     ready = True  # a key or a value may come next; else only the end of a container
     step_end = STEP_CHARS
     for number, token in enumerate(_TOKEN.finditer(text), 1):
         word, mark = token.groups()
+        # This is the end of the text, or an invalid character. The check behind the loop tells them apart.
         if word is None:
             break
         if not number % STEP_TOKENS or token.end() > step_end:
@@ -131,6 +134,7 @@ def read_in_steps(data: bytes | bytearray | memoryview | str, enums: Mapping[str
             here, key = outer.pop()
             wants_key = type(here) is dict and key is _NO_KEY
             if wants_key:
+                # The object that has just ended is itself a key, such as a message queue.
                 if number - key_began >= KEY_TOKENS_MAX:
                     raise _complaint(text, token, f"a key of at most {KEY_TOKENS_MAX} words")
                 value = _object_key(value)
@@ -150,6 +154,7 @@ def read_in_steps(data: bytes | bytearray | memoryview | str, enums: Mapping[str
             continue
         else:
             value = _scalar(text, token, word, is_key=wants_key)
+        # `value` is complete. A colon must follow a key and nothing else, and no mark may follow the outermost value.
         if (mark == ":") != wants_key or (mark and not outer):
             raise _complaint(text, token, "a key and ':'" if wants_key else "a value and ',' or the end")
         if wants_key:
@@ -169,6 +174,7 @@ def read_in_steps(data: bytes | bytearray | memoryview | str, enums: Mapping[str
 
 
 def _scalar(text: str, token: re.Match[str], word: str, *, is_key: bool) -> Any:
+    """Convert a token that is a string, a number or a bare word. As a key, a bare word or a fraction stays a string."""
     first = word[0]
     if first == '"' and "\\" not in word:
         return word[1:-1]
@@ -193,6 +199,7 @@ def _scalar(text: str, token: re.Match[str], word: str, *, is_key: bool) -> Any:
 
 
 def _by_name(names: Sequence[str], place: int) -> int | str:
+    """Return the name of an enum's ordinal `place`. An unknown ordinal stays a number."""
     return names[place] if 0 <= place < len(names) else place
 
 
@@ -205,6 +212,7 @@ def _complaint(text: str, token: re.Match[str], expected: str) -> RemoteProtocol
 
 
 def _object_key(members: dict[Any, Any]) -> Any:
+    """Convert an object that is used as a key: to a `MessageQueue` if it has exactly those members, else to an `ObjectKey`."""
     if members.keys() == _QUEUE_MEMBERS:
         topic = members["topic"]
         broker = members["brokerName"]
@@ -236,7 +244,7 @@ class Written:
 
 
 def dumps(value: Any, *, quoted_keys: bool) -> bytes:
-    """`value` as JSON text. Accepts plain values, msgspec structs and message queues, also as map keys.
+    """Encode `value` as JSON text. Accepts plain values, msgspec structs and message queues, also as map keys.
 
     Raises `LocalProtocolError` for a value that has no JSON form.
     """
@@ -246,6 +254,7 @@ def dumps(value: Any, *, quoted_keys: bool) -> bytes:
 
 
 def _write(value: Any, quoted_keys: bool, put: Any) -> None:
+    """Encode `value`, and pass the pieces of its text to the function `put`."""
     if value is None or isinstance(value, (str, int, float, bytes)):
         put(_quote(value))
     elif isinstance(value, msgspec.Struct):
@@ -287,7 +296,7 @@ def _write_items(items: Any, quoted_keys: bool, put: Any) -> None:
 
 
 def _order(key: Any) -> tuple[int, Any]:
-    """Integers first, then queues, then texts; each in its own order."""
+    """The sort key for the keys of a map and the items of a set: integers first, then queues, then texts."""
     if isinstance(key, int):
         return 0, key
     return (1, key) if isinstance(key, MessageQueue) else (2, str(key))

@@ -50,7 +50,10 @@ def begins_http2_server(start: bytes) -> bool:
 
 
 class FrameBuffer(ABC, Generic[T]):
-    """Keeps the incomplete frame. A subclass makes something of the complete ones. `failed` is None while the stream is valid."""
+    """The base of frame decoders: it keeps the incomplete frame between reads. A subclass decodes the complete frames in `_cut`.
+
+    `failed` is None while the stream is valid. `commands_max` limits the commands that one call of `feed` returns.
+    """
 
     def __init__(
         self, frame_bytes_max: int = FRAME_BYTES_MAX, header_bytes_max: int = ANSWER_HEADER_BYTES_MAX, commands_max: int = 1 << 62
@@ -86,7 +89,10 @@ class FrameBuffer(ABC, Generic[T]):
         self._tail = bytearray()
 
     def feed(self, data: bytes) -> list[T]:
-        """Every command that `data` completes, in order. Never raises; see `failed`."""
+        """Take received bytes, and return the commands that they complete, in order.
+
+        It never raises. After an invalid frame it sets `failed`, and still returns the commands before that frame.
+        """
         if self.failed is not None:
             return []
         if self.pending:
@@ -106,6 +112,7 @@ class FrameBuffer(ABC, Generic[T]):
         return commands
 
     def _keep(self, data: Buffer) -> None:
+        """Append bytes to the incomplete frame, in blocks of `BLOCK_BYTES`."""
         self.pending += len(data)
         at = 0
         room = BLOCK_BYTES - len(self._tail)
@@ -118,7 +125,7 @@ class FrameBuffer(ABC, Generic[T]):
 
     @abstractmethod
     def _cut(self, data: bytes, found: list[T], /) -> int:
-        """Append the complete frames of `data`; return where the rest begins and set `size` for it."""
+        """Decode the complete frames of `data` into `found`. Returns where the rest begins, and sets `size` for that rest."""
 
     def _refusal(self, start: bytes) -> RemoteProtocolError:
         """The error for a frame with this `start`. It names the first rule that the frame breaks."""
@@ -150,7 +157,7 @@ class FrameDecoder(FrameBuffer[Command]):
     """Decodes bytes into commands."""
 
     cut_run: Callable[[bytes, int], Sends | Pulls | SendAnswers | None] | None = None
-    """If this is set, plain requests or answers come as a `FrameRun`."""
+    """The kernel's function that cuts a run out of the data at a position. If set, plain requests or answers come as a `FrameRun`."""
 
     def _cut(self, data: bytes, commands: list[Command]) -> int:
         at = 0
@@ -174,6 +181,7 @@ class FrameDecoder(FrameBuffer[Command]):
             if self.cut_run is not None and (frames := self.cut_run(data, at)) is not None:
                 commands.append(FrameRun(0, 0, frames=frames))
                 at = frames.end
+                # The run is one item of `commands`, but each of its frames counts against the limit.
                 room = room - frames.count + 1
                 continue
             body_at = at + 8 + header_size
@@ -183,6 +191,7 @@ class FrameDecoder(FrameBuffer[Command]):
                     command = decode_header(header)
                 except (ValueError, RecursionError) as error:
                     command = decode_odd_header(header, str(error))
+                # The JSON decoder fills every member of `Command` that the text names. A peer must not set these two.
                 command.serialize = JSON
                 command.fields = None
             else:
@@ -192,6 +201,7 @@ class FrameDecoder(FrameBuffer[Command]):
             command.body = data[body_at:end]
             commands.append(command)
             at = end
+        # Only the length of the next frame has arrived. If it is invalid, do not wait for more bytes.
         if size - at >= 4 and not 4 <= int.from_bytes(data[at : at + 4], "big") <= self.frame_bytes_max:
             raise self._refusal(data[at : at + 4])
         self.size = 8
@@ -199,7 +209,10 @@ class FrameDecoder(FrameBuffer[Command]):
 
 
 class FrameRun(Command, gc=False):
-    """Consecutive frames of one kind that the kernel has decoded. They stand in a read's commands as one. `at` are handled."""
+    """Consecutive frames of one kind that the kernel has decoded. They take the place of one command among the commands of a read.
+
+    `at` counts the frames that are handled already.
+    """
 
     frames: Any = None
     """A `trmq._kernel.Sends`, `Pulls` or `SendAnswers`."""
@@ -208,7 +221,10 @@ class FrameRun(Command, gc=False):
     decoded_at: int = -1
 
     def command(self, number: int) -> Command:
-        """One frame as Python decodes it. The last one is kept, because access control marks a command that it has checked."""
+        """Decode frame `number` of the run in Python.
+
+        The last result is kept and returned again, because access control marks a command that it has checked.
+        """
         if self.decoded is None or self.decoded_at != number:
             (self.decoded,) = FrameDecoder(1 << 32).feed(self.frames.frame(number))
             self.decoded_at = number
@@ -216,7 +232,11 @@ class FrameRun(Command, gc=False):
 
 
 def in_turn(commands: list[Command]) -> Iterator[Command]:
-    """The commands in order. If the receiver of a `FrameRun` leaves frames, the next one comes as a command, and then the run again."""
+    """Yield the commands in order, and break up the runs that the caller does not finish.
+
+    The caller advances `at` of a `FrameRun` by the frames that it handles. If frames are left, the next one is yielded as an ordinary
+    command, and then the run again.
+    """
     for command in commands:
         yield command
         while type(command) is FrameRun and command.at < command.frames.count:

@@ -1,4 +1,6 @@
-"""The body of REGISTER_BROKER (103): JSON, or the compressed form that brokers send by default from 5.0 on.
+"""Decodes the body of REGISTER_BROKER (103): JSON, or the compressed form that brokers send by default from 5.0 on.
+
+The body may be huge or hostile. So the name server decodes it in steps, and limits each of its parts.
 
 Compressed form, inside one zlib stream (lengths are int32, texts UTF-8):
 
@@ -40,25 +42,28 @@ STEP_BYTES = 16 * 1024
 TEXT_BYTES_MAX = 16 * 1024
 """The limit for the text of one topic, of the version, or of the filter servers."""
 
-# The limits for the mapping of one static topic, and for all mappings. A decoded text takes up to forty times its size.
 MAPPING_BYTES_MAX = 32 * 1024
+"""The limit for the mapping of one static topic."""
 MAPPINGS_BYTES_MAX = 4 * 1024 * 1024
+"""The limit for all mappings together. A decoded text takes up to forty times its size."""
 
 DIALECT_BYTES_MAX = 4 * 1024 * 1024
 """The limit for a whole body in fastjson's dialect, also because of its decoded size."""
 DIALECT_MEMBERS_MAX = 120_000
 """Members of all objects in such a body. One step converts them all to their types."""
 
-# Static topics of one broker, and lists and objects in one mapping. A real mapping has two.
 MAPPINGS_MAX = 5_000
+"""The most static topics of one broker."""
 MAPPING_PARTS_MAX = 1_000
+"""The most lists and objects in one mapping. A real mapping has two."""
 
 TOPICS_MAX = 100_000
 """Topics of one broker. Each takes two JSON objects."""
 ATTRIBUTES_MAX = 5 * TOPICS_MAX
 """Attributes of all topics in the compressed form. Most topics have none or one."""
 MARKS_MAX = {b"[": TOPICS_MAX // 2, b",": 20 * TOPICS_MAX}
-"""Lists and values of the JSON form, which one step scans. A topic has no list, and eight values besides its attributes."""
+"""How often `[` and `,` may occur in the JSON form. This limits the lists and values that one step scans. A topic has no list, and eight
+values besides its attributes."""
 
 _LENGTH = struct.Struct(">i")
 _MAPPINGS = b',"topicQueueMappingInfoMap":'
@@ -158,7 +163,10 @@ def _standard(data: bytes) -> Steps[RegisterBrokerBody]:
 
 
 def _standard_but_the_end(data: bytes) -> Steps[RegisterBrokerBody | None]:
-    """Decode the layout of Apache's brokers: static topics come last, and only they have bare keys. None for another layout."""
+    """Decode the topics as standard JSON, and the static topics behind them in fastjson's dialect. None if that fails.
+
+    This is the layout of Apache's brokers: static topics come last, and only they have bare keys.
+    """
     yield
     at = data.find(_MAPPINGS)
     if at < 0 or not data.endswith(b"}}"):
@@ -176,6 +184,7 @@ def _standard_but_the_end(data: bytes) -> Steps[RegisterBrokerBody | None]:
 
 
 def _dialect(data: bytes, kind: type[T]) -> Steps[T]:
+    """Decode a text in fastjson's dialect, within the stricter limits for that slow parser."""
     if len(data) > DIALECT_BYTES_MAX:
         raise _bad(f"it is not standard JSON, and other JSON may have at most {DIALECT_BYTES_MAX} bytes")
     yield
@@ -232,6 +241,7 @@ def _inflate(data: bytes) -> Steps[bytearray]:
 
 
 def _topic(text: bytes) -> TopicConfig:
+    """Parse one topic of the compressed form: `name read write perm filterType attributesJson`. The attributes may be absent."""
     parts = text.decode("utf-8", "replace").split(" ", 5)
     try:
         name, read, write, perm, filter_type = parts[:5]
@@ -261,6 +271,7 @@ class _Reader:
         return self.at == len(self.data)
 
     def count(self) -> int:
+        """Read a length or a count. Neither can be larger than the number of remaining bytes."""
         if len(self.data) - self.at < 4:
             raise _bad(f"it ends at byte {len(self.data)} where a length is expected")
         (value,) = _LENGTH.unpack_from(self.data, self.at)
@@ -270,6 +281,7 @@ class _Reader:
         return int(value)
 
     def text(self, size_max: int) -> bytes:
+        """Read a length, and then that many bytes. Raises `RemoteProtocolError` for more than `size_max`."""
         size = self.count()
         if size > size_max:
             raise _bad(f"a text of {size} bytes ends at byte {self.at + size}, at most {size_max} are read there")

@@ -31,9 +31,10 @@ the memory, and no budget counts that."""
 LONG_BYTES = 1 << 20
 """Each pass over a longer text is a step of its own."""
 
-# The bytes of a map that one step reads, and the number of later positions that are tried as the end of an entry.
 PART_BYTES = 16 * 1024
+"""One step reads this many bytes of a map, and on to the end of an entry."""
 CUTS_MAX = 32
+"""The most positions behind `PART_BYTES` that are tried as the end of an entry."""
 
 _AFTER_OBJECT = re.compile(rb"}\s*+,")
 MEMBERS_MAX = 200
@@ -61,7 +62,7 @@ class Body(msgspec.Struct, rename="camel"):
 
 
 def decode_body(data: bytes | bytearray | memoryview | str, kind: type[T]) -> T:
-    """`data` as `kind`. Raises `RemoteProtocolError` (INVALID_PARAMETER) naming the member that is missing or bad."""
+    """Decode `data` as `kind`, at once. Raises `RemoteProtocolError` (INVALID_PARAMETER) naming the member that is missing or bad."""
     return run(decode_in_steps(data, kind))
 
 
@@ -78,6 +79,7 @@ def decode_in_steps(data: bytes | bytearray | memoryview | str, kind: type[T]) -
 
 
 def _standard(data: bytes | bytearray | memoryview | str, kind: Any) -> Steps[Any]:
+    """Decode standard JSON with msgspec. A text with many negative exponents is first tried in a harmless form (`wire.exponents`)."""
     if trial := (yield from trial_text(data)):
         _decoder(kind).decode(trial)
         yield
@@ -94,6 +96,7 @@ def dialect_in_steps(data: bytes | bytearray | memoryview | str, kind: type[T]) 
 
 
 def _dialect(data: bytes | bytearray | memoryview | str, kind: type[T]) -> Steps[T]:
+    """Parse fastjson's dialect in steps, and convert the result to `kind`. Raises `RemoteProtocolError`."""
     plain = yield from fastjson.read_in_steps(data, ENUMS)
     try:
         return msgspec.convert(plain, kind, strict=False)
@@ -139,7 +142,10 @@ def map_in_steps(text: msgspec.Raw, kind: Any, part_bytes_max: int = 1 << 62) ->
 
 
 def _first_entries(head: bytes, text: memoryview, size_max: int) -> tuple[bytes, memoryview]:
-    """Split a map's text into a first map and the rest. A comma separates two entries if replacing it by `}` gives valid JSON."""
+    """Split a map's text into a complete map with the first entries, and the rest. `head` is the `{` that a rest lacks.
+
+    A comma separates two entries if replacing it by `}` gives valid JSON. If no such comma is found, the first map has all entries.
+    """
     for comma in islice(_AFTER_OBJECT.finditer(text, PART_BYTES, size_max), CUTS_MAX):
         part = b"".join((head, text[: comma.end() - 1], b"}"))
         with suppress(ValueError):
@@ -149,8 +155,10 @@ def _first_entries(head: bytes, text: memoryview, size_max: int) -> tuple[bytes,
 
 
 def encode_body(value: Any, *, quoted_keys: bool = False) -> bytes:
-    """Encode `value` as compact JSON, without None members. Integer keys are quoted or bare. Members are sorted, but a map with more than
-    `MEMBERS_MAX` entries is sorted only piece by piece."""
+    """Encode `value` as compact JSON, without None members. `quoted_keys` says whether integer keys are quoted or bare.
+
+    Members are sorted, but a map with more than `MEMBERS_MAX` entries is sorted only piece by piece.
+    """
     return b"".join(body_pieces(value, quoted_keys=quoted_keys)) if _is_large(value) else _encode(value, quoted_keys)
 
 
@@ -191,6 +199,7 @@ def body_pieces(value: Any, *, quoted_keys: bool = False) -> Iterator[bytes]:
         for first in range(0, len(names), MEMBERS_MAX):
             part = {name: value[name] for name in names[first : first + MEMBERS_MAX] if name in value}
             for name in [name for name, member in part.items() if _is_large(member)]:
+                # Write only `key:`, by cutting `{` and `0}` off a map with one entry.
                 yield mark + _encode({name: 0}, quoted_keys)[1:-2]
                 yield from body_pieces(part.pop(name), quoted_keys=quoted_keys)
                 mark = b","
@@ -211,9 +220,11 @@ def body_pieces(value: Any, *, quoted_keys: bool = False) -> Iterator[bytes]:
 
 
 def in_order(value: Any, levels: int = fastjson.DEPTH_MAX) -> Any:
-    """Sort the maps of an untyped value from a peer, so that it is safe to keep. The encoder is fast for sorted maps. A hundred thousand
-    keys in a hostile order can block it for half a minute, or crash the process. Raises `RemoteProtocolError` if the nesting is too
-    deep."""
+    """Return an untyped value from a peer with all its maps sorted, so that it is safe to keep and to encode again.
+
+    The encoder is fast for sorted maps. A hundred thousand keys in a hostile order can block it for half a minute, or crash the process.
+    Raises `RemoteProtocolError` if the nesting is deeper than `levels`.
+    """
     if not isinstance(value, dict | list):
         return value
     if not levels:
@@ -224,6 +235,7 @@ def in_order(value: Any, levels: int = fastjson.DEPTH_MAX) -> Any:
 
 
 def _encode(value: Any, quoted_keys: bool) -> bytes:
+    """Encode `value` at once: with msgspec if it has no None member and only string keys, else with `fastjson.dumps`."""
     try:
         data = _sorted_encoder.encode(value)  # many times faster, but writes None and accepts only string keys
     except TypeError:
@@ -246,7 +258,7 @@ def _name(kind: Any) -> str:
 
 @cache
 def _members(kind: type[msgspec.Struct]) -> list[tuple[bytes, str]]:
-    """(`"name":` as on the wire, attribute) in alphabetical order."""
+    """List a struct's members in the alphabetical order of the wire, each as (the encoded `"name":`, the attribute's name)."""
     names = zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True)
     return [(msgspec.json.encode(wire) + b":", name) for wire, name in sorted(names)]
 

@@ -1,5 +1,7 @@
 """JSON bodies of administration: connections, statistics, resets, consumer status.
 
+The numbers in the docstrings are request codes (`wire.codes.RequestCode`).
+
 Source: ref:protocol#10, #11.6. Times are ms since 1970, offsets count queue entries unless said otherwise.
 """
 
@@ -26,7 +28,7 @@ class Connection(Body):
 
 
 class ConsumerConnection(Body):
-    """Answer to 203."""
+    """A consumer group's connected members and subscriptions. Answer to 203."""
 
     connection_set: list[Connection] = field(default_factory=list)
     subscription_table: dict[str, SubscriptionData] = field(default_factory=dict)
@@ -36,13 +38,13 @@ class ConsumerConnection(Body):
 
 
 class ProducerConnection(Body):
-    """Answer to 204."""
+    """A producer group's connected clients. Answer to 204."""
 
     connection_set: list[Connection] = field(default_factory=list)
 
 
 class ProducerInfo(Body):
-    """One producer client of 328."""
+    """One producer in a `ProducerTableInfo`."""
 
     client_id: str
     remote_ip: str = field(name="remoteIP")
@@ -52,13 +54,13 @@ class ProducerInfo(Body):
 
 
 class ProducerTableInfo(Body):
-    """Answer to 328, by producer group."""
+    """All producers of a broker, by producer group. Answer to 328."""
 
     data: dict[str, list[ProducerInfo]] = field(default_factory=dict)
 
 
 class TopicOffset(Body):
-    """One queue of 202; `max_offset` is the next to be written."""
+    """The range of offsets of one queue, in a `TopicStatsTable`. `max_offset` is the next to be written."""
 
     min_offset: int = 0
     max_offset: int = 0
@@ -66,14 +68,14 @@ class TopicOffset(Body):
 
 
 class TopicStatsTable(Body):
-    """Answer to 202."""
+    """The offsets of a topic's queues at one broker. Answer to 202."""
 
     offset_table: dict[MessageQueue, TopicOffset] = field(default_factory=dict)
     topic_put_tps: float = 0.0
 
 
 class OffsetWrapper(Body):
-    """One queue of 208."""
+    """A group's progress in one queue: `broker_offset` is the queue's end, and `consumer_offset` is the committed offset."""
 
     broker_offset: int = 0
     consumer_offset: int = 0
@@ -82,14 +84,14 @@ class OffsetWrapper(Body):
 
 
 class ConsumeStats(Body):
-    """Answer to 208."""
+    """A consumer group's progress in its queues at one broker. Answer to 208."""
 
     offset_table: dict[MessageQueue, OffsetWrapper] = field(default_factory=dict)
     consume_tps: float = 0.0
 
 
 class ConsumeStatsList(Body):
-    """Answer to 317: by group."""
+    """The progress of a broker's consumer groups, by group. Answer to 317."""
 
     consume_stats_list: list[dict[str, list[ConsumeStats]]] = field(default_factory=list)
     broker_addr: str | None = None
@@ -98,13 +100,13 @@ class ConsumeStatsList(Body):
 
 
 class ResetOffsetBody(Body):
-    """Body of 220, answer to 222: new offset by queue."""
+    """The new offset of each queue after a reset. Body of 220, and answer to 222."""
 
     offset_table: dict[MessageQueue, int] = field(default_factory=dict)
 
 
 class GetConsumerStatusBody(Body):
-    """Answer to 221 (`message_queue_table`) and 223 (`consumer_table`, by client id)."""
+    """The offsets that consumers report. Answer to 221 (`message_queue_table`) and 223 (`consumer_table`, by client id)."""
 
     message_queue_table: dict[MessageQueue, int] = field(default_factory=dict)
     consumer_table: dict[str, dict[MessageQueue, int]] = field(default_factory=dict)
@@ -130,7 +132,7 @@ class ProcessQueueInfo(Body):
 
 
 class ConsumeStatus(Body):
-    """Rates of one topic at a running consumer: per second, milliseconds for the *RT."""
+    """The rates of one topic at a running consumer. The `*_tps` are per second, and the `*_rt` are milliseconds."""
 
     pull_rt: float = field(default=0.0, name="pullRT")
     pull_tps: float = field(default=0.0, name="pullTPS")
@@ -141,7 +143,7 @@ class ConsumeStatus(Body):
 
 
 class ConsumerRunningInfo(Body):
-    """Answer to 307."""
+    """A running consumer's settings, subscriptions, queues and rates. Answer to 307."""
 
     properties: dict[str, str] = field(default_factory=dict)
     subscription_set: list[SubscriptionData] = field(default_factory=list)
@@ -153,7 +155,7 @@ class ConsumerRunningInfo(Body):
 
 
 class ConsumeMessageDirectlyResult(Body):
-    """Answer to 309."""
+    """The outcome of a message that a consumer was told to consume at once. Answer to 309."""
 
     consume_result: str | None = None
     order: bool = False
@@ -163,7 +165,7 @@ class ConsumeMessageDirectlyResult(Body):
 
 
 class QueueTimeSpan(Body):
-    """One queue of 303."""
+    """The store times of one queue's first and last message, and of a group's position in it."""
 
     message_queue: WireQueue
     min_time_stamp: int = 0
@@ -173,19 +175,19 @@ class QueueTimeSpan(Body):
 
 
 class QueryConsumeTimeSpanBody(Body):
-    """Answer to 303."""
+    """The time spans of a topic's queues. Answer to 303."""
 
     consume_time_span_set: list[QueueTimeSpan] = field(default_factory=list)
 
 
 class QueryCorrectionOffsetBody(Body):
-    """Answer to 308: by queue id."""
+    """The smallest committed offset among a topic's consumer groups, by queue id. Answer to 308."""
 
     correction_offsets: dict[Int64, int] = field(default_factory=dict)
 
 
 class QuerySubscriptionResponseBody(Body):
-    """Answer to 345."""
+    """A consumer group's subscription to one topic. Answer to 345."""
 
     subscription_data: SubscriptionData | None
     group: str
@@ -193,7 +195,7 @@ class QuerySubscriptionResponseBody(Body):
 
 
 class BrokerStatsItem(Body):
-    """One span of 315."""
+    """One statistic over one period, in a `BrokerStatsData`."""
 
     sum: int = 0
     tps: float = 0.0
@@ -201,7 +203,7 @@ class BrokerStatsItem(Body):
 
 
 class BrokerStatsData(Body):
-    """Answer to 315."""
+    """One statistic of a broker over a minute, an hour and a day. Answer to 315."""
 
     stats_minute: BrokerStatsItem = field(default_factory=BrokerStatsItem)
     stats_hour: BrokerStatsItem = field(default_factory=BrokerStatsItem)
@@ -221,7 +223,7 @@ class ConsumeQueueData(Body):
 
 
 class QueryConsumeQueueResponseBody(Body):
-    """Answer to 321."""
+    """Some units of a consume queue, and the queue's range of offsets. Answer to 321."""
 
     queue_data: list[ConsumeQueueData] = field(default_factory=list)
     min_queue_index: int = 0
@@ -231,7 +233,7 @@ class QueryConsumeQueueResponseBody(Body):
 
 
 class HAConnectionRuntimeInfo(Body):
-    """One slave of 907, as its master sees it; offsets in bytes of the commit log."""
+    """One slave in a `HARuntimeInfo`, as its master sees it. The offsets are log offsets."""
 
     addr: str
     slave_ack_offset: int = 0
@@ -242,7 +244,7 @@ class HAConnectionRuntimeInfo(Body):
 
 
 class HAClientRuntimeInfo(Body):
-    """A slave's side of 907."""
+    """A slave's own view of its link to the master, in a `HARuntimeInfo`."""
 
     master_addr: str | None = None
     transferred_byte_in_second: int = 0
@@ -253,7 +255,7 @@ class HAClientRuntimeInfo(Body):
 
 
 class HARuntimeInfo(Body):
-    """Answer to 907."""
+    """The state of a broker's replication. Answer to 907."""
 
     master: bool = False
     master_commit_log_max_offset: int = 0

@@ -1,5 +1,7 @@
 """JSON bodies of routes, topics and broker registrations.
 
+The numbers in the docstrings are request codes (`wire.codes.RequestCode`).
+
 Source: ref:protocol#10.
 """
 
@@ -26,7 +28,7 @@ class DataVersion(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class QueueData(Body, gc=False):
-    """A topic's queues on one broker name."""
+    """The numbers of a topic's queues in one broker group, and their permissions."""
 
     broker_name: str
     read_queue_nums: Int32
@@ -36,7 +38,7 @@ class QueueData(Body, gc=False):
 
 
 class BrokerData(Body):
-    """The members of one broker name; `broker_addrs` maps broker id (0 = master) to `host:port`."""
+    """The members of one broker group. `broker_addrs` maps broker id (0 = master) to `host:port`."""
 
     broker_name: str
     broker_addrs: dict[Int64, str] = field(default_factory=dict)
@@ -44,7 +46,7 @@ class BrokerData(Body):
     enable_acting_master: bool = False
     zone_name: str | None = None
     trmq_generation: int | None = None
-    """Only after a forced switch."""
+    """The group's generation. None until its first forced switch."""
     trmq_hidden: dict[str, int] | None = None
     """Only with `WITH_DOWN`: address -> broker id, of the standbys and of the brokers of earlier generations. The proxy empties it."""
 
@@ -59,13 +61,13 @@ class BrokerData(Body):
 
 
 class TopicQueues(Body):
-    """Body of 217: a `TopicRouteData` of which only the queues are read."""
+    """The queues to add to a topic's route. Body of 217, which is a `TopicRouteData` of which only the queues are read."""
 
     queue_datas: list[QueueData] = field(default_factory=list)
 
 
 class TopicRouteData(Body):
-    """Body of 105: the brokers and queues of a topic."""
+    """A route: the brokers and queues of a topic. Answer to 105."""
 
     broker_datas: list[BrokerData] = field(default_factory=list)
     queue_datas: list[QueueData] = field(default_factory=list)
@@ -81,23 +83,23 @@ WITH_SILENT = "withSilentNameServers"
 
 
 class ClusterInfo(Body):
-    """Body of 106."""
+    """All broker groups by name, and the names of each cluster's groups. Answer to 106."""
 
     broker_addr_table: dict[str, BrokerData] = field(default_factory=dict)
     cluster_addr_table: dict[str, list[str]] = field(default_factory=dict)
 
 
 class ProxyFacts(Body):
-    """What a proxy hides from other clients than trmq's."""
+    """What a proxy tells only to trmq's clients: the brokers' real addresses, and the name servers that do not answer."""
 
     own_addresses: dict[str, str] = field(default_factory=dict)
-    """For each of its addresses in the answer: the address that the broker has registered."""
+    """Maps each address of the proxy in the answer to the address that the broker has registered."""
     silent_name_servers: dict[str, str] = field(default_factory=dict)
-    """The errors, by address."""
+    """The error of each name server that does not answer, by its address."""
 
 
 class ProxiedClusterInfo(ClusterInfo):
-    """Body of 106 with `WITH_DOWN`. Only a proxy adds its facts."""
+    """The answer to 106 with `WITH_DOWN`. Only a proxy sets `proxy`."""
 
     proxy: ProxyFacts | None = None
 
@@ -107,23 +109,28 @@ WITH_PROXIES = "withProxies"
 
 
 class ProxyEntry(Body):
-    """A proxy for remoting clients. `port` is the one that they take for a name server."""
+    """A proxy for remoting clients, as it announces itself to the name servers. Clients use `port` as a name server's port."""
 
     host: str
     port: int
     steps: dict[str, list[int]] = field(default_factory=dict)
     """By broker group: the open ports that other proxies' routes may name, as distances from `port`."""
     is_crowded: bool = False
-    """It is near its limit of connections."""
+    """Whether the proxy is near its limit of connections."""
 
 
 class ProxyPoll(Body):
-    """Without an entry, the proxy withdraws its last one. It is a body because a proxy passes on the fields of its clients' requests."""
+    """A proxy's announcement to a name server. Without an entry, the proxy withdraws its last one.
+
+    It is a body and not a field, because a proxy passes on the fields of its clients' requests.
+    """
 
     entry: ProxyEntry | None = None
 
 
 class ClusterAndProxies(ClusterInfo):
+    """The answer to 106 with `WITH_PROXIES`. It also lists the live proxies."""
+
     proxies: list[ProxyEntry] = field(default_factory=list)
 
 
@@ -136,13 +143,13 @@ class MemberGroup(Body):
 
 
 class BrokerMemberGroup(Body):
-    """Body of 901."""
+    """The members of one broker group. Answer to 901."""
 
     broker_member_group: MemberGroup | None = None
 
 
 class TopicConfig(Body, gc=False):
-    """One topic of one broker. `attributes` as in Java, without the `+`."""
+    """The settings of one topic at one broker. `attributes` are as in Java, without the `+` before their names."""
 
     topic_name: str
     read_queue_nums: int = 16
@@ -177,26 +184,26 @@ class TopicsAndDeleted(TopicConfigSerializeWrapper):
 
 
 class TopicConfigAndQueueMapping(TopicConfig):
-    """Body of 351."""
+    """One topic's settings, with its mapping if it is a static topic. Answer to 351."""
 
     mapping_detail: QueueMapping | None = None
 
 
 class RegisterBrokerBody(Body):
-    """Body of 103, see also `registration.py`."""
+    """A broker's registration at a name server. Body of 103, which `wire.registration` decodes."""
 
     filter_server_list: list[str] = field(default_factory=list)
     topic_config_serialize_wrapper: TopicConfigSerializeWrapper = field(default_factory=TopicConfigSerializeWrapper)
 
 
 class CreateTopicListBody(Body):
-    """Body of 18."""
+    """Topics to create or update at a broker. Body of 18."""
 
     topic_config_list: list[TopicConfig]
 
 
 class DeleteTopicList(Body):
-    """Body of 5002."""
+    """Topics to delete at a broker. Body of 5002."""
 
     topic_list: list[str] = []
 
@@ -209,7 +216,7 @@ class TopicList(Body):
 
 
 class GroupList(Body):
-    """Group names; body of 300."""
+    """Names of consumer groups, such as those that consume a topic (the answer to 300)."""
 
     group_list: list[str] = field(default_factory=list)
 

@@ -1,6 +1,8 @@
 """Headers of a consumer: pull, offsets, groups, queries for messages.
 
-Source: ref:protocol#11.3. Queue offsets count entries; `ViewMessage.offset` is physical.
+The numbers in the docstrings are request codes (`wire.codes.RequestCode`).
+
+Source: ref:protocol#11.3. Queue offsets count entries; `ViewMessage.offset` is a log offset.
 """
 
 from __future__ import annotations
@@ -11,13 +13,14 @@ import msgspec
 
 from .base import EnumName, Header, Int32, Int64
 
-PULL_COMMIT_OFFSET = 1
-PULL_SUSPEND = 2
-PULL_SUBSCRIPTION = 4
-PULL_LITE = 16
-"""Bits of `PullMessage.sys_flag`."""
+# The bits of `PullMessage.sys_flag`.
+PULL_COMMIT_OFFSET = 1  # the pull also commits `commit_offset`
+PULL_SUSPEND = 2  # the broker may hold the pull until a message arrives
+PULL_SUBSCRIPTION = 4  # the pull carries its filter in `subscription`
+PULL_LITE = 16  # the pull comes from a lite pull consumer
+
 OTHER_HISTORY = "OFFSET_OF_ANOTHER_HISTORY"
-"""The remark that sends a consumer back to where this log diverges from the log that it has read."""
+"""Remark of the pull answer that moves a consumer back to where this broker's log diverges from the log that it has read."""
 OFFSET_RESET = "OFFSET_RESET"
 """Remark of the pull answer that tells a consumer of an administrator's reset."""
 
@@ -34,14 +37,15 @@ BEGAN_MS = "beganMs"
 """A field in the offset queries of trmq's consumers: since when the group consumes the topic, according to other brokers. An empty value
 asks this broker for that time. The answer has the field if the broker knows it."""
 PROVISIONAL = "provisional"
-"""A field in such a query: the consumer asks for its start, and accepts a later correction by `EARLIER_MS`. In a commit,
-"false" ends that."""
+"""A field in an offset query: the consumer asks where to start, and accepts a later correction by `EARLIER_MS`. In a commit, the value
+"false" makes the start final."""
 EARLIER_MS = "earlierMs"
 """A field beside an empty `BEGAN_MS`: the earliest time that any broker has told the consumer."""
 OFFSET_CHOSEN = "offsetChosen"
 """A field in the pulls and commits of trmq's clients: the application chose this offset, so it does not come from an older log."""
 UNPROVEN = "unproven"
-"""A value of that field from the leader of a static topic's queue: only a broker that knows of a loss should doubt this offset."""
+"""A value of `OFFSET_CHOSEN`, from a broker that forwards a request for a static topic's queue. Only a broker that knows of a loss should
+doubt this offset."""
 CHOSEN_AGO_MS = "chosenAgoMs"
 """A field in the pulls of trmq's readers: how long ago the application chose the offset."""
 OWN_PLACE = "ownPlace"
@@ -57,7 +61,10 @@ def different_subscriptions(group: str, topics: str) -> str:
 
 
 class PullMessage(Header):
-    """11 PULL_MESSAGE, 361 LITE_PULL_MESSAGE. `proxy_froward_client_id` is spelled that way on the wire."""
+    """11 PULL_MESSAGE, 361 LITE_PULL_MESSAGE: read one queue from `queue_offset`.
+
+    `proxy_froward_client_id` is spelled that way on the wire.
+    """
 
     consumer_group: str
     topic: str
@@ -79,7 +86,7 @@ class PullMessage(Header):
 
 
 class PullMessageResponse(Header):
-    """Answer to a pull with codes 0, 19, 20, 21: the first four are required (ref:protocol#T5)."""
+    """The answer to a pull, with the response codes 0, 19, 20 and 21. The first four fields are required (ref:protocol#T5)."""
 
     suggest_which_broker_id: Int64
     next_begin_offset: Int64
@@ -111,7 +118,7 @@ class UpdateConsumerOffset(Header):
 
 
 class OffsetResponse(Header):
-    """Answer to 14, 29, 30, 31."""
+    """One queue offset. Answer to 14, 29, 30 and 31."""
 
     offset: Int64
 
@@ -132,7 +139,10 @@ class GetMinOffset(Header):
 
 
 class SearchOffset(Header):
-    """29 SEARCH_OFFSET_BY_TIMESTAMP. Use `boundary`: anything but "upper" in any case means LOWER, as in Java."""
+    """29 SEARCH_OFFSET_BY_TIMESTAMP: the queue offset for a store time.
+
+    Read `boundary`, not `boundary_type`. As in Java, anything but "upper" (in any letter case) means LOWER.
+    """
 
     topic: str
     queue_id: Int32
@@ -198,15 +208,17 @@ class QueryMessage(Header):
 
 
 class QueryMessageResponse(Header):
-    """Answer to 12 (sic: `Phyoffset`)."""
+    """How far the key index reaches. Answer to 12. `Phyoffset` is spelled that way on the wire."""
 
     index_last_update_timestamp: Int64
     index_last_update_phyoffset: Int64
 
 
 class ViewMessage(Header):
-    """33 VIEW_MESSAGE_BY_ID: the record at a physical offset. With `checked`, a trmq broker refuses to show a damaged record: a slave would
-    take it for a sign that the logs have diverged."""
+    """33 VIEW_MESSAGE_BY_ID: the record at a log offset.
+
+    With `checked`, a trmq broker refuses to show a damaged record. A slave would take that record for a sign that the logs have diverged.
+    """
 
     offset: Int64
     topic: str | None = None
@@ -214,7 +226,7 @@ class ViewMessage(Header):
 
 
 class ResetConsumerClientOffset(Header):
-    """220 (broker to client) and 222 INVOKE_BROKER_TO_RESET_OFFSET."""
+    """220 (broker to client) and 222 INVOKE_BROKER_TO_RESET_OFFSET: reset a group's offsets in a topic."""
 
     topic: str
     group: str
@@ -225,7 +237,7 @@ class ResetConsumerClientOffset(Header):
 
 
 class GetConsumerStatus(Header):
-    """221 (broker to client) and 223 INVOKE_BROKER_TO_GET_CONSUMER_STATUS."""
+    """221 (broker to client) and 223 INVOKE_BROKER_TO_GET_CONSUMER_STATUS: ask a group's members for their offsets in a topic."""
 
     topic: str
     group: str
