@@ -53,7 +53,7 @@ TIMER_DEL_UNIQKEY = "TIMER_DEL_UNIQKEY"
 TIMER_PROPERTIES = frozenset(
     {TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS, TIMER_OUT_MS, TIMER_ROLL_TIMES, "TIMER_ENQUEUE_MS", "TIMER_DEQUEUE_MS"}
 )
-"""Those that a message has after a timer has delivered it."""
+"""The timer properties that a message still has after its timer has delivered it."""
 DEAD_LETTER_REASON = "DEAD_LETTER_REASON"  # trmq's own: the error of the handler's last try, or why a typed consumer refused it
 DEAD_LETTER_ID = "DEAD_LETTER_ID"  # trmq's own: the dead letter of which this message is a copy
 DEAD_LETTER_AGAIN = "DEAD_LETTER_AGAIN"  # trmq's own: tells a wanted further copy from a duplicate
@@ -62,8 +62,8 @@ MOVED_FROM = "TRMQ_MOVED_FROM"  # trmq's own: the timer or dead letter of a drai
 CHECKER = "TRMQ_CHECKER"  # trmq's own: a hash of the name of the checker of a producer without a group
 KEY_SEPARATOR = " "
 KEYS_MAX = 5_000
-"""Of one message, at a broker of trmq, which indexes them in one step. A trace message of Java 4 has the ids and keys of hundreds of
-messages: a few thousand fit its properties."""
+"""The most keys that one message may have at a broker of trmq, which indexes them in one step. A trace message of Java 4 has the ids and
+keys of hundreds of messages: a few thousand fit its properties."""
 
 # --- sysFlag bits (MessageSysFlag)
 COMPRESSED = 0x1
@@ -109,11 +109,12 @@ WRITE = 2
 READ = 4
 
 SENDS_STATE = "trmq.state.sends"
-"""An attribute of a topic whose `perm` lacks WRITE only until `trmq cluster add` or `drain` gives it."""
+"""A topic attribute that says why the topic's `perm` lacks WRITE for now. `trmq cluster add` or `drain` gives WRITE later."""
 
-# Its values: the topic is new in this broker group; or the routes have its queues for sends, but the broker refuses these.
 PREPARED = "prepared"
+"""A value of `SENDS_STATE`: the topic is new in this broker group, and takes no sends yet."""
 PAUSED = "paused"
+"""A value of `SENDS_STATE`: the routes offer the topic's queues for sends, but the broker refuses these sends."""
 
 
 # The unit-mode bits of a topic's sysFlag.
@@ -147,6 +148,7 @@ def encode_properties(properties: Mapping[str, str]) -> bytes:
     if not properties:
         return b""
     encoded = ("\x02".join(map("\x01".join, properties.items())) + "\x02").encode()
+    # Each pair adds two separators. Only if there are more is it worth searching the names and values.
     if encoded.count(1) + encoded.count(2) != 2 * len(properties):
         for name, value in properties.items():
             if NAME_SEPARATOR in name or PROPERTY_SEPARATOR in name or PROPERTY_SEPARATOR in value:
@@ -167,7 +169,7 @@ def decode_properties(text: str | bytes | bytearray | memoryview) -> dict[str, s
 
 
 def property_of(text: str, name: str) -> str:
-    """One value of `decode_properties`, or "". Quicker if the name occurs once."""
+    """The value that `decode_properties` would give for `name`, or "". It is quicker, because it usually decodes nothing else."""
     before, found, after = text.rpartition(f"{name}\x01")
     value = after.partition("\x02")[0]
     return value if found and value and before[-1:] in ("", "\x02") else decode_properties(text).get(name, "")
@@ -178,9 +180,12 @@ _POWERS: list[int] = [pow(31, i, 1 << 32) for i in range(_HASHED_AT_ONCE + 1)]
 
 
 def java_hash_extend(start: int, text: str) -> int:
-    """`String.hashCode` of `prefix + text` (unsigned 32 bit), given that of `prefix`.
+    """`String.hashCode` of `prefix + text` (unsigned 32 bit), where `start` is that of `prefix`.
 
-    The hash reads a text as a number in base 31. `int` can do that for each hex digit of its characters."""
+    The hash reads a text as a number in base 31, with the characters as digits. A loop over them would be slow. So each character is
+    split into its hex digits. `int(..., 31)` reads all first hex digits in one call, then all second ones, and so on. The results are
+    shifted and added.
+    """
     if not 0 < len(text) <= _HASHED_AT_ONCE:
         for at in range(0, len(text), _HASHED_AT_ONCE):
             start = java_hash_extend(start, text[at : at + _HASHED_AT_ONCE])
@@ -206,7 +211,10 @@ def tags_code(tags: str | None) -> int:
 
 @lru_cache(maxsize=8192)
 def encode_host(address: tuple[str, int]) -> bytes:
-    """ip (4 or 16 bytes) and port as **four** bytes (ref:store#S2). Raises `MessageIllegal` for a host name."""
+    """Encode an address as a record holds it: the ip (4 or 16 bytes), and the port as **four** bytes (ref:store#S2).
+
+    Raises `MessageIllegal` for a host name.
+    """
     ip, port = address
     try:
         packed = ipaddress.ip_address(ip.partition("%")[0]).packed

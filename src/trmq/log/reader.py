@@ -38,12 +38,15 @@ from trmq.log.index.key_index import QUERY_MAX, KeyIndex
 from trmq.message import KEY_SEPARATOR, KEYS, TAGS, UNIQ_KEY
 
 FILTER_SCAN_BYTES_MAX = 16_000
+"""The bytes of units that one pull scans if it may skip some. It scans more only if it asks for more messages than that."""
 
-# A filter gets at most about this much of records at once.
 PART_KIB = 256
+"""A filter that reads records gets them in *parts*. A part ends after about this many KiB."""
 PART_UNITS = 128
+"""A part covers at most this many units."""
 
 SPACINGS_MAX = 128
+"""`StoreReader.spacings` is emptied when it has this many filters."""
 CANDIDATES_MAX = 64
 """Records that a query reads in one step."""
 STEP_BYTES = 256 << 10
@@ -51,16 +54,16 @@ STEP_BYTES = 256 << 10
 FOUND_BYTES_MAX = (16 << 20) - 4096
 """The size limit of a query result with several records. No client accepts a frame above 16 MiB."""
 ALL_AT_ONCE = 64
-"""Units that are decoded with one call."""
+"""A pull without a filter decodes up to this many units with one call."""
 TAGS_AT = 12
 """Where the tags code begins in a unit."""
 NO_LIMIT = 1 << 62
 
 Room = tuple[int, int, bool]
-"""The messages and bytes that a pull still takes, and whether it is empty."""
+"""What a pull can still take: the number of messages, the bytes, and whether it has no message yet."""
 Part = tuple[list[memoryview], int, int, int | None, int, int]
-"""The selected records as slices, their count and their bytes. The number of units after which the pull is full, if it is. The units and
-the KiB that were read."""
+"""The result of filtering one part. In this order: the selected records as slices, their count, their bytes, the number of units after
+which the pull is full (None if it is not), the units that were scanned, and the KiB that were read."""
 
 
 @cache
@@ -70,8 +73,11 @@ def _offsets_and_sizes(count: int) -> struct.Struct:
 
 
 def _candidates(units: bytes, min_phy: int, tags: frozenset[int] | None) -> tuple[Sequence[int], Sequence[int], Sequence[int], int]:
-    """Numbers, log offsets and sizes of the units that have one of `tags` and are not expired. The last value is the number of all units,
-    or of those before a lost one."""
+    """Select the units that have one of `tags` and have not expired. No record is read.
+
+    Returns their positions in `units`, their log offsets, their sizes, and the number of scanned units. The scan ends before a lost
+    unit, which has size 0.
+    """
     end = len(units) // UNIT_SIZE
     places = _offsets_and_sizes(end).unpack(units)
     starts = places[::2]
@@ -85,7 +91,10 @@ def _candidates(units: bytes, min_phy: int, tags: frozenset[int] | None) -> tupl
 
 
 def _part(log: CommitLog, units: bytes, kib_max: int, room: Room, wanted: Filter) -> Part:
-    """Read the records of `units`, until they have `kib_max` begun KiB or a unit is lost, and select among them."""
+    """Read the records of `units`, and select those that `wanted` accepts and that fit into `room`.
+
+    Reading ends at a lost unit, or when the records reach `kib_max`. Each begun KiB of a record counts as a whole one.
+    """
     messages, bytes_max, is_empty = room
     assert wanted.accepts is not None
     numbers, starts, sizes, passed = _candidates(units, log.min_phy, wanted.codes)
@@ -101,6 +110,7 @@ def _part(log: CommitLog, units: bytes, kib_max: int, room: Room, wanted: Filter
     total = 0
     full_at = None
     for at in compress(range(len(records)), wanted.accepts(records)):
+        # The first message of a pull may exceed the byte limit. Otherwise a consumer could never get past it.
         if total + sizes[at] > bytes_max and (found or not is_empty):
             full_at = numbers[at]
             break
@@ -113,13 +123,14 @@ def _part(log: CommitLog, units: bytes, kib_max: int, room: Room, wanted: Filter
 
 
 def _part_in_kernel(log: CommitLog, units: bytes, kib_max: int, room: Room, wanted: Filter) -> Part | None:
-    """`_part`, or None if a unit, the log or a record is not as usual."""
+    """Do the work of `_part` in the kernel. None leaves it to `_part`: the filter, a unit, the log or a record is unusual."""
     if wanted.program is None or (walk := kernel.native.walk_units(units, log.min_phy, None, NO_LIMIT, NO_LIMIT, kib_max)) is None:
         return None
     starts, sizes, _, passed, kib = walk
     try:
         records = b"".join(log.blocks.records(starts, sizes, sum(sizes), log.max_phy))
-    except (Unreadable, CorruptRecord):  # the error must name the record, not its run
+    except (Unreadable, CorruptRecord):
+        # Adjacent records were read as one. `_part` reads again, so that its error names the bad record.
         return None
     sifted = kernel.native.sift_records(wanted.program(), units[: passed * UNIT_SIZE], records, room)
     if sifted is None:
@@ -153,9 +164,11 @@ class StoreReader:
     def pull(
         self, topic: str, queue_id: int, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None = None, unpacks: bool = False
     ) -> Pull:
-        """Messages from queue offset `offset` on: at most `max_messages` and (beyond the first) `max_bytes`, only those that
-        `wanted` selects. `next_offset` is where to go on, also when nothing was found. If the reader `unpacks` inner batches, the first
-        record may hold more than `max_messages`."""
+        """Read the messages that `wanted` selects, from queue offset `offset` on.
+
+        The result has at most `max_messages` and `max_bytes`, but its first message may be larger. Its `next_offset` is where to go on,
+        also when nothing was found. If the consumer `unpacks` inner batches, the first record may hold more than `max_messages`.
+        """
         queue = self.find_queue(topic, queue_id)
         if queue is None:
             return Pull(PullStatus.NO_MATCHED_LOGIC_QUEUE, 0, 0, 0, [], 0, 0, -1)
@@ -171,11 +184,13 @@ class StoreReader:
         if offset > high:
             return Pull(PullStatus.OFFSET_OVERFLOW_BADLY, high, low, high, [], 0, 0, -1)
         units = index.units(offset, max_messages) if wanted is None else None
-        if units is None or int.from_bytes(units[:8]) < self.log.min_phy:  # some may be skipped
+        # A filter may skip units, or the first record has expired. Then `max_messages` units may be too few.
+        if units is None or int.from_bytes(units[:8]) < self.log.min_phy:
             units = index.units(offset, max(FILTER_SCAN_BYTES_MAX // UNIT_SIZE, max_messages))
         if not units:
             return Pull(PullStatus.OFFSET_FOUND_NULL, offset, low, high, [], 0, 0, -1)
         units = bytes(units)
+        # A unit may belong to an inner batch, which is one record with several messages.
         if INNER_MARK in units[TAGS_AT::UNIT_SIZE]:
             return self.unpacker.pull(index, units, offset, max_messages, max_bytes, wanted, unpacks)
         if wanted is not None and wanted.accepts is not None:
@@ -188,7 +203,7 @@ class StoreReader:
     def _gather_in_kernel(
         self, index: QueueIndex, units: bytes, offset: int, max_messages: int, max_bytes: int, wanted: Filter
     ) -> Pull | None:
-        """`_gather`, or None if a unit or the log is not as usual."""
+        """Do the work of `_gather` in the kernel. None leaves it to `_gather`: a unit or the log is unusual."""
         log = self.log
         walk = kernel.native.walk_units(units, log.min_phy, wanted.codes, max_messages, max_bytes, NO_LIMIT)
         if walk is None:
@@ -197,7 +212,8 @@ class StoreReader:
         total = sum(sizes)
         try:
             slices = log.blocks.records(starts, sizes, total, log.max_phy) if count else []
-        except (Unreadable, CorruptRecord):  # the error must name the record, not its run
+        except (Unreadable, CorruptRecord):
+            # Adjacent records were read as one. `_gather` reads again, so that its error names the bad record.
             return None
         status = PullStatus.FOUND if count else PullStatus.NO_MATCHED_MESSAGE
         last_phy = UNIT.unpack_from(units, (passed - 1) * UNIT_SIZE)[0]
@@ -208,6 +224,7 @@ class StoreReader:
         count = len(units) // UNIT_SIZE
         low = index.min_offset
         high = index.max_offset
+        # The fast path: no filter, and all units are valid and fit into the pull.
         if wanted is None and count <= ALL_AT_ONCE:
             places = _offsets_and_sizes(count).unpack(units)
             total = sum(lengths := places[1::2])
@@ -230,6 +247,7 @@ class StoreReader:
             offset += 1
             if tags is not None and code not in tags:
                 continue
+            # Retention has deleted the record, but the queue still has its unit.
             if phy < min_phy:
                 if not starts:
                     status = PullStatus.MESSAGE_WAS_REMOVING
@@ -243,9 +261,12 @@ class StoreReader:
         return Pull(PullStatus.FOUND, offset, low, high, slices, total, len(starts), last_phy)
 
     def _sift(self, index: QueueIndex, units: bytes, offset: int, max_messages: int, max_bytes: int, wanted: Filter) -> Pull:
-        """`_gather` for a filter that reads the records. It gets them in parts, and the last part may have more than the pull needs.
+        """Like `_gather`, for a filter that reads the records.
 
-        A part costs as much as 15 of its records. So its size follows from the share that the filter has selected before."""
+        The filter gets them in parts, and the last part may have more than the pull needs. The overhead of a part equals the cost of 15
+        records. So a part should just fill the pull, and its size follows from the share that the filter has selected before
+        (`spacings`). The pull ends early when it has spent `FILTER_COST_MAX`.
+        """
         found: list[memoryview] = []
         taken = 0
         total = 0
@@ -263,7 +284,9 @@ class StoreReader:
             try:
                 part = _part_in_kernel(self.log, its, kib_max, room, wanted) if kernel.compiled else None
                 slices, selected, size, full_at, passed, kib = part or _part(self.log, its, kib_max, room, wanted)
-            except (NotInMemory, Unreadable, CorruptRecord):  # wait or fail for no more records than a pull without a filter does
+            # A record is cold or damaged. The pull must wait or fail for no more records than one without a filter does. So it returns the
+            # result of the earlier parts. If there is none, it tries again with as many units as it wants messages.
+            except (NotInMemory, Unreadable, CorruptRecord):
                 if done:
                     break
                 if spacing == 1:
@@ -277,6 +300,7 @@ class StoreReader:
             if full_at is None:
                 done += passed
             else:
+                # The pull is full. Lowering `count` ends the loop.
                 done = count = done + full_at
             spacing = done / taken if taken else done + 1
         if len(self.spacings) == SPACINGS_MAX:
@@ -289,8 +313,10 @@ class StoreReader:
     # --- by physical offset
 
     def record(self, phy_offset: int, size: int | None = None) -> memoryview | None:
-        """The dispatched record that starts at `phy_offset` (and has `size` bytes, if given), or None. An offset into the middle
-        of one is not taken for a record: its own offset field would not match."""
+        """The dispatched record that starts at `phy_offset` (and has `size` bytes, if given), or None.
+
+        An offset into the middle of a record gives None, because the bytes there do not name that offset as their own.
+        """
         view = self.stored(phy_offset, size)
         if view is None:
             return None
@@ -301,7 +327,7 @@ class StoreReader:
         return view
 
     def stored(self, phy_offset: int, size: int | None = None) -> memoryview | None:
-        """The bytes of a record with a plausible head. Unlike `record`, it leaves the full check to the caller, which decodes them."""
+        """Like `record`, but it checks only the record's head. The caller decodes the bytes, and so does the full check."""
         front = self.log.read(phy_offset, FRONT_SIZE)
         found = None if front is None else record_front(front, phy_offset)
         if found is None or (size is not None and found != size) or phy_offset + found > self.confirm:
@@ -341,7 +367,10 @@ class StoreReader:
         return self.time_at(phy) or self.stored_before_ms(phy - phy % size + size)
 
     def begun_ms(self, segment: Segment, now_ms: int) -> int | None:
-        """The store time of a segment's first record. An unreadable one gets a future time, so `ages` uses the next segment's."""
+        """The store time of a segment's first record, which is then cached in the segment.
+
+        If that record is unreadable, the result is a future time. `ages` then uses the time of the next segment.
+        """
         try:
             segment.begun_ms = segment.begun_ms or self.time_at(segment.base)
         except Unreadable:
@@ -365,7 +394,11 @@ class StoreReader:
         return None if unit is None else self.time_at(unit[0])
 
     def offset_by_time(self, topic: str, queue_id: int, ms: int, boundary: Boundary = "LOWER") -> int:
-        """LOWER: the first queue offset stored at or after `ms` (max if none); UPPER: the last one at or before it (min if none)."""
+        """Find the queue offset of a store time. Returns 0 for an unknown queue.
+
+        LOWER gives the first message stored at or after `ms`, or the max offset if there is none. UPPER gives the last one at or before
+        `ms`, or the min offset.
+        """
         index = self.queue(topic, queue_id)
         if index is None:
             return 0
@@ -385,8 +418,11 @@ class StoreReader:
         return (0, 0) if self.index is None else (self.index.last_store_ms, self.index.end_phy)
 
     def search(self, topic: str, key: str, max_count: int, begin_ms: int, end_ms: int, from_phy: int = 0) -> KeySearch:
-        """Look for records of `topic` with `key` (a UNIQ_KEY, one of KEYS, or T#tags) stored in [begin_ms, end_ms], newest first, at most
-        min(max_count, 64), and none below log offset `from_phy`."""
+        """Prepare a search for the records of `topic` with `key`. The caller runs its steps.
+
+        `key` is a UNIQ_KEY, one of KEYS, or T#tags. The search finds records stored in [begin_ms, end_ms], newest first. It finds at
+        most min(max_count, 64), and none below log offset `from_phy`.
+        """
         wanted = min(max_count, QUERY_MAX)
         candidates = iter(()) if self.index is None or wanted <= 0 else self.index.candidates(topic, key, begin_ms, end_ms)
         return KeySearch(self, candidates, topic, key, wanted, from_phy)
@@ -419,8 +455,10 @@ class KeySearch:
                 raise phy
             if phy is None:
                 return False
-            if phy < self._from_phy:  # the newest candidate comes first
+            # The newest candidate comes first, so all others are below the limit too. The end of the candidates (-1) also stops here.
+            if phy < self._from_phy:
                 return True
+            # If the read raises `NotInMemory`, the next step repeats this candidate.
             self._again = phy
             view = self._reader.stored(phy)
             self._again = None

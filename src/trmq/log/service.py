@@ -1,7 +1,7 @@
 """`StoreService`: the Trio tasks of an open store. `flush_schedule` decides when they sync; `Durability` decides what, and in which order.
 
     flusher       waits for bytes above `flushed`, then flushes one group. ASYNC_FLUSH lets the group grow for `flush_interval_s`
-    dispatcher    dispatches a large backlog, a part in each round of the event loop
+    dispatcher    dispatches a large backlog, a part in each step of the event loop
     index keeper  writes queues and key index back every 32 MiB or 5 s, then moves the checkpoint
     cleaner       applies retention by age and disk usage
 
@@ -37,7 +37,10 @@ TRIO_SCHEDULING = Scheduling(trio.Lock, lambda: trio.CancelScope(shield=True), t
 
 
 class StoreService:
-    """An open store. SYNC_FLUSH puts become visible only while `run` is running. Call `close` at the end."""
+    """Runs the background tasks of an open store, and offers the operations that wait for the disk.
+
+    Under SYNC_FLUSH, messages become visible only while `run` is running. Call `close` at the end.
+    """
 
     def __init__(self, host: Host, durability: Durability, report: RecoveryReport) -> None:
         self.host = host
@@ -45,7 +48,9 @@ class StoreService:
         self.store = durability.store
         self.report = report
         self.flushed = Watermark(self.store.max_phy)
+        """The log offset up to which the log is synced. Only `truncate` lowers it."""
         self.written = Watermark(self.store.max_phy)
+        """The log offset up to which the log is written. Only `truncate` lowers it."""
         self.clock_file = ClockFile(host, self.store)
         self.clock = self.clock_file.clock
         self.store.corrected = self.clock.corrected
@@ -54,7 +59,8 @@ class StoreService:
         self._flush_now = Signal()
         self._backlog = Signal()
         self._indexing = trio.Lock()
-        self._flushing = False  # not a lock, because taking a free lock costs a task switch
+        self._flushing = False
+        """A flush or a truncation is running. It is not a lock, because taking a free lock costs a task switch."""
         self._flush_done = Broadcast()
         self._closed = False
         self._schedule = FlushSchedule(durability, self.written.advance, self._flush_now.set)
@@ -101,6 +107,7 @@ class StoreService:
         return self.flushed.value
 
     async def _flush_group(self) -> None:
+        """Sync what is written by now, and record the new flush mark. While the disk is full, the second part is repeated."""
         await trio.lowlevel.checkpoint_if_cancelled()  # a cancelled sync would count as a failure
         group = self.durability.begin_flush()
         await self.durability.sync(group)
@@ -111,6 +118,7 @@ class StoreService:
                 await trio.sleep(SPACE_RETRY_S)
 
     async def _flusher(self) -> None:
+        """Flush whenever the log has unsynced bytes, after the delay that the schedule asks for."""
         while True:
             try:
                 await self.written.reach(self.flushed.value + 1)
@@ -125,7 +133,7 @@ class StoreService:
     # --- indexes
 
     async def _dispatcher(self) -> None:
-        """A backlog builds up while a slave or the disk holds `confirm` back."""
+        """Dispatch a backlog, one part in each step. A backlog builds up while a slave or the disk holds `confirm` back."""
         store = self.store
         while True:
             await self._backlog.wait()
@@ -209,6 +217,7 @@ async def keep_indexes(durability: Durability, flushed: Watermark, cleaner: Clea
 
 
 async def _write_back(durability: Durability, cleaner: Cleaner) -> bool:
+    """Write the indexes back and move the checkpoint. If the disk is full, tell the cleaner, pause, and return False."""
     try:
         await durability.checkpoint()
     except DiskFull as error:  # the indexes stay in memory, and the cleaner deals with space

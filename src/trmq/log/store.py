@@ -78,9 +78,10 @@ class BlockedGroup(NamedTuple):
 
 
 class Store(StoreReader):
-    """See the module. Made and recovered by `opening.open_store`.
+    """The log, the consume queues and the key index of one broker. `opening.open_store` makes and recovers it.
 
-    Append, commit and dispatch share the next offset of each queue, and a split would add calls to every send.
+    The module's docstring explains the stages of a message. They are in one class because append, commit and dispatch share the next
+    offset of each queue, and a split would add calls to every send.
     """
 
     def __init__(
@@ -116,7 +117,8 @@ class Store(StoreReader):
         """Gives the store times. A broker puts its group's clock here."""
         self.ages_from: Callable[[int, int], int] = lambda _phy, stored_ms: stored_ms
         self.corrected: Callable[[int, int], int] = self.ages_from
-        """`StoreService` replaces both with the methods of its `GroupClock`."""
+        """Both take a record's log offset and a time in it. `ages_from` gives the time from which retention counts the record's age, and
+        `corrected` gives the time by the present clock. `StoreService` replaces both with the methods of its `GroupClock`."""
         self._queues: dict[tuple[str, int], Queue] = {}
         self.opened_queue = self._queues.get
         """Finds a queue by (topic, queue id) if it is open."""
@@ -452,6 +454,7 @@ class Store(StoreReader):
         self.set_confirm(self.log.max_phy, 1 << 62)
 
     def _dispatch(self, entries: list[DispatchEntry]) -> None:
+        """Add written entries to their queues and to the key index, and call `on_arrival` for each queue that has grown."""
         # A topic was deleted while some of its messages were appended but not dispatched. Their units would bring the queue's files
         # back. They are left out only here, because a deletion that searched the whole backlog would stall the event loop.
         if self._deleted:
@@ -473,7 +476,7 @@ class Store(StoreReader):
                 on_arrival(queue.topic, queue.queue_id, queue.index.max_offset)
 
     def mark_flushed(self, end: int) -> None:
-        """Everything below `end` is durable."""
+        """Note that the log is durable below `end`. Under SYNC_FLUSH, this lets consumers see those records."""
         if end > self.flushed:
             self.flushed = self.log.open.durable = end
             if self.config.sync_flush:
@@ -504,7 +507,10 @@ class Store(StoreReader):
     # --- queues
 
     def _open_for_append(self, topic: str, queue_id: int) -> Queue:
-        """Topic and queue id become names of folders, so they are checked here, once per queue."""
+        """Open a queue for its first append. Raises `MessageIllegal` or `WouldBlock`.
+
+        Topic and queue id become names of folders, so they are checked here, once per queue.
+        """
         size = len(topic.encode())
         if not 0 < size <= RETRY_TOPIC_BYTES_MAX or "/" in topic or topic in (".", ".."):
             raise MessageIllegal(f"topic {topic[:80]!r} cannot be stored: 1 to {RETRY_TOPIC_BYTES_MAX} bytes without '/' are allowed")
@@ -553,6 +559,7 @@ class Store(StoreReader):
         self.queues_dropped += 1
 
     def _forget(self, keys: Iterable[tuple[str, int]]) -> None:
+        """Drop the `Queue` objects of deleted queues, and keep their waiting messages from being dispatched."""
         self.queues_dropped += 1
         for key in keys:
             queue = self._queues.pop(key, None)

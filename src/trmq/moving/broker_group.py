@@ -1,4 +1,9 @@
-"""`BrokerGroup`: the settings and topics of a broker group as its master had them a moment ago, and the requests to it."""
+"""`BrokerGroup`: one broker group as the commands in `moving` see it, such as a drain. It reads and changes the group through its master.
+
+The group may run trmq or Apache's broker. They leave the producers' routes in different ways, and `separates_routes` tells them apart.
+trmq has one setting for that (`ANNOUNCE`). At Apache's broker, each topic is *withdrawn*: it is changed so that the routes offer none of
+its queues for sends, and is marked with `WITHDRAWN`.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +35,9 @@ from trmq.wire.signature import AWAITS_USERS
 
 PERMISSION = "brokerPermission"
 ANNOUNCE = "announceWritable"
+"""A setting of trmq's broker. With "false" it leaves the producers' routes, but still accepts sends."""
 PAGE = 32
+"""The records that one read asks for by default."""
 WITHDRAWN = 1 << 20
 """A bit of topicSysFlag, which Apache's broker stores and does not use: a drain has taken the topic out of the routes."""
 Spans = dict[tuple[str, int], range]
@@ -39,23 +46,30 @@ Spans = dict[tuple[str, int], range]
 
 @attrs.define
 class BrokerGroup:
+    """A snapshot of a broker group's settings and topics, and the requests to its master.
+
+    `write_topic` and `configure` update the snapshot. Changes of `PERMISSION` and `ANNOUNCE` by the other methods do not.
+    """
+
     admin: Admin
     name: str
     members: GroupAddresses
     config: Mapping[str, str]
     tables: BrokerTables
     topics: dict[str, TopicConfig]
-    """Those in `withdrawn` are here as they were before."""
+    """All topics by name. A withdrawn topic appears with the settings that it had before it was withdrawn."""
     static_topics: frozenset[str]
     withdrawn: set[str] = attrs.Factory(set)
     """The topics of Apache's broker that a drain has taken out of the routes."""
     is_settled: bool = False
-    """Whether all that the master had stored when it was read is known to be safe. After a failure, read the group again."""
+    """Whether all that the master had stored at the time of this snapshot is as safe as an acknowledged message (`copies._settle`).
+    After a failure, read the group again."""
     awaits_users: bool = False
-    """It is new, and in no route until it has the users of the others. Then all its topics appear at once."""
+    """The group is new, and in no route until it has the users of the other groups. Then all its topics appear at once."""
 
     @classmethod
     async def read(cls, admin: Admin, name: str, members: GroupAddresses) -> BrokerGroup:
+        """Take a snapshot from the group's master. Raises `ConnectionLost` if the broker at that address is no longer the master."""
         config = await admin.broker_config(members[MASTER])
         tables = BrokerTables(admin._instance, members[MASTER])
         if config.get("brokerRole") == "SLAVE" or config.get("brokerName", name) != name:  # the name servers are a moment behind
@@ -74,18 +88,22 @@ class BrokerGroup:
 
     @property
     def users_topics(self) -> dict[str, TopicConfig]:
+        """The topics of applications: without system topics, retry topics and dead-letter topics."""
         return {name: config for name, config in self.topics.items() if is_users_topic(name, self.name, self.cluster)}
 
     async def ask(self, code: int, fields: Mapping[str, str] | None = None, body: bytes = b"") -> Command:
         return await self.admin._instance.ask(self.members[MASTER], code, fields, body, timeout=TABLE_S)
 
     async def runtime_info(self, fields: Mapping[str, str] | None = None) -> Mapping[str, str]:
-        """A busy broker of Apache's with a timer wheel needs longer for this than an ordinary request waits."""
+        """Ask the master for its runtime info, with the long timeout of `ask`.
+
+        A busy broker of Apache's with a timer wheel needs longer for this than an ordinary request waits.
+        """
         return decode_body((await self.ask(RequestCode.GET_BROKER_RUNTIME_INFO, fields)).body, KVTable).table
 
     @contextmanager
     def naming(self, what: str) -> Iterator[None]:
-        """A broker's refusal does not always say what it is about."""
+        """Add the group's name and `what` to a `RemoteRefused` from the block. A broker's refusal does not always say what it is about."""
         try:
             yield
         except RemoteRefused as error:
@@ -93,13 +111,17 @@ class BrokerGroup:
             raise RemoteRefused(error.code, f"{self.name} refuses {what}: {cause}") from None
 
     async def configure(self, values: Mapping[str, str]) -> None:
-        """trmq's slaves copy a setting. Each of Apache's brokers has its own, and a failover would bring the old one back."""
+        """Change settings of the whole group.
+
+        trmq's slaves copy a setting from their master. Each of Apache's brokers has its own settings, and a failover would bring the old
+        value back. So there each broker is changed, the master last.
+        """
         for address in [self.members[MASTER]] if self.separates_routes else [self.members[at] for at in sorted(self.members, reverse=True)]:
             await self.admin.update_broker_config(address, values)
         self.config = {**self.config, **values}
 
     async def consumers(self) -> dict[str, Connections]:
-        """For each consumer group of an application, also a stopped one."""
+        """The connected members of each consumer group of an application. A stopped group is listed too."""
         found: dict[str, Connections] = {}
 
         async def ask(group: str) -> None:
@@ -112,17 +134,20 @@ class BrokerGroup:
 
     @property
     def separates_routes(self) -> bool:
-        """Whether its routes can differ from what it accepts. That is so for trmq's brokers, but not for Apache's."""
+        """Whether the group's routes can differ from what it accepts. True for trmq's brokers, and False for Apache's."""
         return ANNOUNCE in self.config
 
     @property
     def is_earlier_trmq(self) -> bool:
-        """Such a broker can leave the routes only by refusing all sends. The key is one that every release has, and Apache lacks."""
+        """Whether the group runs a release of trmq without `ANNOUNCE`, which can leave the routes only by refusing all sends.
+
+        Every release of trmq has the key holdMsMax, and Apache's broker lacks it.
+        """
         return "holdMsMax" in self.config and not self.separates_routes
 
     @property
     def is_open(self) -> bool:
-        """Whether the routes send producers to it."""
+        """Whether the routes send producers to this group."""
         is_withdrawn = self.config.get(ANNOUNCE) == "false" or bool(self.withdrawn and not self.routed_topics)
         return self.is_writable and not is_withdrawn
 
@@ -132,6 +157,7 @@ class BrokerGroup:
 
     @property
     def routed_topics(self) -> list[str]:
+        """The applications' topics that take sends here and are not withdrawn."""
         return [topic for topic in self.users_topics if self.takes(topic) and topic not in self.withdrawn]
 
     @property
@@ -144,6 +170,7 @@ class BrokerGroup:
         return config is not None and config.write_queue_nums > 0 and (bool(config.perm & WRITE) or self.pauses(topic))
 
     def pauses(self, topic: str) -> bool:
+        """Whether the topic is paused here: it is in the producers' routes, but its sends are refused."""
         return self.topics[topic].attributes.get(SENDS_STATE) == PAUSED
 
     async def prepared(self, topics: Collection[str]) -> set[str]:
@@ -155,15 +182,16 @@ class BrokerGroup:
         return set(closed) - {topic for (topic, _), span in (await self.spans(closed)).items() if span.stop}
 
     def closed(self, config: TopicConfig, state: str) -> TopicConfig:
-        """The topic without WRITE. `state` says why."""
+        """A copy of the topic's settings without WRITE. For trmq's broker, the copy has `state` as its `SENDS_STATE`."""
         marked = config.attributes | ({SENDS_STATE: state} if self.separates_routes else {})
         return msgspec.structs.replace(config, perm=config.perm & ~WRITE, attributes=marked)
 
     async def withdraw_routes(self) -> bool:
-        """Returns whether that is a change. Clients with an old route can still send.
+        """Take the group out of the producers' routes, and return whether it was in them. Clients with an old route can still send.
 
         Apache's broker leaves the routes topic by topic. With a brokerPermission that lacks write, it would refuse the messages that
-        consumers fail, and Go's client would drop them."""
+        consumers fail, and Go's client would drop them.
+        """
         if not self.separates_routes:
             await self.withdraw_topics(routed := self.routed_topics)
             return bool(routed)
@@ -172,21 +200,22 @@ class BrokerGroup:
         return self.is_open
 
     async def withdraw_topics(self, topics: Collection[str]) -> None:
-        """For Apache's broker, which accepts sends whatever a topic's settings say."""
+        """Take topics of Apache's broker out of the producers' routes. That broker accepts sends whatever a topic's settings say."""
         for topic in sorted(set(topics) - self.withdrawn):
             self.withdrawn.add(topic)
             await self.write_topic(self.topics[topic])
 
     async def refuse_sends(self) -> bool:
-        """Returns whether that is a change."""
+        """Make the group read-only. Returns whether it was writable at the time of the snapshot."""
         await self._set_permission(writable=False)
         return self.is_writable
 
     async def accept_sends(self) -> None:
-        """Withdrawn routes stay so."""
+        """Make the group writable. This does not put it back into routes from which it was withdrawn."""
         await self._set_permission(writable=True)
 
     async def open(self) -> None:
+        """Undo `withdraw_routes` and `refuse_sends`, so that producers send to this group again."""
         for topic in sorted(self.withdrawn):
             self.withdrawn.remove(topic)
             await self.write_topic(self.topics[topic])
@@ -195,7 +224,7 @@ class BrokerGroup:
             await self.admin.update_broker_config(self.members[MASTER], {ANNOUNCE: "true"})
 
     async def _set_permission(self, *, writable: bool) -> None:
-        """Like `configure`, but each broker keeps its other bits."""
+        """Set or clear WRITE in brokerPermission. It reaches the same brokers as `configure`, and each keeps its other bits."""
         for member, address in [(MASTER, self.members[MASTER])] if self.separates_routes else sorted(self.members.items()):
             before = _permission(self.config if member == MASTER else await self.admin.broker_config(address))
             if (wanted := before | WRITE if writable else before & ~WRITE) != before:
@@ -204,6 +233,7 @@ class BrokerGroup:
     # --- topics and queues
 
     async def write_topic(self, config: TopicConfig, *, without: Collection[str] = ()) -> None:
+        """Create or change a topic, and remove the attributes named in `without`. A withdrawn topic stays withdrawn."""
         stored = _withdrawn(config) if config.topic_name in self.withdrawn else config
         with self.naming(f"the topic {config.topic_name}"):
             await self.tables.write_topic(stored, self.topics.get(config.topic_name), without=without)
@@ -218,6 +248,7 @@ class BrokerGroup:
             await self.write_topic(msgspec.structs.replace(config, perm=config.perm | bits, attributes=kept), without=ended)
 
     async def spans(self, topics: Collection[str]) -> Spans:
+        """The range of offsets in each queue of these topics. Topics that the group lacks are left out."""
         found: Spans = {}
 
         async def one(topic: str) -> None:
@@ -233,13 +264,16 @@ class BrokerGroup:
         return found
 
     async def span(self, topic: str, queue_id: int) -> range:
-        """Also of a system queue that the table of topics lacks."""
+        """The range of offsets in one queue. It may be a system queue that the table of topics lacks."""
         place = {"topic": topic, "queueId": str(queue_id)}
         first, end = [int((await self.ask(code, place)).ext["offset"]) for code in (RequestCode.GET_MIN_OFFSET, RequestCode.GET_MAX_OFFSET)]
         return range(max(0, first), max(0, end))
 
     async def records(self, topic: str, queue_id: int, offset: int, count: int = PAGE) -> tuple[list[StoredMessage], int]:
-        """Some records from `offset` on, as they are stored, and the offset behind them. Expired ones are skipped."""
+        """Read up to `count` records from `offset` on, as they are stored. Returns them, and the offset at which to go on.
+
+        If the record at `offset` has expired, it returns no records and the queue's first offset. A topic without READ gets that right.
+        """
         if topic not in self.topics:
             return await self._records_by_units(topic, queue_id, offset, count)
         if not self.topics[topic].perm & READ:  # Apache 4 makes its dead-letter topics write-only
@@ -255,7 +289,10 @@ class BrokerGroup:
         return list(decode_records(answer.body)), int(answer.ext["nextBeginOffset"])
 
     async def _records_by_units(self, topic: str, queue_id: int, offset: int, count: int) -> tuple[list[StoredMessage], int]:
-        """Before 5.3.1, Apache's table of topics lacks the timers' topic, so it serves no pull of it."""
+        """Like `records`, without a pull: read the queue's units, and then fetch each record by its log offset.
+
+        Before 5.3.1, Apache's table of topics lacks the timers' topic, so its broker serves no pull of that topic.
+        """
         fields = {"topic": topic, "queueId": str(queue_id), "index": str(offset), "count": str(count)}
         body = (await self.ask(RequestCode.QUERY_CONSUME_QUEUE, fields)).body
         found = list[StoredMessage]()
@@ -271,7 +308,10 @@ class BrokerGroup:
         return sorted(found, key=lambda record: record.queue_offset), offset + len(units)
 
     async def has_record(self, topic: str, key: str, wanted: Callable[[StoredMessage], bool]) -> bool:
-        """Whether the master's key index has such a record with this UNIQ_KEY. An answer has only the newest, so this goes back in time."""
+        """Whether the master's key index finds a record with this UNIQ_KEY that `wanted` accepts.
+
+        One answer has only the newest records. So the query is repeated for earlier and earlier times.
+        """
         query = KeyQuery(key, UNCUT, unique=True)
         while True:
             try:
@@ -287,7 +327,10 @@ class BrokerGroup:
             query = attrs.evolve(query, end_ms=min(times_ms) - 1)
 
     async def selects_any(self, subscription: Mapping[str, Any], queue_id: int, offsets: range) -> bool:
-        """False if a subscription, as clients report it, surely rejects all these messages of its topic."""
+        """Whether a subscription may select one of these messages of its topic. False only if it surely rejects all.
+
+        `subscription` has the form in which clients report it. The broker applies the filter, in pulls that this method sends.
+        """
         expression = subscription.get("subString") or ALL_TAGS
         offset = offsets.start
         while expression != ALL_TAGS and offset < offsets.stop:
@@ -309,7 +352,10 @@ async def has_withdrawn_topics(admin: Admin, address: str, config: Mapping[str, 
 
 
 def _withdrawn(config: TopicConfig) -> TopicConfig:
-    """A retry topic must keep its WRITE, or Apache's broker refuses failed messages."""
+    """The settings that take a topic out of the producers' routes at Apache's broker, with the mark `WITHDRAWN`.
+
+    A retry topic must keep its WRITE, or Apache's broker refuses failed messages. So it loses its write queues instead.
+    """
     marked = msgspec.structs.replace(config, topic_sys_flag=config.topic_sys_flag | WITHDRAWN)
     if config.topic_name.startswith(RETRY_PREFIX):
         return msgspec.structs.replace(marked, write_queue_nums=0)
@@ -317,6 +363,7 @@ def _withdrawn(config: TopicConfig) -> TopicConfig:
 
 
 def _restored(config: TopicConfig) -> TopicConfig:
+    """Undo `_withdrawn`. A topic without the mark is returned as it is."""
     if not config.topic_sys_flag & WITHDRAWN:
         return config
     flags = config.topic_sys_flag & ~WITHDRAWN

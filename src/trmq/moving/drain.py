@@ -1,8 +1,11 @@
 """Takes broker groups out of the producers' routes, and empties them.
 
+`drain_groups` checks that a drain is possible, changes the routes, and runs a `Drain`. That takes a *look* at the groups every few
+seconds: it moves timers and dead letters to other groups, and counts what is left for consumers.
+
 A group is drained when it holds nothing for applications, and none of its queues has grown for as long as clients keep a route. The
-second part finds a client that still sends. It also makes up for counts that are not taken at one moment: a message that passes from the
-timers to its topic between two of them makes a queue grow.
+second condition finds a client that still sends. It is also needed because the counts of one look are taken at different moments. A
+message that passes from the timers to its topic between two counts may be in neither, but it makes a queue grow.
 """
 
 from __future__ import annotations
@@ -34,9 +37,10 @@ from .session import LOOK_S, Groups, MoveContext, listed
 from .settings import check_access
 from .timers import PendingTimers
 
-# A recall must arrive before its timer is due, so near timers stay.
 MOVE_AFTER_S = 60.0
+"""By default, only timers that are due later than this are moved. A move ends with a recall, which must arrive before the timer is due."""
 MOVE_AFTER_MIN_S = 10.0
+"""The lowest value that an operator may choose for that time."""
 
 WRITTEN_S = 5.0
 """The status names the topics that grew within this time."""
@@ -44,16 +48,22 @@ WRITTEN_S = 5.0
 
 @attrs.frozen
 class DrainOptions:
-    """Timers that are due within `move_timers_after_s` are waited for. `force` goes on although the drain cannot vouch for some topics,
-    and does not wait for broadcasting consumers, nor for the offsets that their groups have at the broker."""
+    """The operator's choices for a drain."""
 
     ordered: Ordered | None = None
+    """What to do with ordered topics. With None, the drain is refused if it would change the queues of one."""
     move_timers_after_s: float = MOVE_AFTER_S
+    """Timers that are due within this time are not moved. The drain waits for their delivery."""
     force: bool = False
+    """Go on although the drain cannot vouch for some topics. Do not wait for broadcasting consumers, nor for the offsets that their
+    groups have at the broker."""
 
 
 async def drain_groups(session: MoveContext, drained: Sequence[str], options: DrainOptions) -> None:
-    """Returns when the groups can be stopped. Raises `ConfigError` before any change, or from `end_pause`. The call can be repeated."""
+    """Drain these broker groups, and return when they can be stopped. The call can be repeated.
+
+    Raises `ConfigError`, either before any change or from `end_pause`.
+    """
     if not options.move_timers_after_s >= MOVE_AFTER_MIN_S:
         raise ConfigError(f"--move-timers-after must be at least {MOVE_AFTER_MIN_S:.0f} s, or a timer may be due while it is moved")
     await session.check_names(drained)
@@ -78,7 +88,7 @@ async def drain_groups(session: MoveContext, drained: Sequence[str], options: Dr
 
 
 async def undo_drain(session: MoveContext, names: Sequence[str], ordered: Ordered | None = None) -> None:
-    """The groups take sends again. What was moved stays where it is."""
+    """Put drained groups back into the producers' routes. Messages that were moved stay where they are."""
 
     async def plan(groups: Groups) -> RouteChange:
         return RouteChange(opened=names)
@@ -91,7 +101,7 @@ async def undo_drain(session: MoveContext, names: Sequence[str], ordered: Ordere
 
     await session.check_names(names)
     await session.patiently(compare_access)
-    # The queues may be needed just because another group is down. Only a pause must reach that one too.
+    # The operator may need these groups just because another one is down. So all groups must answer only if sends are to be paused.
     everyone = list(await session.patiently(partial(session.groups, None if ordered is Ordered.pause else names)))
     await change_routes(session, everyone, plan, await check_order(session, everyone, plan, ordered), ordered)
     session.report.say(f"the routes send producers to {listed(names)} again")
@@ -99,7 +109,7 @@ async def undo_drain(session: MoveContext, names: Sequence[str], ordered: Ordere
 
 
 async def finish_moves(session: MoveContext, names: Sequence[str]) -> None:
-    """For groups that are in use again: recall the timers that an interrupted drain has copied."""
+    """Recall the timers that an interrupted drain has copied, in groups that are in use again. They would be delivered twice."""
 
     async def step() -> list[str]:
         groups = await session.groups(names)
@@ -123,7 +133,10 @@ def _peers(groups: Groups, source: BrokerGroup) -> list[BrokerGroup]:
 
 
 async def _plan(drained: Collection[str], groups: Groups) -> RouteChange:
-    """Each topic that takes sends must keep a queue for them. `add --ordered later` may have prepared one."""
+    """The change of routes that closes the `drained` groups. Raises `ConfigError` if a topic would be left without a queue for sends.
+
+    If no other group takes a topic's sends, the change opens it where `add --ordered later` has prepared it.
+    """
     change = RouteChange(closed=drained)
     new_homes = dict[str, set[str]]()
     for name in drained:
@@ -142,7 +155,7 @@ async def _plan(drained: Collection[str], groups: Groups) -> RouteChange:
 
 
 def _others(groups: Groups, drained: Collection[str]) -> list[BrokerGroup]:
-    """The groups that stay, those of the same cluster first."""
+    """The open groups that are not being drained. Those in the cluster of a drained group come first."""
     clusters = {groups[name].cluster for name in drained}
     return sorted((one for one in groups.values() if one.is_open and one.name not in drained), key=lambda one: one.cluster not in clusters)
 
@@ -170,6 +183,7 @@ async def _check_offsets(session: MoveContext, name: str) -> None:
 
 
 async def _check_key_indexes(source: BrokerGroup, others: Sequence[BrokerGroup]) -> None:
+    """Raises `ConfigError` if `source` has timers or dead letters, and one of the `others` has no key index to find their copies."""
     if lacking := [one.name for one in others if not one.has_key_index]:
         letters = await source.spans([topic for topic in source.topics if topic.startswith(DLQ_PREFIX)])
         if any(letters.values()) or await source.span(TIMER_TOPIC, 0):
@@ -180,10 +194,14 @@ async def _check_key_indexes(source: BrokerGroup, others: Sequence[BrokerGroup])
 
 
 async def _keep_out_of_routes(source: BrokerGroup, others: Sequence[BrokerGroup]) -> bool:
-    """Returns whether it was in them. An earlier master may have taken the setting with it, or this one was down when it was made."""
+    """Take `source` out of the producers' routes again, and return whether it was in them.
+
+    Each look does this, because the change can be lost in a failover, and a broker that was down has missed it.
+    """
     if source.separates_routes:
         return await source.withdraw_routes()
-    for topic in source.routed_topics:  # a producer's first send can still create a topic at Apache's broker
+    # A producer's first send can still create a topic at Apache's broker. Another group must have it before it is withdrawn here.
+    for topic in source.routed_topics:
         if others and not any(topic in one.topics for one in others):
             await others[0].write_topic(definition(source.topics[topic]))
     # Some consumers send a failed message to any queue of their retry topic.
@@ -194,15 +212,18 @@ async def _keep_out_of_routes(source: BrokerGroup, others: Sequence[BrokerGroup]
 
 @attrs.define
 class Watch:
-    """What the looks at one master have seen. `grew_at` has the time of each topic's last growth."""
+    """What the looks at one master have seen: its timers, and when its queues last grew. Times are Trio's."""
 
     master: tuple[str, str]
+    """The master's address and boot time. Another master, or a restart, begins a new `Watch`."""
     began_at: float
     timers: PendingTimers = attrs.Factory(PendingTimers)
     spans: Spans | None = None
     grew_at: dict[str, float] = attrs.Factory(dict)
+    """For each topic: when a look last found that one of its queues had grown."""
 
     def see(self, spans: Spans) -> None:
+        """Take the queue ranges of a new look, and note the topics whose ends have moved."""
         for (topic, queue_id), span in spans.items():
             if self.spans is not None and span.stop != self.spans.get((topic, queue_id), range(0)).stop:
                 self.grew_at[topic] = trio.current_time()
@@ -214,7 +235,7 @@ class Watch:
 
 
 class Drain:
-    """Looks at the groups again and again, and moves what would not leave by itself."""
+    """Empties groups that have left the routes. It looks at them again and again, and moves timers and dead letters away."""
 
     def __init__(self, session: MoveContext, names: Sequence[str], options: DrainOptions) -> None:
         self._session = session
@@ -224,17 +245,21 @@ class Drain:
         self._moved = Counter[str]()
         self._broadcasters = {name: Broadcasters() for name in names}
         self._most = 1
+        """The largest count of remaining messages so far. The progress is measured against it."""
         self._is_closing = False
         """The last look has found the groups drained."""
 
     async def run(self) -> None:
+        """Look until the groups are drained, make them read-only, and confirm that with one more look. Then mark them as drained."""
         session = self._session
         while True:
             began_at = trio.current_time()
             was_closing = self._is_closing
             self._is_closing = await session.patiently(self._look)
             if was_closing and not self._is_closing:
-                continue  # a late message has come, and Apache's broker must take it back if it fails
+                # A late message has come. The next look must at once make Apache's broker writable again, so that it takes the message back
+                # if a consumer fails it.
+                continue
             # A send may arrive just before the group refuses them, so one more look follows.
             if self._is_closing and not await session.patiently(self._refuse_sends):
                 break
@@ -242,7 +267,7 @@ class Drain:
         await session.patiently(self._conclude)
 
     async def _look(self) -> bool:
-        """Returns whether all groups are drained."""
+        """Look at each group once, and show the status. Returns whether all groups are drained."""
         groups = await self._session.groups(self._names)
         remains = Remains()
         for name in self._names:
@@ -265,6 +290,7 @@ class Drain:
         return not total and quiet_left_s <= 0
 
     async def _look_at(self, source: BrokerGroup, groups: Groups) -> Remains:
+        """Move the far timers and the dead letters of one group, and return what remains in it."""
         session = self._session
         others = _others(groups, self._names)
         master = source.tables.address, (await source.runtime_info()).get("bootTimestamp", "")
@@ -273,14 +299,16 @@ class Drain:
             watch = self._watches[source.name] = Watch(master, trio.current_time())
         watch.see(spans := await watched_queues(source))
         if not (source.separates_routes or source.is_writable) and not self._is_closing:
-            await source.accept_sends()  # a pause or an earlier drain has left it read-only, so it refuses failed messages
+            # A pause or an earlier drain has left Apache's broker read-only. It would refuse the messages that consumers fail.
+            await source.accept_sends()
         async with aclosing(Lease(source, session.name)) as lease:
             move = Move(source, _peers(groups, source), lease, await session.absent(groups))
             try:
                 await watch.timers.scan(source, spans[TIMER_TOPIC, 0], partial(_show_scan, session))
                 await self._move_timers(move, watch.timers, others)
             except TrmqError:
-                del self._watches[source.name]  # the same master may return with a shorter log, or a scanned record has expired
+                # The next look scans all timers again: the same master may return with a shorter log, or a scanned record has expired.
+                del self._watches[source.name]
                 raise
             if others:
                 await move_dead_letters(move, others[0], await unmoved(source, spans), partial(self._count_moved, DEAD_LETTERS))
@@ -292,6 +320,7 @@ class Drain:
         return remains
 
     async def _move_timers(self, move: Move, timers: PendingTimers, others: Sequence[BrokerGroup]) -> None:
+        """Move the far timers to groups that take their topics. A group whose clock differs too much from the source's gets none."""
         homes = {topic: [one for one in others if one.takes(topic)] for topic in move.source.users_topics}
         far_ms = partial(self._far_ms, timers)
         far = timers.far(homes, far_ms())
@@ -307,7 +336,10 @@ class Drain:
             timers.obstacle = f"no timer moves to {listed(skewed)}, whose clock differs from that of {move.source.name}: synchronise them"
 
     def _far_ms(self, timers: PendingTimers) -> float:
-        """The deliveries may be behind, or this machine's clock."""
+        """The time (ms since the epoch) after which a timer must be due to be moved.
+
+        It counts from the later of two clocks, because the broker's deliveries may be behind, and so may this machine's clock.
+        """
         return max(timers.now_ms(), self._session.instance.host.wall_ms()) + self._options.move_timers_after_s * 1000
 
     def _count_moved(self, kind: str, count: int) -> None:
@@ -316,11 +348,12 @@ class Drain:
         self._session.report.status(f"moving {kind}: {self._moved[kind]:,}")
 
     async def _refuse_sends(self) -> bool:
-        """Returns whether a group took sends until now."""
+        """Make all groups read-only. Returns whether one of them was writable until now."""
         groups = await self._session.groups(self._names)
         return any([await groups[name].refuse_sends() for name in self._names])
 
     async def _conclude(self) -> None:
+        """Mark the groups as drained at the name servers, and tell the operator what was moved and what stays."""
         groups = await self._session.groups(self._names)
         lines = []
         for name in self._names:

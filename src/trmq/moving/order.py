@@ -31,7 +31,11 @@ from .session import LOOK_S, Groups, MoveContext, listed
 
 
 class Ordered(StrEnum):
-    """What to do with ordered topics. `later` leaves them closed in a new group; the drain of their present groups opens them."""
+    """The operator's choice for ordered topics whose queues change.
+
+    `pause` keeps the order by refusing their sends for a while, and `ignore` goes on without a pause. `later` leaves them closed in a
+    new group; the drain of their present groups opens them.
+    """
 
     pause = "pause"
     ignore = "ignore"
@@ -39,7 +43,10 @@ class Ordered(StrEnum):
 
 
 async def ordered_topics(groups: Groups, topics: Collection[str]) -> set[str]:
-    """Those of `topics` that are marked as ordered, or that a group consumes in order. A stopped group shows that only in its settings."""
+    """Those of `topics` that are marked as ordered, or that a consumer group consumes in order.
+
+    A stopped consumer group is recognised as orderly only by its settings at the broker.
+    """
     found: set[str] = set()
     for broker in groups.values():
         own = broker.topics.keys() & topics
@@ -51,12 +58,16 @@ async def ordered_topics(groups: Groups, topics: Collection[str]) -> set[str]:
 
 
 def keeps_keys_together(config: TopicConfig) -> bool:
-    """A key of a compaction topic, and a lite topic, must also stay in one queue."""
+    """Whether the topic's settings say that the messages of one key must stay in one queue.
+
+    That holds for ordered topics, and also for a key of a compaction topic and for a lite topic.
+    """
     attributes = config.attributes
     return config.order or attributes.get("message.type") in ("FIFO", "LITE") or attributes.get("cleanup.policy") == "COMPACTION"
 
 
 async def _orderly_groups(broker: BrokerGroup, names: Collection[str]) -> set[str]:
+    """Those of the consumer groups `names` that consume in order, by their settings or by the word of one running member."""
     settings = (await broker.tables.groups()).subscription_group_table
     found = {name for name in names if name in settings and settings[name].consume_message_orderly}
 
@@ -71,7 +82,10 @@ async def _orderly_groups(broker: BrokerGroup, names: Collection[str]) -> set[st
 
 
 async def check_pause(groups: Groups, topics: Collection[str], takers: Iterable[BrokerGroup]) -> None:
-    """Raises `ConfigError` if a pause would not keep the order, or would not end. `takers` get sends of these topics afterwards."""
+    """Raises `ConfigError` if a pause would not keep the order, or would not end.
+
+    `takers` are the broker groups that get the sends of these topics afterwards.
+    """
     if others := {broker.name for broker in takers if not broker.separates_routes}:
         raise ConfigError(
             f"nothing was changed: only trmq's present release can pause sends, and {listed(others)} would take some of {listed(topics)}; "
@@ -90,7 +104,9 @@ async def check_pause(groups: Groups, topics: Collection[str], takers: Iterable[
 async def check_send_backs(broker: BrokerGroup) -> None:
     """Raises `ConfigError` if a pause at Apache's broker could lose messages.
 
-    It pauses only by becoming read-only, and then refuses the messages that consumers fail. Go's client drops such a message."""
+    That broker pauses only by becoming read-only. Then it refuses the failed messages that consumers send back, and Go's client drops
+    such a message.
+    """
     consumers = await broker.consumers()
     readers = set[str]().union(*(await readers_of([broker])).values())
     if of_go := _go_groups(consumers):
@@ -105,18 +121,20 @@ async def check_send_backs(broker: BrokerGroup) -> None:
 
 
 def _go_groups(consumers: Mapping[str, Connections]) -> list[str]:
+    """The clustering consumer groups that have a member in Go."""
     return [group for group, online in consumers.items() if "GO" in online.languages and not online.broadcasts]
 
 
 class GoWatch:
     """Makes Apache's brokers writable again when a Go consumer starts during a pause: see `check_send_backs`.
 
-    The groups that take the sends afterwards stay paused until the older messages are finished, or new ones would overtake these."""
+    The groups that take the sends afterwards stay paused until the older messages are finished, or new messages would overtake those."""
 
     def __init__(self, session: MoveContext, names: Collection[str]) -> None:
         self._session = session
         self._names = names
         self.seen: set[str] = set()
+        """The consumer groups in which a Go consumer was found during the pause."""
 
     async def look(self) -> None:
         if self._names:
@@ -147,6 +165,7 @@ async def check_order_flags(instance: Instance, topics: Collection[str]) -> None
 
 
 async def _why_it_reads_nothing(broker: BrokerGroup, group: str, topic: str) -> str:
+    """Why a consumer group does not consume the topic: "stopped", "disabled" or "paused". It is "" if the group consumes."""
     table = await broker.tables.groups()
     settings = table.subscription_group_table.get(group)
     if not (await broker.tables.connections(group)).client_ids:
@@ -157,6 +176,7 @@ async def _why_it_reads_nothing(broker: BrokerGroup, group: str, topic: str) -> 
 
 
 async def pause(broker: BrokerGroup, topic: str) -> None:
+    """Make trmq's broker refuse the topic's sends, while its queues are in the producers' routes."""
     if not broker.pauses(topic):
         await broker.write_topic(broker.closed(broker.topics[topic], PAUSED))
 
@@ -177,8 +197,10 @@ async def end_pause(
 ) -> None:
     """End the pause when the producers have the new routes, and the consumers have finished what was sent by the old ones.
 
-    `names` are the broker groups that have such topics. Also ends the pause of an interrupted command. `of_apache` are those that are
-    read-only for the pause. Raises `ConfigError` after the pause if a Go consumer has started there."""
+    It also ends the pause of an interrupted command. `names` are the broker groups that have paused topics, and `at_once` skips both waits.
+    `of_apache` are Apache's broker groups that are read-only for the pause. Raises `ConfigError` after the pause if a Go consumer has
+    started at one of those.
+    """
     if not (topics := paused_topics(await session.patiently(lambda: session.groups(names)))):
         return
     watch = GoWatch(session, of_apache)
@@ -202,7 +224,11 @@ async def end_pause(
 
 
 async def _wait_for_readers(session: MoveContext, names: Collection[str], topics: Collection[str], watch: GoWatch, *, force: bool) -> None:
-    """Only what is stored by now counts: timers go on to deliver into these topics, and have no order."""
+    """Wait until the consumer groups have finished the messages that `topics` hold now.
+
+    Later messages do not count: timers go on delivering into these topics, and have no order. With `force`, a lag that may be stale does
+    not count either.
+    """
     ends: dict[str, Spans] = {}
 
     async def behind() -> set[str]:

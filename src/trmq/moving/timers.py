@@ -37,14 +37,20 @@ RECALL_MS = 3000
 
 
 class Slot(NamedTuple):
-    """What a recall names. A program may send several messages with one id, and one recall cancels them all."""
+    """The timers with one UNIQ_KEY and one TIMER_OUT_MS, which is what a recall names.
+
+    A program may send several messages with one id, and one recall cancels them all.
+    """
 
     key: str
     out_ms: int
 
 
 class Timer(NamedTuple):
-    """`offset` and `phy_offset` are those of its newest record. `first` is the queue offset of its record before any roll."""
+    """One waiting timer of `topic`, and where its record is.
+
+    `offset` and `phy_offset` are those of its newest record. `first` is the queue offset of its record before any roll.
+    """
 
     topic: str
     offset: int
@@ -55,16 +61,26 @@ class Timer(NamedTuple):
 
 
 class PendingTimers:
-    """Of one master, from its start to its end. Another may have a shorter log."""
+    """The timers that wait at one master, as far as `scan` has read its timer queue.
+
+    It is valid only for one master, from its start to its end. Another master may have a shorter log.
+    """
 
     def __init__(self) -> None:
         self._scanned = 0
+        """The offset of the timer queue at which the next `scan` goes on."""
         self._clock_steps: list[tuple[int, int]] = []
+        """The corrections of the group's clock: a log offset and ms for each."""
         self._is_alone = False
+        """The corrections are those of a single broker, and delay no timer."""
         self._timers: dict[Slot, dict[str, Timer]] = {}
+        """The timers of each slot, by their `_identity`."""
         self._recalled_below: dict[Slot, float] = {}
+        """For each slot with a recall: the timers whose `first` is below this offset are cancelled."""
         self._unrecallable: set[Slot] = set()
+        """The slots whose recalls the broker refuses since `end_recalls`. Only these may be copied."""
         self._without_copy: set[Slot] = set()
+        """The slots for which `finish_moves` has found no copy. It does not search for them again."""
         self._has_told_of_kills = False
         self._clock_ms = 0.0
         """The broker's time minus Trio's, by its last checkpoint."""
@@ -78,6 +94,7 @@ class PendingTimers:
         checkpoint = await source.ask(RequestCode.GET_TIMER_CHECK_POINT)
         delivered_before_ms = int.from_bytes(checkpoint.body[:8], signed=True)
         self._clock_ms = delivered_before_ms - trio.current_time() * 1000
+        # The group's clock was corrected, which changes when timers are due. So the whole queue is read again.
         if (steps := msgspec.json.decode(checkpoint.ext.get(CLOCK_STEPS, "[]"), type=list[tuple[int, int]])) != self._clock_steps:
             self._clock_steps = steps
             self._is_alone = CLOCK_ALONE in checkpoint.ext
@@ -95,17 +112,24 @@ class PendingTimers:
             self._forget_deleted(await source.tables.deletions())
 
     def _earliest_ms(self, slot: Slot) -> int:
+        """The slot's time, or an earlier one if a correction of the clock has brought one of its timers forward."""
         return slot.out_ms + min([0, *(timer.later_ms for timer in self._timers[slot].values())])
 
     def _forget_deleted(self, deletions: Mapping[str, int]) -> None:
-        """trmq's broker drops the timers of a deleted topic, also if the topic was created again."""
+        """Forget the timers that were stored before their topic was deleted. `deletions` has a log offset for each topic.
+
+        trmq's broker drops these timers, also if the topic was created again.
+        """
         for slot, timers in list(self._timers.items()) if deletions else ():
             self._timers[slot] = {identity: one for identity, one in timers.items() if one.phy_offset >= deletions.get(one.topic, 0)}
             if not self._timers[slot]:
                 del self._timers[slot]
 
     def _take(self, record: StoredMessage, out_ms: int, *, recalls_reach_forward: bool) -> None:
-        """In Apache's broker, a recall also cancels the timers that are stored after it."""
+        """Note one record of the timer queue: a timer, or a recall that cancels timers.
+
+        `recalls_reach_forward` is for Apache's broker, where a recall also cancels the timers that are stored after it.
+        """
         topic = record.properties.get(names.REAL_TOPIC, "")
         first = first_offset(record)
         if (recalled := record.properties.get(names.TIMER_DEL_UNIQKEY)) is not None:
@@ -122,14 +146,14 @@ class PendingTimers:
             self._timers[slot] = left
 
     def now_ms(self) -> float:
-        """The time that the broker's deliveries have reached. The clock of this machine may be wrong."""
+        """The time that the broker's deliveries have reached, estimated from its last checkpoint. This machine's clock may be wrong."""
         return self._clock_ms + trio.current_time() * 1000
 
     def by_topic(self) -> Counter[str]:
         return Counter(timer.topic for timers in self._timers.values() for timer in timers.values())
 
     def far(self, homes: Mapping[str, Sequence[BrokerGroup]], after_ms: float) -> list[Slot]:
-        """The timers that are due after this time, and can move to the `homes` of their topic."""
+        """The slots that are due after `after_ms` and can move: they have a key, and `homes` has a group for each of their topics."""
         far = (slot for slot in self._timers if self._earliest_ms(slot) > after_ms and slot.key)
         return [slot for slot in far if all(homes.get(timer.topic) for timer in self._timers[slot].values())]
 
@@ -144,7 +168,8 @@ class PendingTimers:
         for topic, own in times_ms.items():
             if await refuse_recalls(source, topic, MovedTimers(min(own), max(own), self._scanned)):
                 warn(f"warning: {source.name} now has {RECALLS}=false, because no recall reaches a moved timer; --undo leaves it so")
-        # The queue may not show an accepted recall yet. It does when it shows this later one, which cancels nothing.
+        # The timer queue may not show an accepted recall yet. So send one more recall, which cancels nothing, and scan until it appears.
+        # All earlier recalls have been read by then.
         last_ms, topic = max((max(own), topic) for topic, own in times_ms.items())
         barrier = Slot(source.admin._instance.new_key(), last_ms)
         until = trio.current_time() + CATCH_UP_S
@@ -203,7 +228,7 @@ class PendingTimers:
         await ask_together(sorted((slot for slot in staying if slot.key), key=lambda slot: (slot.out_ms, slot.key)), finish)
 
     async def _give_up(self, source: BrokerGroup, slot: Slot) -> int:
-        """Recall the originals, and return their number."""
+        """Recall the slot's timers at `source` after they were copied, and forget them. Returns their number."""
         for topic in sorted({timer.topic for timer in self._timers[slot].values()}):
             await _recall(source, topic, slot)
         self._unrecallable.discard(slot)
@@ -211,20 +236,26 @@ class PendingTimers:
 
 
 def _identity(record: StoredMessage) -> str:
-    """A rolled copy has the same."""
+    """A text that tells a timer from the others of its slot. A rolled copy of the timer has the same text."""
     properties = record.properties
     return f"{properties.get(names.REAL_TOPIC)}:{properties.get(names.REAL_QID)}:{record.born_ms}:{record.body_crc}"
 
 
 def _origin(source: BrokerGroup, record: StoredMessage, slot: Slot) -> str:
-    """A timer may leave this group twice. The copy of its first stay has been recalled since, and must not count."""
+    """The TRMQ_MOVED_FROM of a timer's copy, by which a later run finds that copy.
+
+    A timer may leave this group, return, and leave again. The copy from its first move has been recalled since, and must not count. So
+    the text also has a mark of where the timer came from.
+    """
     return f"{source.name}:{slot.out_ms}:{_identity(record)}{way_mark(record.properties.get(names.MOVED_FROM, ''))}"
 
 
 async def _copy(move: Move, timer: Timer, slot: Slot, homes: Sequence[BrokerGroup]) -> None:
+    """Send a copy of the timer to one of `homes`, unless it has a copy already. The copy is never due earlier than the original."""
     target = homes[zlib.crc32(slot.key.encode()) % len(homes)]
     record = await _record_of(move.source, timer)
     asked = record.properties.get(names.TIMER_DELIVER_MS, "")
+    # Keep the time that the producer asked for, if it lies in this slot. Otherwise take the slot's end.
     due_ms = int(asked) if asked.isdecimal() and 0 < int(asked) - slot.out_ms <= SLOT_MS else slot.out_ms + SLOT_MS
     due_ms += timer.later_ms + max(0, move.leads_ms.get(target.name, 0))
     if not target.separates_routes:
@@ -237,7 +268,10 @@ async def _copy(move: Move, timer: Timer, slot: Slot, homes: Sequence[BrokerGrou
 
 
 async def _record_of(source: BrokerGroup, timer: Timer) -> StoredMessage:
-    """Raises `RemoteRefused` if the record is gone. The drain then reads the whole queue again."""
+    """Read the timer's record from the timer queue.
+
+    Raises `RemoteRefused` if the record is gone. The drain then reads the whole queue again.
+    """
     page, _ = await source.records(TIMER_TOPIC, 0, timer.offset, 1)
     if not page or page[0].queue_offset != timer.offset:
         # Since the scan, the broker has deleted the file. It may have rolled the timer, and a recall would cancel that copy too.
@@ -246,14 +280,17 @@ async def _record_of(source: BrokerGroup, timer: Timer) -> StoredMessage:
 
 
 async def _recall(source: BrokerGroup, topic: str, slot: Slot) -> None:
-    """Apache's brokers refuse RECALL_MESSAGE by default. But any broker with timers takes the record of a recall as a message."""
+    """Cancel the timers of `slot` at `source`.
+
+    Apache's brokers refuse RECALL_MESSAGE by default. But any broker with timers takes the record of a recall as an ordinary send.
+    """
     with source.naming(f"the recall of a timer of {topic}"):
         if source.config.get(RECALLS) == "true":
             handle = RecallHandle(topic, source.name, slot.out_ms, slot.key).encode()
             await source.ask(RequestCode.RECALL_MESSAGE, {"topic": topic, "recallHandle": handle, MOVED: "true"})
             return
         with_topic = source.config.get("appendTopicForTimerDeleteKey")
-        # Before that key existed, some releases of Apache compared the topic too, and others did not.
+        # Before that setting existed, some releases of Apache compared the topic too, and others did not. They get both forms.
         keys = {"true": [f"{topic}+{slot.key}"], "false": [slot.key]}.get(with_topic or "", [slot.key, f"{topic}+{slot.key}"])
         # While it is read-only, Apache's broker refuses sends to a topic with order=true. It takes a recall in any topic.
         via = source.name if source.topics[topic].order and not source.separates_routes else topic

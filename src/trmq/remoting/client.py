@@ -46,9 +46,9 @@ class Dialled:
     """The state of each connection that the pool has opened."""
 
     address: Address
-    """As the caller gave it. It may have a host name, unlike `Connection.peer`."""
+    """The address as the caller gave it. It may have a host name, unlike `Connection.peer`."""
     broker_name: str | None = None
-    """A trmq broker with authentication tells it together with its nonce."""
+    """The server's broker name. A trmq broker with authentication tells it together with its nonce."""
     checks_users: bool = False
     """The server has given a nonce. A pool without credentials asks for none."""
 
@@ -61,7 +61,9 @@ class _Peer:
         self.ended = trio.Event()
         self.scope = trio.CancelScope()
         self.reset = False
+        """Reset the connection at its end, so that unsent data is dropped. See `abandon`."""
         self.conn: Connection | None = None
+        """Set when callers may use the connection. With credentials, that is after the request for the nonce."""
         self.error = ""
 
 
@@ -73,7 +75,10 @@ class _Requests:
         self.closed = closed
 
     def handle(self, conn: Connection, command: Command) -> Answer:
-        """Post the answer. A server's reader waits for a full transport. If this reader did too, they could deadlock."""
+        """Handle a request from the server, and `post` its answer.
+
+        A server's reader waits for a full transport. If this reader wrote the answer and waited too, the two could deadlock.
+        """
         try:
             answer = self._answer(conn, command)
         except AssertionError:
@@ -142,7 +147,7 @@ class RemotingClient:
         return self._closed
 
     def change_password(self, password: str) -> None:
-        """The open connections sign with it too."""
+        """Sign all later requests with this password, also on the open connections."""
         assert self.credentials is not None
         self.credentials = Credentials(self.credentials.access_key, password)
         for peer in self._peers.values():
@@ -183,6 +188,7 @@ class RemotingClient:
             peer = self._start_dialling(address, peer)
         with trio.move_on_after(timeout) as limit:
             await peer.settled.wait()
+        # The timeout has passed. If the event loop was too busy to notice the connection, wait a little longer.
         if not peer.settled.is_set():
             await catch_up(peer.settled, limit.deadline)
         if peer.conn is None:
@@ -191,6 +197,7 @@ class RemotingClient:
         return peer.conn
 
     def _start_dialling(self, address: Address, peer: _Peer | None) -> _Peer:
+        """Start the task that connects to `address`. `peer` is the address's former entry, whose connection is ending, or None."""
         if peer is not None and peer.conn is not None and not peer.conn.closed:
             self._ended(peer.conn)  # report its end now: `_ended` ignores a connection that was replaced
         peer = self._peers[address] = _Peer()
@@ -218,6 +225,7 @@ class RemotingClient:
             peer.ended.set()
 
     async def _serve(self, address: Address, peer: _Peer, stream: trio.abc.Stream) -> None:
+        """Make a connection of `stream`, and read from it until it ends."""
         try:
             conn = self._hub.connection(stream, *self._host.ends(stream))
             conn.states[Dialled] = Dialled(address)
@@ -236,7 +244,10 @@ class RemotingClient:
             await trio.aclose_forcefully(stream)
 
     async def _get_nonce(self, peer: _Peer, conn: Connection) -> None:
-        """Callers get the connection after this. Only a trmq server that checks users gives a nonce. A broker adds its name."""
+        """Ask the server for the nonce that signatures need, and then give the connection to the waiting callers.
+
+        Only a trmq server that checks users gives a nonce. A broker adds its name.
+        """
         try:
             told = (await conn.request(RequestCode.TRMQ_NONCE, timeout=self._connect_timeout)).ext
         except TrmqError as error:
@@ -251,13 +262,17 @@ class RemotingClient:
         peer.settled.set()
 
     def _ended(self, conn: Connection) -> None:
-        """Call `on_closed` before the waiting requests fail, so that the owner's heartbeat comes before their retries."""
+        """Report the end of a connection to `on_closed`, unless the pool is closed or has dropped that connection.
+
+        This runs before the waiting requests fail, so that the owner's heartbeat comes before their retries.
+        """
         address = conn.states[Dialled].address
         peer = self._peers.get(address)
         if not self._closed and self._on_closed is not None and peer is not None and peer.conn is conn:
             self._on_closed(address)
 
     async def _dial(self, address: Address, peer: _Peer) -> trio.abc.Stream | None:
+        """Connect to `address`. If that fails, it returns None, and `peer.error` says why."""
         while True:
             stream = None
             with trio.move_on_after(self._connect_timeout) as limit:
@@ -268,9 +283,10 @@ class RemotingClient:
                     return None
             if stream is not None:
                 return stream
+            # If the timeout was noticed late, the event loop may have been too busy to notice the connection too. Then try again.
             if trio.current_time() - limit.deadline < LATE:
                 peer.error = f"no connection within {self._connect_timeout:g} s"
-                return None  # else the event loop was too busy to notice a connection, so try again
+                return None
 
     def abandon(self, address: Address | str) -> None:
         """Reset the connection to a silent peer. Its pending requests get `ConnectionLost`, and the next request connects again.
@@ -300,7 +316,7 @@ class RemotingClient:
         self._scope.cancel()
         for peer in peers:
             await peer.ended.wait()
-        # a server's collector does not free old cycles
+        # Break the reference cycles through the callbacks. A server's garbage collector does not free old cycles.
         self._service = _Requests(None, lambda conn: None)
         self._on_closed = None
         await trio.lowlevel.checkpoint()

@@ -1,4 +1,4 @@
-"""One connection, either side: its outbox, its own requests, and the memory that it holds. `reader.py` reads from it.
+"""One remoting connection of a client or a server: its outbox, its own requests, and the memory that it holds. `reader.py` reads from it.
 
 The reader writes the answers of a batch itself. All other frames (a held pull, a late acknowledgement, a notification, a request of ours)
 are `post`ed. Such a frame joins the outbox, and one task for all connections (`Hub`) hands the outboxes to the transports without waiting.
@@ -37,6 +37,7 @@ OVER_BUDGET = "incomplete requests and unread answers of all connections exceed 
 CHUNK_BYTES = 256 * 1024
 """Frames are joined into writes of about this size; a larger frame is written by itself, not copied again."""
 OPAQUE_MAX = 0x7FFFFFFF
+"""The highest *opaque*, which is the id by which an answer names its request."""
 
 
 class States(Protocol):
@@ -61,9 +62,12 @@ class DirectServer(Protocol):
 
 @attrs.define(eq=False, repr=False)
 class Connection:
-    """One open stream of commands. `reason` says why it ended, once it has.
+    """One open stream of commands: it writes frames, and matches answers with its own requests.
 
     Answers, posted frames and requests share one outbox, and each of them is on the path of every message.
+
+    Posted frames are numbered from 1 and leave in that order. A request whose number is above `_taken` has not left this host, so its
+    failure is *definite*: the peer cannot have carried it out.
     """
 
     stream: trio.abc.Stream
@@ -92,8 +96,11 @@ class Connection:
     `Deferred`, or None."""
     direct_server: Callable[[], DirectServer | None] | None = None  # inside one process: the server, if it can take a request now
     closed: bool = False
+    """The reader has ended, and `end` has run."""
     reason: str = ""
-    used: bool = True  # since the hub's last idle check
+    """Why the connection ends, or "". It can be set some steps before `closed`."""
+    used: bool = True
+    """There was traffic since the hub's last idle check."""
     heard: int = 0  # counts reads, and writes that a full transport accepted. If it does not grow, the peer is silent
     idle_since: float = 0.0
     partial_since: float = 0.0  # when the incomplete frame in the decoder began; 0: there is none
@@ -109,7 +116,9 @@ class Connection:
     _posted: int = 0  # frames ever posted
     _taken: int = 0  # posted frames that were handed to the transport
     _requests: dict[int, Pending] = attrs.Factory(dict)
-    _callbacks: dict[int, tuple[Callable[[Command | ConnectionLost], None], int]] = attrs.Factory(dict)  # each with its frame's position
+    """The open requests for which a task waits, by opaque."""
+    _callbacks: dict[int, tuple[Callable[[Command | ConnectionLost], None], int]] = attrs.Factory(dict)
+    """The open requests without a task, by opaque: the function for the answer, and the number of the posted frame."""
     _next_opaque: int = 0
 
     def __repr__(self) -> str:
@@ -122,11 +131,14 @@ class Connection:
         return self.states[kind]
 
     def keep_place(self) -> None:
-        """From now on, no new connection replaces this one."""
+        """Protect this connection: at the server's limit of connections, no new one replaces it from now on."""
         self._budget.spoke(self)
 
     async def hold_back(self, seconds: float) -> None:
-        """Let the current request wait, as a penalty. If memory runs short meanwhile, it counts like that of a peer that has stalled."""
+        """Delay the current request, as a penalty.
+
+        If memory runs short meanwhile, the budget may close this connection, like that of a peer that has stalled.
+        """
         self._budget.waits_for_peer(self)
         await trio.sleep(seconds)
 
@@ -207,6 +219,7 @@ class Connection:
             self._line.unpark()
 
     def _take(self) -> list[Buffer]:
+        """Empty the outbox and return its frames. From now on they count as possibly sent."""
         frames = self._outbox
         self._outbox = []
         self._outbox_bytes = 0
@@ -243,6 +256,7 @@ class Connection:
         return []
 
     async def _write_rest_alone(self, rest: list[Buffer]) -> None:
+        """The writer task of a full transport: `_write_rest`, where an error ends the connection."""
         try:
             await self._write_rest(rest)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
@@ -288,7 +302,8 @@ class Connection:
             with trio.move_on_at(deadline):
                 await self._room()
                 has_room = True
-            if has_room and self.signer is not None:  # other requests may have passed this one
+            # Other requests may have passed this one while it waited. The numbers in signatures must grow, so it is signed again.
+            if has_room and self.signer is not None:
                 frame = encode_request(code, opaque, self.signer.sign(code, fields_of(fields), body), body, mark=mark)
         if has_room and not self.closed:
             is_alone = not self._requests  # a single request saves the switch to the hub; several share one write
@@ -316,7 +331,10 @@ class Connection:
         language: str = OWN_LANGUAGE,
         mark: str | None = None,
     ) -> None:
-        """A request without a task and without a timeout. The reader calls `then` with the answer, or with the connection's end."""
+        """Send a request without a task and without a timeout.
+
+        The reader calls `then` with the answer, or with `ConnectionLost`. On a closed connection, `then` is called at once.
+        """
         if self.closed:
             then(self._lost(self._posted + 1))
             return
@@ -326,8 +344,11 @@ class Connection:
         self._callbacks[opaque] = then, self._posted
 
     def request_now(self, code: int, content: Header | Body, then: Callable[[Command | ConnectionLost], None]) -> None:
-        """`request_then` for a request that may be begun twice. A server of this process gets the object itself, and usually handles it
-        before this returns. So never call it from a `then`, which may run inside that server."""
+        """Like `request_then`, but a server in this process gets the object itself, and usually handles it before this returns.
+
+        If that server does not finish the request, it is sent again as bytes. So it must be safe to begin it twice. Never call this from
+        a `then`, which may run inside that server.
+        """
         fields, body = (content, None) if isinstance(content, Header) else (None, content)
         if self.direct_server is not None and not (self._outbox or self._sending or self.reason) and (server := self.direct_server()):
             command = LocalCommand(code, self._opaque(), 0, OWN_LANGUAGE, VERSION, content=content, answers=server.answers)
@@ -341,8 +362,10 @@ class Connection:
         self.request_then(code, fields, b"" if body is None else encode_body(body), then)
 
     def requests_then(self, count: int, encode: Callable[[int], bytes], then: Callable[[Command | ConnectionLost], None]) -> int:
-        """`request_then` for `count` sends on an open connection. `encode` numbers their frames from an opaque, which is returned.
-        Call `flush_sends` next."""
+        """Post `count` sends on an open connection, as `request_then` would. Call `flush_sends` next.
+
+        `encode` gets the first opaque, and returns all frames, numbered from it. Returns that opaque.
+        """
         first = 1 if self._next_opaque + count > OPAQUE_MAX else self._next_opaque + 1
         frames = encode(first)
         self._next_opaque = first + count - 1
@@ -355,7 +378,10 @@ class Connection:
         return first
 
     def flush_sends(self) -> None:
-        """`flush_now` after `requests_then`. A server of this process stores the sends at once, with the rule of `request_now`."""
+        """Like `flush_now`, for the sends of `requests_then`.
+
+        A server in this process stores them at once. So never call this from a `then`, as with `request_now`.
+        """
         # A send that the kernel leaves to the reader is checked again there, and a signature is valid only once.
         is_plain = len(self._outbox) == 1 and self._outbox_bytes <= CHUNK_BYTES and not self._sending and self.signer is None
         if is_plain and self.direct_server is not None and (server := self.direct_server()):
@@ -364,7 +390,10 @@ class Connection:
             self.flush_now()
 
     def claim(self, opaques: Sequence[int], kind: type[T]) -> tuple[T | None, int]:
-        """The `then` of the first request, if it is of this kind, and how many of the first requests have it. The caller answers those."""
+        """Take over the first requests of `opaques`, as far as they come from one call of `requests_then`. The caller answers them.
+
+        Returns their `then` and their number. Returns (None, 0) if the first request is not open, or its `then` is no `kind`.
+        """
         callbacks = self._callbacks
         count = 0
         if (first := callbacks.get(opaques[0])) is None or not isinstance(then := first[0], kind):
@@ -377,6 +406,7 @@ class Connection:
         return then, count
 
     def _lost(self, number: int) -> ConnectionLost:
+        """The error for the request in the posted frame with this number."""
         return ConnectionLost(f"lost {self._peer_text} during a request: {self.reason}", definite=number > self._taken)
 
     def oneway(self, code: int, fields: Header | Mapping[str, str] | None = None, body: Buffer = b"") -> None:
@@ -392,6 +422,7 @@ class Connection:
         if self.signer is None:
             self.post(frame)
         else:
+            # Sign only after the wait, because the numbers in signatures must grow in the order of the frames.
             self.oneway(code, fields, body)
 
     def _opaque(self) -> int:
@@ -399,6 +430,7 @@ class Connection:
         return self._next_opaque
 
     def answered(self, command: Command) -> None:
+        """Give an answer to the request with its opaque. An answer that nobody waits for is dropped."""
         pending = self._requests.get(command.opaque)
         if pending is not None:
             pending.answer = command
@@ -428,6 +460,7 @@ class Connection:
                 await running.fewer_than(1)
 
     def _break(self, reason: str) -> None:
+        """Stop the reader, which then calls `end`. The first reason is kept."""
         self.reason = self.reason or reason
         self.scope.cancel()
 
@@ -438,6 +471,7 @@ class Connection:
             try:  # send the last frames, if the transport takes them
                 self._send_now(self._take())
             except trio.BrokenResourceError:
+                # The connection was broken already, so these requests still count as not sent.
                 self._taken = taken
         self.closed = True
         self.reason = self.reason or "shut down"

@@ -2,6 +2,8 @@
 
 One task empties the outboxes, one times the requests, and one closes idle and stalled connections. So an idle connection costs only its
 reader. Connections take turns for expensive work. Each round of the event loop does only a part of it, so other messages keep flowing.
+
+In this package, a *round* is one pass of the event loop over its ready tasks, and not a broker's time in one role.
 """
 
 from __future__ import annotations
@@ -30,9 +32,10 @@ BEGUN_MAX = 8
 ROUND_S = 0.01
 """After a round of the event loop has lasted this long, the rest of a large batch of requests waits for the next round."""
 
-# The reader checks the round's duration after this many requests, or bytes of answers. One read may bring thousands of requests.
 CHECK_EVERY = 16
+"""The reader checks the round's duration after this many requests. One read may bring thousands of them."""
 CHECK_BYTES = 64 * 1024
+"""When its unsent answers exceed this many bytes, the reader checks before each request."""
 
 DECODED_AT_ONCE = 500
 """Requests that are decoded together. As objects they take ten times the memory."""
@@ -49,6 +52,8 @@ FLUSHES_AT_ONCE = 256
 
 
 class Hub:
+    """The shared tasks of a set of connections, and the turns that their readers wait for. One task must be in `run`."""
+
     def __init__(self, host: Host, limits: Limits, nursery: trio.Nursery, budget: Budget[Connection] | None = None) -> None:
         self.host = host
         self.limits = limits
@@ -59,19 +64,23 @@ class Hub:
         """Measures the current round. Only servers have it."""
         self.refusals = Refusals()
         self.invalid_frames: deque[tuple[Address, str]] = deque(maxlen=16)
-        """The peer and the reason of the latest ones in the log."""
+        """The peer and the reason of the latest invalid frames that were logged. A repetition is logged only at the debug level."""
         self._timer = SharedTimer()
         self._unfinished = 0
+        """The readers that wait in `next_round`."""
         self._marked: list[Connection] = []
+        """The connections whose outboxes are to be emptied."""
         self._any_marked = Signal()
         self._ends = trio.CapacityLimiter(ENDS_AT_ONCE)
         self._first_steps = trio.CapacityLimiter(FIRST_STEPS_MAX)
         self._active: defaultdict[int, trio.Lock] = defaultdict(trio.Lock)  # by request code
         self._steps = trio.Lock()
+        """Lets the handlers of all connections take one later step in each round."""
         self._begun: defaultdict[int, trio.CapacityLimiter] = defaultdict(lambda: trio.CapacityLimiter(BEGUN_MAX))
         self._large = trio.Lock()  # for large frames that are complete
         self._line = trio.Lock()  # for large frames that wait for memory
         self._in_line: set[Connection] = set()
+        """The connections that are not read because their large frames wait for memory."""
 
     def connection(self, stream: trio.abc.Stream, local: Address, peer: Address) -> Connection:
         """A connection that shares this hub. A `ConnectionReader` must run for it."""
@@ -101,6 +110,7 @@ class Hub:
         return await self._take_later_steps(steps, code)
 
     async def _take_later_steps(self, steps: HandlerSteps, code: int) -> Answer:
+        """Run the steps after the first, and return the answer. While the handler waits, another request of its code may be active."""
         async with self._begun[code]:
             while True:
                 async with self._active[code]:
@@ -115,11 +125,11 @@ class Hub:
 
     @property
     def is_late(self) -> bool:
-        """Whether this round is too long, and one more read may wait for the next round."""
+        """Whether a reader should wait for the next round: this one has lasted too long, and not too many readers wait already."""
         return self.delay is not None and self._unfinished < UNFINISHED_MAX and self.delay.so_far() > ROUND_S
 
     async def next_round(self) -> None:
-        """Wait for the next round with the rest of a read."""
+        """Let a reader wait for the next round, with the rest of its read."""
         self._unfinished += 1
         try:
             await trio.lowlevel.checkpoint()
@@ -153,6 +163,7 @@ class Hub:
             budget.serve_firsts(trio.current_time())
         if budget.may_read(conn, to_come, trio.current_time()):
             return
+        # The server makes the frame wait, so the frame timeout must not run.
         conn.partial_since = 0.0
         self._in_line.add(conn)
         try:
@@ -163,6 +174,7 @@ class Hub:
         conn.used = True
 
     async def _wait_for_memory(self, conn: Connection, to_come: int) -> None:
+        """Wait until the budget lets this frame be read. The frames of one hub are served in the order of their arrival."""
         budget = self.budget
         async with self._line:
             budget.firsts[conn] = to_come
@@ -194,6 +206,7 @@ class Hub:
             await self._empty()
 
     async def _empty(self) -> None:
+        """Hand the outboxes of the marked connections to their transports, for ever."""
         while True:
             await self._any_marked.wait()
             marked = self._marked

@@ -5,7 +5,7 @@ finishes the deferred answers (with a commit, say), and all answers that are rea
 thread hop per message. A peer that never reads blocks only its own reader.
 
 A request that may take longer than a message (a large body, a list of everything) has a handler that works in steps. Other connections go
-first after each step, and only one such request of all connections takes a step in a round of the event loop.
+first after each step, and only one such request of all connections takes a step in a round (one pass) of the event loop.
 
 Source: ref:protocol#4; org.apache.rocketmq.remoting.netty.NettyRemotingAbstract#processRequestCommand.
 """
@@ -37,7 +37,10 @@ _SENDS = RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND
 
 
 class ConnectionReader:
-    """The connection does not point back to its reader, so both are freed at their end without the garbage collector."""
+    """Reads the frames of one connection, runs the handlers of its requests, and writes their answers.
+
+    The connection does not point back to its reader, so both are freed at their end without the garbage collector.
+    """
 
     __slots__ = ("_conn", "_hub", "_service", "_spoke")
 
@@ -60,8 +63,9 @@ class ConnectionReader:
                     await self._read()
                 except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
                     conn.reason = conn.reason or f"connection broken: {error}"
+                # We have dialled a gRPC port by mistake. Such a server greets in HTTP/2, and hangs up at our first request.
                 if not self._spoke and conn.decoder.pending <= READ_BYTES and begins_http2_server(conn.decoder.begun):
-                    conn.reason = GRPC_PORT  # such a server hangs up at our first request
+                    conn.reason = GRPC_PORT
                 await self._hub.turn_to_end()
         finally:
             del self._hub.connections[conn]
@@ -69,18 +73,22 @@ class ConnectionReader:
             self._service.closed(conn)
 
     async def _read(self) -> None:
+        """Read, decode and handle frames, until the peer closes the connection or sends an invalid frame."""
         conn = self._conn
         hub = self._hub
         decoder = self._conn.decoder
         budget = self._hub.budget
         while True:
+            # Read the rest of a begun frame, and only as many bytes of new frames as the budget allows.
             room = min(READ_BYTES, decoder.size - decoder.pending + budget.ahead_bytes) if decoder.pending else budget.ahead_bytes
+            # With `decoder.more`, the last read had more frames than are decoded at once. Those come first.
             data = b"" if decoder.more else await conn.stream.receive_some(room)
             if not data and not decoder.more:
                 conn.reason = conn.reason or "closed by the peer"
                 return
             conn.used = True
             conn.heard += 1
+            # This read completes a large frame.
             if decoder.size > LARGE_FRAME_BYTES and decoder.pending + len(data) >= decoder.size:
                 conn.request_bytes = len(data)
                 await hub.turn_to_handle(conn)
@@ -110,6 +118,7 @@ class ConnectionReader:
                 conn.account()
 
     def _refuse(self, reason: str) -> None:
+        """Close the connection after an invalid frame. Causes that come again and again are kept from flooding the log."""
         conn = self._conn
         if reason == NOT_TRUSTED:  # a balancer does this with each connection and each health check
             self._hub.refusals.add(conn.peer[0], conn.local[1], reason)
@@ -136,6 +145,7 @@ class ConnectionReader:
             if not conn.needs_user:
                 conn.keep_place()
         for number, command in enumerate(in_turn(commands), 1):
+            # The answers have grown too large, or this round has lasted too long. Write them, and let other connections go first.
             if (after_run or size > CHECK_BYTES or not number % CHECK_EVERY) and (size > hub.limits.batch_bytes_max or hub.is_late):
                 ready, deferred = await self._deliver(ready, deferred)
                 size = 0
@@ -155,6 +165,7 @@ class ConnectionReader:
                 answer = handle(conn, command)
             except AssertionError:
                 raise
+            # The handler must wait, as for a blocked write. Answer the earlier requests first, and then repeat this one.
             except WouldBlock as blocked:
                 ready, deferred = await self._deliver(ready, deferred)
                 hub.keep_waiting(conn, conn.request_bytes)
@@ -172,6 +183,7 @@ class ConnectionReader:
             elif isinstance(answer, Job):
                 self._start_job(answer, command)
             elif isinstance(answer, GeneratorType):
+                # The handler works in steps. The earlier requests are answered before its first step.
                 interruptions = conn.interruptions
                 ready, deferred = await self._deliver(ready, deferred)
                 size = 0
@@ -220,6 +232,7 @@ class ConnectionReader:
             assert answer is None, f"the steps of request {command.code} ended with {type(answer).__name__}"
 
     async def _unless_interrupted(self, steps: HandlerSteps, command: Command) -> Answer:
+        """Run the handler's steps and return its answer. If `Connection.interrupt` cancels them, return an error answer."""
         if self._conn.steps is None:
             self._conn.steps = Jobs()
         with self._conn.steps.add(0) as scope:
@@ -230,7 +243,7 @@ class ConnectionReader:
         return _interrupted(command)
 
     def failed(self, command: Command, error: Exception) -> bytes | None:
-        """The answer to a request that ended with an error."""
+        """The answer to a request that ended with an error, or None if it is one-way. A failed disk is reported to the service."""
         if isinstance(error, DiskFailed):
             self._service.disk_failed(error)
         return failure(command, error)
@@ -263,6 +276,7 @@ class ConnectionReader:
             conn.post(encode_response(command, ResponseCode.SYSTEM_BUSY, remark=remark))
 
     async def _run_job(self, job: Job, command: Command, scope: trio.CancelScope, size: int) -> None:
+        """The task of one job: run it, and post its answer. `size` is what the budget counts for its request."""
         answer: bytes | None = None
         with scope:
             try:
@@ -281,7 +295,10 @@ class ConnectionReader:
 
 
 def _interrupted(command: Command) -> bytes:
-    """A send stores its messages in its last step, so it has done nothing."""
+    """The error answer to a request whose handler was interrupted by a change of the role.
+
+    A send stores its messages in its last step, so an interrupted one has stored nothing. `NOT_MASTER` tells its sender that.
+    """
     fields = {NOT_MASTER: "true"} if command.code in _SENDS else None
     return encode_response(
         command, ResponseCode.SYSTEM_ERROR, fields, remark="the server changed its role during this request: send it again"

@@ -30,7 +30,9 @@ Verdict = Literal["follow", "longer", "diverged", "shorter tail"]
 ASK_S = 3.0
 """How long a slave waits for an answer of its master."""
 TAIL_BYTES = 64 * 1024
+"""A slave's digest covers at most this many bytes at the end of its log."""
 TAIL_BYTES_MAX = 1 << 20
+"""The master refuses a request whose digest covers more."""
 RESYNC = "stop it and run `trmq store resync` on its store"
 EXPIRED = ResponseCode.PULL_OFFSET_MOVED
 """The code of the refusal for a slave that fits this master, but needs records that have expired."""
@@ -71,7 +73,10 @@ def join_request(config: BrokerConfig, log: CommitLog, address: str, store_id: s
 
 
 def truncation_for(end: int, master: str, master_end: int, common: int | None, *, was_master: bool) -> TruncationNeeded:
-    """The truncation for a log that equals the master's only up to `common`. Raises `CannotFollow` if the operator must decide."""
+    """The truncation for a slave's log that ends at `end`, and equals the master's only up to `common` (None: nowhere).
+
+    Raises `CannotFollow` if the operator must decide: a log is damaged, the logs share no record, or the slave was no master.
+    """
     ends = f"this slave's log ends at {end}, that of its master at {master} at {master_end}"
     if common == end <= master_end:
         raise CannotFollow(
@@ -93,6 +98,7 @@ def truncation_for(end: int, master: str, master_end: int, common: int | None, *
 
 
 def expired(end: int, low: int) -> str:
+    """The reason for refusing a slave whose log ends at `end`, before the master's first offset `low`."""
     return f"the slave's log ends at {end} but the master's begins at {low}: the records between have expired"
 
 
@@ -107,7 +113,10 @@ class SlaveJoin:
 
     @property
     def flushes_first(self) -> bool:
-        """The log must be flushed before JOIN: the first report must be the log's end, and under SYNC_FLUSH only flushed bytes count."""
+        """Whether the log must be flushed before JOIN.
+
+        The first report must be the log's end, and under SYNC_FLUSH a slave reports only flushed bytes.
+        """
         return self._store.config.sync_flush
 
     def connected(self) -> None:
@@ -124,21 +133,28 @@ class SlaveJoin:
         is_younger: bool = False,
         is_expendable: Callable[[StoredMessage], bool] = lambda record: False,
     ) -> TruncationNeeded:
-        """Compare the log with the master's, which reaches from `low` to `high`. Raises `CannotFollow` if the operator must decide.
+        """Find where this log diverged from the master's, which reaches from `low` to `high`, and return the truncation.
 
-        `is_younger`: the master has a record that is older than all records here. Any slave gives up a tail of records that are all
-        `is_expendable`."""
+        `same` asks whether the master has a record. `is_younger` says that the master has a record that is older than all records here.
+        A former master gives up any diverged tail. Another slave does so only if all records of the tail are `is_expendable`.
+
+        Raises `CannotFollow` if the operator must decide.
+        """
         common = await self.records.consistent_point(same, low)
         end = self._store.max_phy
-        if common is None and self.was_master and is_younger and end <= high:  # it came back with an empty store, and took messages
+        # This former master came back with an empty store, and took messages. Its whole log has diverged.
+        if common is None and self.was_master and is_younger and end <= high:
             reason = f"this former master's log has no record in common with the longer one of its master at {master}"
             return self.with_room(NewCopyNeeded(self._store.min_phy, reason))
         may_truncate = self.was_master or (common is not None and await self.records.all_from(common, is_expendable))
         return self.with_room(truncation_for(end, master, high, common, was_master=may_truncate))
 
     async def new_copy(self, reason: str, has_expired: Callable[[int], bool]) -> TruncationNeeded:
-        """For a log that ends before the master's begins. The two cannot be compared, so this one may hold what the master has lost.
-        Raises `CannotFollow` until the store time of its last record `has_expired`."""
+        """Decide that a log which ends before the master's begins is dropped and copied again.
+
+        The two logs cannot be compared, so this one may hold what the master has lost. Therefore it raises `CannotFollow` until the
+        store time of its last record `has_expired`.
+        """
         last = await self.records.last()
         if last is not None and not has_expired(await self.records.store_ms(last)):
             raise CannotFollow(
@@ -168,17 +184,25 @@ def identity_of(join: Join) -> SlaveIdentity:
 def answer_join(
     sessions: MasterSessions, join: Join, ip: str, refused: Callable[[str, str], None], log_id: str = "", lacks_from: int | None = None
 ) -> JoinResponse:
-    """The master's answer. `refused` gets the slave's name and the reason. Raises `RemoteProtocolError` if the slave does not fit."""
+    """Decide on a slave's JOIN, and give it a token if it may follow.
+
+    `refused` gets the slave's name and the reason of each refusal. `log_id` names the store in which this log began. `lacks_from` is the
+    start of the group's log, if this master's log begins later.
+
+    Raises `RemoteProtocolError` if the slave does not fit.
+    """
     log = sessions.log
     name = f"{join.broker_addr} (id {join.broker_id})"
     if complaint := sessions.dismissed or _wrong_settings(sessions, join) or _wrong_offsets(join):
         refused(name, complaint)
         raise RemoteProtocolError(complaint, ResponseCode.NO_PERMISSION)
-    if lacks_from is not None and lacks_from < join.max_offset < log.min_phy:  # they have not expired, so the slave must keep its own
+    # This master never had the records at the slave's end. They have not expired, so the slave must keep its log.
+    if lacks_from is not None and lacks_from < join.max_offset < log.min_phy:
         refused(name, complaint := f"its log ends at {join.max_offset}, and this master lacks the records between that and {log.min_phy}")
         raise RemoteProtocolError(complaint, ResponseCode.NO_PERMISSION)
     if 0 < join.max_offset < log.min_phy:
         refused(name, complaint := expired(join.max_offset, log.min_phy))
+        # Both logs began in the same store, so the group has deleted the slave's records. The slave may drop them at once.
         if join.log_id == log_id:
             return JoinResponse("outlived", 0, log.min_phy, log.max_phy)
         raise RemoteProtocolError(complaint, EXPIRED)
@@ -193,7 +217,11 @@ def answer_join(
 
 
 def _may_copy(sessions: MasterSessions, join: Join) -> bool:
-    """Whether this slave may drop its log. It then vouches for no other slave until it joins again."""
+    """Whether this slave may drop its log to copy the older records too, because another slave has all its records.
+
+    It also keeps `sessions.begins` up to date. A slave that may drop its log is left out there until it joins again. Otherwise two
+    slaves could each drop their log because the other has it.
+    """
     admitted = {slave.broker_id for slave in sessions.admitted()} - {join.broker_id}
     sessions.begins = {one: start for one, start in sessions.begins.items() if one in admitted}
     if join.wants_copy and sessions.log.min_phy < join.min_offset and sessions.has_replica(join.min_offset, join.max_offset):
@@ -217,6 +245,7 @@ def may_follow(log: CommitLog, join: Join) -> Verdict:
 
 
 def _wrong_settings(sessions: MasterSessions, join: Join) -> str | None:
+    """Why the slave's settings do not fit this master, or None."""
     for key, ours, theirs in (
         ("brokerClusterName", sessions.config.broker_cluster_name, join.cluster_name),
         ("brokerName", sessions.config.broker_name, join.broker_name),
@@ -233,6 +262,7 @@ def _wrong_settings(sessions: MasterSessions, join: Join) -> str | None:
 
 
 def _wrong_offsets(join: Join) -> str | None:
+    """Why the numbers in the request are impossible, or None."""
     if not 0 <= join.tail_size <= TAIL_BYTES_MAX or join.max_offset < 0:
         return f"it says that its log ends at {join.max_offset} with a tail of {join.tail_size} bytes"
     return None

@@ -38,7 +38,8 @@ COPY_BYTES_MAX = 64 * 1024
 """A body up to this size is copied behind its header. A larger one is sent straight from the mapped log."""
 READ_BYTES = 4096
 STANDBY_BATCH_S = 0.2
-"""A frame and a report for each commit would delay the sends, although none waits for a standby."""
+"""A standby gets the records of this time together. A frame and a report for each commit would delay the sends, although none waits for
+a standby."""
 
 
 @attrs.frozen
@@ -54,7 +55,10 @@ class SlaveStatistics:
 
 
 class _SlaveConnection:
-    """The stream of one session, with a reader task and a writer task."""
+    """The stream of one session, with a reader task and a writer task.
+
+    Frames are sent either by a commit (`push`) or by the writer task. `_busy` says which of the two may send.
+    """
 
     def __init__(self, host: Host, stream: trio.abc.Stream, sessions: MasterSessions, session: MasterSession) -> None:
         self.session = session
@@ -65,19 +69,24 @@ class _SlaveConnection:
         self._sessions = sessions
         self._scope = trio.CancelScope()
         self._gathering = trio.CancelScope()
+        """The writer's wait for a standby's batch."""
         self._silence = trio.CancelScope()
+        """The reader's scope. It expires when the slave has been silent for too long."""
         self._wake_writer = Signal()
-        self._busy = True  # the writer is sending, or the slave has not reported yet: a commit sends nothing
+        self._busy = True
+        """The writer is sending, or the slave has not reported yet. A commit sends nothing then."""
         self._unsent: list[memoryview] = []
         self._rate = Rate(trio.current_time())
 
     async def run(self, answered: Callable[[int], Awaitable[None]]) -> None:
+        """Serve the slave until the connection ends. See `Master` for `answered`."""
         with self._scope:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write, answered)
                 self.drop(await self._read())
 
     def drop(self, reason: str) -> None:
+        """End the connection. The first reason is kept."""
         self.reason = self.reason or reason
         self._scope.cancel()
 
@@ -91,7 +100,7 @@ class _SlaveConnection:
         return f"the slave sent nothing for {self.session.silence_s:g} s"
 
     def _on_read(self, data: bytes | bytearray) -> Callable[[], Awaitable[None]] | None:
-        """Take reports. At the start of a connection, it returns work that must end before the next read."""
+        """Pass the slave's bytes to the session. At the start of a connection, it returns work that must end before the next read."""
         session = self.session
         deadline = self.session.deadline
         begins = self._sessions.receive(session, data)
@@ -100,7 +109,7 @@ class _SlaveConnection:
         return partial(self._greet, begins=begins) if begins or session.end.reply else None
 
     async def _greet(self, *, begins: bool) -> None:
-        """Answer the handshake. The frames begin after the first report."""
+        """Answer the slave's handshake, if it has sent one. With `begins`, its first report has come, and the writer starts."""
         session = self.session
         if session.end.reply:
             reply = session.end.reply
@@ -141,6 +150,7 @@ class _SlaveConnection:
     async def _write(self, answered: Callable[[int], Awaitable[None]]) -> None:
         """Send the frames that a commit could not send, and heartbeats."""
         await self._wake_writer.wait()  # for the first report
+        # An empty slave skips the older log. Its reports would acknowledge records that it lacks, so no answer may still wait for those.
         if self.session.skipped:
             await answered(self.session.skipped)
         while True:
@@ -156,6 +166,7 @@ class _SlaveConnection:
         self._busy = False
         with trio.move_on_at(self.session.heartbeat_at):
             await self._wake_writer.wait()
+        # A commit has woken the writer for a standby. Let more records gather.
         if self._busy and self._sessions.is_standby(self.session):
             with trio.CancelScope() as self._gathering:
                 await trio.sleep(STANDBY_BATCH_S)
@@ -164,11 +175,13 @@ class _SlaveConnection:
         self._busy = True
 
     def send_heartbeat(self) -> None:
+        """Make the next heartbeat due now."""
         self.session.heartbeat_at = trio.current_time()
         if not self._busy:
             self._wake_writer.set()
 
     def end_batch(self) -> None:
+        """Stop gathering records for a standby, so that they are sent now."""
         self._gathering.cancel()
 
     def statistics(self) -> SlaveStatistics:
@@ -180,7 +193,10 @@ class _SlaveConnection:
 
 
 class Master:
-    """Serves the HA port. `answered(end)` returns when no answer waits for the log up to `end`. `MasterSessions` explains the callbacks."""
+    """Serves the HA port: it accepts slaves, and sends them the log.
+
+    `answered(end)` returns when no answer to a client waits for the log up to `end`. `MasterSessions` explains the other callbacks.
+    """
 
     def __init__(
         self,
@@ -205,8 +221,10 @@ class Master:
             config, log, replicas, clock, bits, self._disconnect, self._ack, on_lag, on_members, on_begin, new_end=new_end
         )
         self.refused = 0
+        """The number of refusals of peers so far."""
         self.last_refusal = ""
         self._last_refused = ""
+        """The name of the peer in `last_refusal`."""
         self._host = host
         self._service = service
         self._answered = answered
@@ -221,7 +239,7 @@ class Master:
             await trio.serve_listeners(self._serve, listeners)
 
     def set_standbys(self, broker_ids: frozenset[int]) -> None:
-        """Sends may wait for a former standby from now on."""
+        """Set which slaves are standbys. Gathered records leave at once, because sends may now wait for a former standby."""
         self.sessions.replicas.set_standbys(broker_ids)
         for connection in self._connections.values():
             connection.end_batch()
@@ -234,6 +252,7 @@ class Master:
             await self._acked.wait()
 
     async def log_copied_by(self, broker_id: int) -> None:
+        """Return when the slave with this id holds the whole log, which may still grow."""
         while self.sessions.replicas.identified.get(broker_id, -1) < self.sessions.log.max_phy:
             await self._acked.wait()
 
@@ -247,6 +266,7 @@ class Master:
         self._acked.notify_all()
 
     def _push(self, _end: int) -> None:
+        """Offer the bytes of a commit to each slave."""
         for connection in self._connections.values():
             connection.push()
 
@@ -271,6 +291,7 @@ class Master:
             logger.info("slave %s is gone: %s", session.name, connection.reason or "shut down")
 
     def _accept(self, stream: trio.abc.Stream) -> MasterSession | None:
+        """Begin the session of a new connection. None if the peer is refused, or is gone already."""
         try:
             peer = self._host.ends(stream)[1]
             session = self.sessions.accept(peer)
@@ -304,10 +325,13 @@ class Master:
             logger.warning("%s", self.last_refusal)
 
     def forget_refusal(self, name: str) -> None:
-        """The peer may follow now. A former master, for example, is refused only until it has truncated its log."""
+        """Clear `last_refusal` if it is about this peer, which may follow now.
+
+        A former master, for example, is refused only until it has truncated its log.
+        """
         if name == self._last_refused:
             self.last_refusal = ""
 
     def statistics(self) -> list[SlaveStatistics]:
-        """Without the standbys."""
+        """The state of each connected slave, without the standbys."""
         return [connection.statistics() for session, connection in self._connections.items() if not self.sessions.is_standby(session)]

@@ -32,6 +32,7 @@ UNIDENTIFIED_MAX = 64
 LATECOMERS_MAX = 64
 """The master accepts this many further peers while it expects a slave."""
 SHOW_TOKEN_S = 3.0
+"""A peer that needs a token must send it within this time."""
 SLAVES_MAX = 64
 """The limit for slaves that have a token, connected or not yet."""
 TOO_MANY = f"{SLAVES_MAX} slaves follow this master already, which is the limit"
@@ -58,8 +59,10 @@ class MasterSession:
     ) -> None:
         self.peer = peer
         self.number = number
+        """Tells this connection from the master's others. `Replicas` knows an unidentified peer by it."""
         self.needs_token = needs_token
         self.end = end
+        """The master's end of the protocol, with the offsets that were sent and reported."""
         self.identity: SlaveIdentity | None = None
         self.broker_id: int | None = None
         self.heartbeat_s = config.master_heartbeat_s
@@ -69,12 +72,14 @@ class MasterSession:
         """The driver closes the connection at this time. Received bytes move it."""
         self.bytes_sent = 0
         self.skipped = 0
-        """The start offset of an empty slave. It gets no frame while an earlier record waits: its reports would acknowledge that record."""
+        """The offset at which an empty slave begins; 0 for any other slave. That slave gets no frame while an answer waits for an
+        earlier record, because its reports would acknowledge that record."""
         self.retained_from = -1
-        """`end.next_offset` when retention last asked."""
+        """`end.next_offset` at the last call of `MasterSessions.needed_from`. -1 if the slave had not begun by then."""
         self._config = config
         self._log = log
         self._progress_at = now
+        """When the slave last reported a new offset, or had all that was sent."""
 
     @property
     def name(self) -> str:
@@ -116,6 +121,7 @@ class MasterSession:
         try:
             view = self._log.read(offset, size)
         except NotInMemory:
+            # `next_slice` has counted the frame as sent. Undo that, so that the next call asks for it again.
             self.end.next_offset = offset
             raise
         except TooManyFiles as error:
@@ -158,7 +164,7 @@ class MasterSessions:
     dismissed: str = attrs.field(init=False, default="")
     """Why this master serves no slave any more, or ""."""
     copied_from: int = attrs.field(init=False, default=0)
-    """A slave's log begins at this offset. So its reports say nothing about earlier records."""
+    """The highest offset at which a slave's log has begun. That slave's reports say nothing about earlier records."""
     begins: dict[int, int] = attrs.field(init=False, factory=dict)
     """Broker id -> the start of that slave's log, if it is known and the slave keeps this log."""
     _sessions: dict[MasterSession, None] = attrs.field(init=False, factory=dict)
@@ -191,11 +197,13 @@ class MasterSessions:
         if session in self._sessions and end.receive(data, self.log.max_phy):  # a replaced connection may still deliver a report
             if session.identity is None and (end.token is not None or session.needs_token or end.handshake):
                 self._identify(session)
+            # This is the peer's first report.
             if before < 0 <= end.acked:
                 session.begin()
                 self.slave_begins_at(session.skipped)
                 self.on_members()
-            # The slower of two slaves reports what is committed already. A hand-over still waits for its report of the log's end.
+            # The slower of two slaves reports what is committed already, which needs no callback. But a hand-over waits for a slave's
+            # report of the log's end.
             is_news = before < 0 or end.acked > self.replicas.settled or end.acked == self.log.max_phy
             if end.acked != before:
                 self.replicas.report(session.broker_id, session.peer[0], session.number, end.acked)
@@ -207,6 +215,7 @@ class MasterSessions:
         return before < 0 <= end.acked
 
     def slave_begins_at(self, offset: int) -> None:
+        """Note that a slave's log begins at `offset`, so that it lacks the earlier records."""
         self.copied_from = max(self.copied_from, min(offset, self.log.max_phy))
         self.on_begin(min(offset, self.log.max_phy))
 
@@ -245,11 +254,16 @@ class MasterSessions:
         room = SLAVES_MAX - len(self.replicas.identified)
         if room <= 0:
             raise PeerRefused(TOO_MANY)
+        # A token is negative, so that it is never taken for a reported offset.
         token = -1 - self.random_bits(62)
         self._tokens.give(token, identity, ip, self.clock(), room)
         return token
 
     def _identify(self, session: MasterSession) -> None:
+        """Give the session the identity of its token or handshake, and close any older connection of that slave.
+
+        Raises `PeerRefused`.
+        """
         token = session.end.token
         ip, port = session.peer
         identity = self._named(session) if token is None else self._tokens.take(token, self.clock())
@@ -291,6 +305,7 @@ class MasterSessions:
         return session.broker_id in self.replicas.standbys
 
     def _why_token(self, ip: str) -> str:
+        """The reason for refusing a peer at this address that has shown no token."""
         if self.config.enable_dleger_commit_log:
             return "enableDLegerCommitLog=true: only the trmq brokers in dLegerPeers may copy the log"
         if self.config.needs_ha_token(ip):
@@ -301,7 +316,7 @@ class MasterSessions:
     # --- retention
 
     def _retained_for(self) -> list[MasterSession]:
-        """A slow standby must not fill this disk."""
+        """The sessions for which retention keeps the log. Standbys are left out, because a slow one must not fill this disk."""
         return [session for session in self._sessions if not self.is_standby(session)]
 
     def needed_from(self) -> int:

@@ -54,7 +54,9 @@ class LinkStatistics:
     connected: bool
     problem: str
     end: int
+    """The end of the slave's log."""
     waiting: int
+    """The bytes that are copied and may be dispatched, but are not yet."""
     last_read_ms: int
     last_write_ms: int
     bytes_per_second: int
@@ -74,10 +76,12 @@ class Reporter:
         self._wake = Signal()
 
     def report(self) -> None:
+        """Tell the master how much of the log this slave has, unless the master knows that already."""
         if data := self._session.report(self._service.store.flushed, self._service.durable_flushed):
             self.send(data)
 
     def send(self, data: bytes) -> None:
+        """Send bytes without waiting. `run` sends what the transport does not take."""
         self._unsent += data
         if self._sending:
             return
@@ -106,7 +110,11 @@ class Reporter:
 
 @attrs.define(slots=False, eq=False)
 class Slave:
-    """Follows a master. `changed` is called when a connection begins or ends. `has_readers` says whether requests are held."""
+    """Copies a master's log into the store, and connects again whenever the connection ends.
+
+    `find` names the master. `changed` is called when a connection begins or ends. `master_is_full` asks whether the master refuses
+    sends, or needs this slave to free space. `has_readers` says whether held requests wait for messages.
+    """
 
     _host: Host
     _config: BrokerConfig
@@ -121,6 +129,7 @@ class Slave:
         self.master: MasterAddress | None = None
         """The master that this slave is connected to."""
         self.problem = "not connected yet"
+        """For the operator: why this slave follows no master, or ""."""
         self.deferral = Deferral(self._service.store.log.segment_size, self._has_readers)
         self._dispatcher = Dispatcher(self._follower, self.deferral)
         self._session: SlaveSession | None = None
@@ -133,7 +142,9 @@ class Slave:
         self._retry = Signal()
         self._backoff = Backoff()
         self._link = trio.CancelScope()
+        """The scope of the present connection, or of the attempt to connect. `reconnect` cancels it."""
         self._silence = trio.CancelScope()
+        """The reader's scope. It expires when the master has been silent for too long."""
         self._no_room_for: tuple[str, int] | None = None
         """The name and epoch of the master whose next records need a segment for which the disk was too full."""
 
@@ -150,6 +161,7 @@ class Slave:
                 self.deferral.take()  # the end of the role dispatches them, and a late request must not touch the next role's store
 
     async def _follow_for_ever(self) -> None:
+        """Find the master and follow it, again and again, with a pause after each attempt."""
         while True:
             before = self._follower.end
             since = self._clock()
@@ -171,7 +183,7 @@ class Slave:
         return self._backoff.pause_s(attempt_s, log_grew=log_grew)
 
     def dispatch_deferred(self) -> None:
-        """Call this before looking at the queues."""
+        """Dispatch the copied records whose dispatch was deferred. Call this before looking at the queues."""
         self.deferral.asked_at = self._clock()
         self._dispatcher.dispatch_deferred()
 
@@ -202,10 +214,14 @@ class Slave:
     # --- one connection
 
     async def _follow(self, master: MasterAddress) -> None:
-        if self._no_room_for == (master.name, master.epoch):  # the master would count this slave for a moment, again and again
+        """Connect to this master, and copy its log until the connection ends."""
+        # The disk was too full for this master's next segment. Check that before connecting, or the master would count this slave for a
+        # moment, again and again.
+        if self._no_room_for == (master.name, master.epoch):
             await self._check_room(master)
         if master.token is None or (self._session is not None and self._session.unproven is not None):
-            await self.prove()  # the record that `find` fetched, or those of the last connection
+            # A checkpoint must cover the record that `find` has fetched, or the unproven records of the last connection.
+            await self.prove()
         stream = await self._connect(master)
         try:
             session, reporter = self._hello(stream, master)
@@ -224,8 +240,10 @@ class Slave:
             await trio.aclose_forcefully(stream)
 
     async def _connect(self, master: MasterAddress) -> trio.abc.Stream:
+        """Open the connection to the master's HA port. Raises `CannotFollow` or `OSError`."""
         address = master.ha_address
         host = self._host
+        # A master that gives no token is taken for Apache's, whose HA port has no TLS. The operator must allow a plain connection.
         if master.token is None and self._config.dials_tls:
             if address[0] not in self._config.ha_trusted_ips:
                 raise CannotFollow(NO_TLS.format(master.name, address[0]))
@@ -238,6 +256,7 @@ class Slave:
         return SlaveSession(self._config, self._service.store.log, master, self._follower.end, self._clock)
 
     def _hello(self, stream: trio.abc.Stream, master: MasterAddress) -> tuple[SlaveSession, Reporter]:
+        """Begin a session on a new connection: send the token and the first report, and announce that this slave follows."""
         service = self._service
         session = self._session = self._new_session(master)
         reporter = self._reporter = Reporter(self._host, service, stream, session)
@@ -251,6 +270,7 @@ class Slave:
         return session, reporter
 
     async def _read(self, stream: trio.abc.Stream, session: SlaveSession, reporter: Reporter) -> None:
+        """Copy what the master sends. Raises `CannotFollow` when the master closes the connection or falls silent."""
         set_priority = priority_switch(stream)
         with trio.move_on_at(session.deadline) as self._silence:
             while data := await stream.receive_some(READ_BYTES):
@@ -262,7 +282,7 @@ class Slave:
         raise CannotFollow(f"the master sent nothing for {session.silence_s:g} s")
 
     def _on_read(self, session: SlaveSession, reporter: Reporter, data: bytes | bytearray) -> Rest | None:
-        """Append, report and dispatch. The usual read leaves no rest."""
+        """Append, report and dispatch the records of one read. Returns the work that has to wait; the usual read leaves none."""
         found = session.receive(data)
         if found is not None and (rest := self._append(session, reporter, *found)) is not None:
             return partial(self._finish_read, rest, session, found, len(data))
@@ -270,12 +290,13 @@ class Slave:
         return None
 
     async def _finish_read(self, rest: Rest, session: SlaveSession, found: tuple[int, memoryview], read_size: int) -> None:
+        """Finish a read whose append or report has to wait."""
         self.deferral.appended(*found, self._clock())  # first, because a flush may let them be dispatched meanwhile
         await rest()
         self._after_report(session, None, read_size)
 
     def _after_report(self, session: SlaveSession, found: tuple[int, memoryview] | None, read_size: int) -> None:
-        """A producer waits for the report, so all of this comes later."""
+        """Move the silence deadline, count the read, and dispatch. This comes after the report, because a producer waits for that."""
         now = self._read_at = self._clock()
         deadline = session.deadline
         session.heard(now)
@@ -291,7 +312,10 @@ class Slave:
             self._dispatcher.after_read(read_size)
 
     def _append(self, session: SlaveSession, reporter: Reporter, offset: int, records: memoryview) -> Rest | None:
-        """Append and report."""
+        """Append copied records, and report them if that needs no wait. Otherwise it returns the rest of the work.
+
+        Under SYNC_FLUSH, `_flushed` sends the report.
+        """
         if self._follower.needs_segment(records):
             return partial(self._append_to_new_segment, session, reporter, offset, records)
         try:
@@ -300,6 +324,7 @@ class Slave:
             return partial(self._settle_and_report, session, reporter)
         store = self._service.store
         marked = self._service.durable_flushed
+        # Recovery would drop these records: no checkpoint says yet where this log begins, or a record looks like a torn write.
         if marked < store.log.min_phy or session.unproven is not None:
             return partial(self._prove_and_report, session, reporter)
         if not session.sync_flush and (report := session.report(store.flushed, marked)):
@@ -307,6 +332,7 @@ class Slave:
         return None
 
     async def _append_to_new_segment(self, session: SlaveSession, reporter: Reporter, offset: int, records: memoryview) -> None:
+        """Append and report records that need a new segment. Raises `CannotFollow` if the disk is too full for one."""
         if self._follower.end is not None:
             await self._check_room(session.master)
         await self._host.disk.ready()
@@ -331,7 +357,11 @@ class Slave:
             reporter.report()
 
     async def _check_room(self, master: MasterAddress) -> None:
-        """A master that refuses sends writes only what it needs to free space, and that waits for its slaves."""
+        """Raises `CannotFollow` if the disk is too full for another segment.
+
+        The slave goes on if its master is full too. Such a master refuses sends and writes only what it needs to free space, and those
+        writes wait for its slaves.
+        """
         config = self._service.config
         why = copying_stops(config, self._host.disk.usage(config.commit_log_path))
         if why is not None and await self._master_is_full():
@@ -341,13 +371,17 @@ class Slave:
             raise CannotFollow(why)
 
     async def prove(self) -> None:
-        """Save a checkpoint at the log's end. Without it, recovery mistakes some properties that Apache accepts for a lost sector."""
+        """Flush the log, and save a checkpoint at its end.
+
+        Apache's broker accepts properties with zeros. Without the checkpoint, recovery would mistake those for a lost sector.
+        """
         if await self._service.flush() > self._service.durable_flushed:
             await self._service.save_marks()
         if self._session is not None:
             self._session.unproven = None
 
     def _flushed(self, _end: int) -> None:
+        """Called after each flush. Under SYNC_FLUSH, the flushed records are reported and dispatched now."""
         if self._service.config.sync_flush:
             if self._reporter is not None:
                 self._reporter.report()

@@ -9,7 +9,8 @@ Rules
 - A record's entries go into one file, if they fit. Records that are dispatched again are skipped. A record with only some of its keys
   (Apache was killed in between) gets the rest.
 - Entry times count from the file's first entry. So an earlier record (the wall clock was set back far) begins a new file.
-- Some keys are put later: many are put in steps, and few are gathered. `write_back` and queries put the waiting keys first.
+- Some keys are put later. A few keys are *gathered* until there are enough for one put. Very many keys *wait*, and are put in steps.
+  `write_back` and queries put both kinds first.
 - The index is derived data. A damaged file is logged, noted in `problems`, and not used. It never prevents a start.
 
 Source: ref:store#3; `IndexService`. Upholds P-IDX-1, P-IDX-2, P-IDX-3.
@@ -36,16 +37,19 @@ from trmq.message import java_hash_extend
 logger = logging.getLogger("trmq.broker")
 
 MAY_MISS = "a query by key can miss messages, so stop the broker and run `trmq store forget STORE index`"
+"""The end of the warning about damage that is found while the broker runs."""
 INDEX_SLOTS = 5_000_000
+"""Hash slots in each file."""
 INDEX_ENTRIES = 20_000_000
+"""Places for entries in each file. Place 0 is never used."""
 QUERY_MAX = 64
 """Most offsets one query returns (Apache's maxMsgsNumBatch)."""
 KEYS_A_STEP = 1500
-"""Keys per step, unless one record has more. Each takes one or two microseconds."""
+"""The keys that one step puts, unless one record has more. Each takes one or two microseconds."""
 KEY_CHARS = 64
-"""This many characters count as one more key, because each character is hashed."""
+"""In `_weight`, this many characters count as one more key, because each character is hashed."""
 PACKED_SHARE = 16
-"""This many packed keys count as one key."""
+"""In `_weight`, this many packed keys count as one key. The kernel has hashed them already."""
 GATHERED_MAX = 32
 """Up to this many keys are gathered, because one put of all is much cheaper."""
 WAITING_MAX = 50_000
@@ -60,9 +64,12 @@ Indexed: TypeAlias = Keys | bytes
 
 
 class KeyIndex:
-    """All files under `folder`. Call `load` once before anything else; `wall_ms` names new files.
+    """The key index of one store: all files under `folder`, and the keys that are not put yet.
 
-    Put, query, truncation and write-back all depend on the order of the files and of the waiting keys.
+    Call `load` once before anything else. `wall_ms` names new files.
+
+    Entries are put in the order of the log, and only into the newest file. Put, query, truncation and write-back all depend on the order
+    of the files and of the waiting keys.
     """
 
     def __init__(
@@ -76,7 +83,9 @@ class KeyIndex:
         self.waiting: deque[Indexed] = deque()
         """Records whose keys are still to be put; see `put_more`."""
         self.keys_waiting = 0
-        self._gathered: list[Indexed] = []  # only while none are `waiting`
+        """The sum of `_weight` over `waiting`."""
+        self._gathered: list[Indexed] = []
+        """Records with few keys, collected for one put. It is empty while records are `waiting`."""
         self._gathered_keys = 0
         self._disk = disk
         self._wall_ms = wall_ms
@@ -84,9 +93,12 @@ class KeyIndex:
         self._entries_max = entries_max
         self._cache = FileCache(disk, limit=16)
         self._files: list[IndexFile] = []  # oldest first
-        self._end = -1  # log offset of the last record indexed
+        self._end = -1
+        """The log offset of the last indexed record, or -1."""
         self._last_name = ""
+        """The highest file name so far. Each new name must be higher."""
         self._names_changed = False
+        """Files were made or removed, so the folder needs a sync."""
 
     # --- state
 
@@ -117,17 +129,21 @@ class KeyIndex:
             self._put_hashes([key_hash(topic, key) for key in keys], phy, store_ms)
 
     def _put_hashes(self, hashes: list[int], phy: int, store_ms: int) -> None:
+        """Put the key hashes of one record, without those that are indexed already. Begin a new file where that is needed."""
         if phy <= self._end:
             if phy < self._end:
                 return
+            # The last record is dispatched again. Apache's broker may have been killed between two of its keys, so add the rest.
             hashes = hashes[self._entries_of_last() :]
             if not hashes:
                 return
         file = self._files[-1] if self._files else self._add_file()
+        # The file is full, or the clock was set back: an entry cannot hold a time before that of the file's first entry.
         if not file.room or store_ms < file.begin_ms - SECOND_MS:
             file = self._add_file()
         if file.room < len(hashes):
-            # a record's keys stay together, so that a file's header tells which records it covers
+            # A record's keys stay together, so that a file's header tells which records it covers. They are split only if even an empty
+            # file is too small for them.
             while len(hashes) > self._entries_max - 1:
                 part = file.room
                 self._put([(key_hash, phy, store_ms) for key_hash in hashes[:part]])
@@ -146,7 +162,7 @@ class KeyIndex:
             self.put_more()
 
     def put_more(self) -> bool:
-        """Put some of the waiting keys. Returns whether more are left."""
+        """Put the gathered keys, or the next step's share of the waiting keys. Returns whether more are left."""
         some = self._gathered
         weight = self._gathered_keys
         waiting = self.waiting
@@ -161,7 +177,7 @@ class KeyIndex:
                 left -= _weight(some[-1])
             self.keys_waiting += weight - (KEYS_A_STEP - left)
         if some:
-            # a query may get here, and a put must not stop half way
+            # The caller may be a query, whose cold reads raise `NotInMemory`. A put must not stop half way, so it may wait for the disk.
             memory_only = self._disk.memory_only
             self._disk.memory_only = False
             try:
@@ -186,6 +202,7 @@ class KeyIndex:
             self._put_packed(b"".join([record if isinstance(record, bytes) else _packed(*record) for record in records]))
 
     def _put_keys(self, records: list[Keys]) -> None:
+        """Put these records with one call if the newest file takes them all, and otherwise one by one."""
         entries = [(key_hash(topic, key), phy, store_ms) for topic, keys, phy, store_ms in records for key in keys]
         if entries and self._takes(len(entries), entries[0][1], min(record[3] for record in records)):
             self._put(entries)
@@ -195,6 +212,7 @@ class KeyIndex:
                 self.put(*record)
 
     def _put_packed(self, keys: bytes) -> None:
+        """Like `_put_keys`, for a sequence of `PACKED_KEY`."""
         first = PACKED_KEY.unpack_from(keys)
         last = PACKED_KEY.unpack_from(keys, len(keys) - PACKED_KEY.size)
         if self._takes(len(keys) // PACKED_KEY.size, first[1], kernel.native.earliest_ms(keys)):
@@ -205,14 +223,19 @@ class KeyIndex:
                 self._put_hashes([entry[0] for entry in entries], phy, store_ms)
 
     def _takes(self, count: int, first_phy: int, earliest_ms: int) -> bool:
-        """Whether all these entries are new, and belong into the newest file. A clock may step back and forth between them."""
+        """Whether `count` entries are all new, and all belong into the newest file.
+
+        `earliest_ms` is their lowest store time. That need not be the first entry's: the clock may step back and forth between them.
+        """
         if not self._files or first_phy <= self._end:
             return False
         return self._files[-1].room >= count and earliest_ms >= self._files[-1].begin_ms - SECOND_MS
 
     def _put(self, entries: list[tuple[int, int, int]] | bytes) -> None:
-        """Put into the newest file. If its slots are unreadable, begin a new file, which needs no disk access. A stored message must be
-        found."""
+        """Put entries into the newest file.
+
+        If its slots are unreadable, they go into a new file, which needs no disk access. A query must find each stored message.
+        """
         try:
             self._files[-1].put_all(entries)
         except LogError as error:
@@ -230,9 +253,11 @@ class KeyIndex:
         return found
 
     def _add_file(self) -> IndexFile:
+        """Begin a new file, which takes all further puts. It reaches the disk with the next `write_back`."""
         name = _name_of(self._wall_ms())
         if name <= self._last_name:
-            name = _next_name(self._last_name)  # the clock stood still or went back, as local time does in autumn
+            # The clock stood still or went back, as local time does in autumn. But the names give the order of the files.
+            name = _next_name(self._last_name)
         self._last_name = name
         file = IndexFile(self._cache, f"{self.folder}/{name}", self._slots, self._entries_max)
         if self._files:
@@ -248,9 +273,11 @@ class KeyIndex:
         return list(islice(found, min(max_count, QUERY_MAX)))
 
     def candidates(self, topic: str, key: str, begin_ms: int, end_ms: int) -> Iterator[int | NotInMemory | None]:
-        """Yield the offsets of `query` once each and without a limit, so that the caller can replace hash collisions. None is a pause.
-        Other tasks may put and delete between any two steps. A damaged chain ends the search in its file and is noted in `problems`. With
-        `Disk.memory_only` it also yields the ranges that the caller must load."""
+        """Yield the offsets of `query`, once each and without a limit, so that the caller can skip hash collisions and go on.
+
+        None is a pause. With `Disk.memory_only`, it also yields the ranges that the caller must load. Other tasks may put and delete
+        between any two steps. A damaged chain ends the search in its file, and is noted in `problems`.
+        """
         yield from self._catch_up()
         wanted = key_hash(topic, key)
         last = -1
@@ -265,7 +292,7 @@ class KeyIndex:
             except (CorruptIndex, Unreadable) as error:
                 self._note(str(error), MAY_MISS)
 
-    # --- load and the two ends
+    # --- load, truncation and retention
 
     def load(self, *, clean: bool, trusted_ms: int | None = None) -> None:
         """Open the existing files. After an unclean stop of Apache's broker, pass its checkpoint's indexMsgTimestamp as `trusted_ms`. Files
@@ -280,12 +307,12 @@ class KeyIndex:
                 else:
                     self._remove(file)  # also every file after a lost one, because entries are put in log order only
         if self._files and not clean:
-            # a killed broker may not have synced the newest header and the file's name
+            # A killed broker may not have synced the newest header and the file's name.
             self._files[-1].save_again()
             self._names_changed = True
 
     def _load_file(self, file: IndexFile, clean: bool, trusted_ms: int | None) -> bool:
-        """Whether the file has usable entries. Sets `rebuild_from` if entries are lost."""
+        """Load one file, and return whether it has usable entries. Sets `rebuild_from` if entries are lost."""
         if self._disk.size_of(file.path) == 0:  # power failed while it was made
             return False
         try:
@@ -354,6 +381,7 @@ class KeyIndex:
         self._names_changed = True
 
     def _note(self, problem: str, effect: str = "this start repairs that") -> None:
+        """Add a problem to `problems` and log it, unless it is known already."""
         if problem not in self.problems:
             self.problems.append(problem)
             logger.warning("the key index is damaged (%s): %s", problem, effect)
@@ -361,12 +389,15 @@ class KeyIndex:
     # --- write back
 
     def write_back(self) -> Iterator[ToSync]:
-        """Make all earlier puts durable, in steps. Sync the files of each step before taking the next. Puts may go on between steps. Raises
-        `DiskFull` or `DiskFailed`. No entry is lost then, or if the caller stops between two steps."""
+        """Make all earlier puts durable, in steps.
+
+        The caller syncs the files of each step before it takes the next. Puts may go on between steps. Raises `DiskFull` or
+        `DiskFailed`. No entry is lost then, or if the caller stops between two steps.
+        """
         for _ in self._catch_up():
             yield ToSync([], [])
         for file in self._kept([file for file in self._files if file.dirty]):
-            self._names_changed |= not file.made  # it is made now
+            self._names_changed |= not file.made  # this write-back creates the file
             yield from self._write_file(file, file.write_back())
         if self._names_changed:
             yield from self._step([])
@@ -379,6 +410,7 @@ class KeyIndex:
             yield from self._step([])
 
     def _write_file(self, file: IndexFile, steps: Iterator[File | None]) -> Iterator[ToSync]:
+        """Yield the write steps of one file. Its handle stays open while the caller syncs it."""
         for handle in steps:
             self._cache.pin((file.path,))
             yield from self._step([] if handle is None else [handle])
@@ -387,6 +419,10 @@ class KeyIndex:
                 break  # it was truncated or has expired meanwhile
 
     def _step(self, files: list[File]) -> Iterator[ToSync]:
+        """Yield one sync of `files`, and of the folders if files were made or removed.
+
+        If the caller does not finish this step, a later step syncs the folders.
+        """
         changed = self._names_changed
         self._names_changed = False
         done = False
@@ -420,7 +456,10 @@ def key_hash(topic: str, key: str) -> int:
 
 @lru_cache(maxsize=1 << 16)
 def _of_topic(topic: str) -> int:
-    """The cache is large because a start after a kill meets the topics in any order."""
+    """The hash of `topic#`, with which each key's hash begins.
+
+    The cache is large because a start after a kill meets the topics in any order.
+    """
     return java_hash_extend(0, f"{topic}#")
 
 

@@ -12,6 +12,9 @@ these steps can be repeated after a crash (P-REC-6):
 5. Make the end final: zero the bytes after it, remove later segments (ref:store#S6), and write the unproven bytes again (ref:store#S15:
    after a failed sync the page cache shows bytes that the disk never got).
 
+The *marks* are the offsets in our checkpoint. A *foreign* store is one without valid marks: Apache's broker has run on it, or it has no
+checkpoint of ours.
+
 With our checkpoint the start point is min(queues, index). For Apache's see `queues_start`. The scan runs in `slices`.
 
 An empty commit log beside existing queues is refused: going on would hand out queue offsets again that consumers have seen (ref:store#S22).
@@ -54,26 +57,28 @@ from trmq.message import INNER_BATCH, TRANSACTION_MASK
 
 INDEX_FOLDER = "index"
 APACHE_MARGIN_MS = 3000
+"""In a foreign store, only records this much older than Apache's checkpoint count as durable. See `queues_start`."""
 
 
 @attrs.frozen
 class RecoveryReport:
-    """The result of recovery. `how` is new, clean, trmq, apache-clean or apache-dirty. Offsets are physical."""
+    """What recovery has found and done. `scanned_from` and `end` are log offsets, and `records` counts the scanned records."""
 
     how: str
+    """The kind of the last stop: new, clean, trmq (an unclean stop of trmq), apache-clean or apache-dirty."""
     scanned_from: int
     end: int
     records: int
     cut: str | None
     """Why the log ends where it does, None if only zeros follow."""
     rebuilt_queues: tuple[tuple[str, int], ...]
-    replaced: int = 0  # messages that are in no queue, see `reused_offsets`
+    replaced: int = 0
+    """Messages that are in no queue, because a later record has their queue offset. See `reused_offsets`."""
 
 
 @attrs.define
 class Recovered:
-    """A recovered store. Before using it, sync `files`, then `folders`, and call `checkpoints.save`. `void` is set if indexes are being
-    rebuilt: save these marks before any index is written."""
+    """A recovered store. Before using it, sync `files`, then `folders`, and call `checkpoints.save`."""
 
     store: Store
     checkpoints: Checkpoints
@@ -81,6 +86,7 @@ class Recovered:
     folders: list[str]
     report: RecoveryReport
     void: Marks | None = None
+    """Lowered marks, set if indexes are being rebuilt. Save them before any index is written."""
     building_from: int | None = None
     """Set for a foreign store. Pass it to `checkpoints.note_building` before any index is written."""
 
@@ -88,7 +94,8 @@ class Recovered:
 class Recovery(Slices):
     """Loads and recovers the store on `disk`, in `steps`. Raises `StoreMismatch`, `CorruptRecord`.
 
-    Each kind of stop has its own case, and all cases decide by the same marks and queue ends.
+    Each kind of stop has its own case (`_new`, `_clean`, `_unclean`), and all cases decide by the same marks and queue ends. In the
+    methods, `queues_from` and `index_from` are the log offsets from which queue units and key index entries are built again.
     """
 
     def __init__(self, disk: Disk, config: StoreConfig, now_ms: Callable[[], int]) -> None:
@@ -100,18 +107,21 @@ class Recovery(Slices):
         self.rebuilt: tuple[tuple[str, int], ...] = ()
         self.replaced = 0
         self.folders: dict[str, None] = {}
+        """The folders that need a sync, as an ordered set."""
         self.checkpoints = Checkpoints(disk)
         self.foreign = self.checkpoints.foreign()
         self.marks = self.checkpoints.marks if self.checkpoints.marks is not None and not self.foreign else Marks()
         self.dirty_stop = disk.exists(ABORT_PATH)
         self.ends = read_ends(disk)
         self.deleted = read_deleted_topics(disk)
+        """For each deleted topic: the log offset below which its records belong in no queue."""
         self.broken: set[tuple[str, int]] = set()
+        """The queues that `_rebuild` must build from the log's start."""
         self.queues: dict[tuple[str, int], QueueIndex] = {}
         """The queues that have units of scanned records."""
 
     def steps(self) -> Generator[Step, None, Recovered]:
-        """See `slices`."""
+        """Run the recovery, and return its result. The caller carries out each `Step` before it takes the next: see `slices`."""
         self._load_log()
         self.indexes.load(clean=not (self.foreign and self.dirty_stop))
         self.indexes.check_end = EndCheck(self.log, self.marks.queues, self.deleted, self.config.queue_units)
@@ -124,6 +134,7 @@ class Recovery(Slices):
         return (yield from self._unclean())
 
     def _load_log(self) -> None:
+        """Check the configured file sizes against the store, and open the log's segments."""
         disk = self.disk
         config = self.config
         for name in disk.names("trmq"):
@@ -143,6 +154,7 @@ class Recovery(Slices):
         self.log_end = LogEnd(self.log, self.marks, foreign=self.foreign)
 
     def _check_segment_size(self) -> None:
+        """Raises `StoreMismatch` if the log was written with another segment size than the configured one."""
         disk = self.disk
         config = self.config
         there = self.marks.flushed or disk.names(config.commit_log_path)  # an empty store may change its size, as a new slave must
@@ -153,17 +165,21 @@ class Recovery(Slices):
             )
 
     def _check_file_size(self) -> None:
-        """Refuse a wrong queue file size, because no start succeeds with files of two sizes. A short file alone proves nothing: a crash of
-        trmq may leave one."""
+        """Raises `StoreMismatch` if the queue files have another size than the configured one.
+
+        No start succeeds with files of two sizes. A short file alone proves nothing: a crash of trmq may leave one.
+        """
         found = first_file(self.disk, QUEUE_FOLDER)
         wanted = self.config.queue_units * UNIT_SIZE
         if found is None or found[1] == wanted:
             return
         path, size = found
+        # `whole`: no crash of trmq can have left this file short, so its size is the one that the store was written with.
         if self.foreign:
             whole = not self.dirty_stop or not self.checkpoints.abort_is_ours()
         else:
             whole = self.marks.clean if self.ends is None else self.ends.file_size == size
+        # The file may be short. But the names of queue files are multiples of their size, and these names do not fit the setting.
         if not whole and size < wanted and (apart := distance(self.disk, QUEUE_FOLDER)) % wanted:
             size = apart if apart % size else size
             whole = True
@@ -189,11 +205,13 @@ class Recovery(Slices):
 
     @property
     def _index_gone(self) -> bool:
+        """Whether the key index has lost entries: all its files are missing, or one was dropped as unusable."""
         return self.index is not None and ((self.marks.has_index and not self.index.paths) or self.index.rebuild_from is not None)
 
     # --- a new store, a clean stop
 
     def _new(self) -> Recovered:
+        """Finish a store whose log has no segment. Raises `StoreMismatch` if the store has had messages."""
         if self.marks.flushed or self.indexes.keys():
             raise StoreMismatch(
                 f"{self.config.commit_log_path}/ holds no segment but {QUEUE_FOLDER}/ or the checkpoint shows that there were messages; "
@@ -204,6 +222,7 @@ class Recovery(Slices):
         return self._finish("new", 0, Scan(self.log, 0), 0)
 
     def _clean(self) -> Recovered:
+        """Finish a store that trmq has closed in order. The log is not scanned."""
         if self.ends is not None:
             self.indexes.expect(self._known_ends(), self.ends.min_phy)
         self.indexes.closed_below = self.marks.flushed
@@ -212,7 +231,10 @@ class Recovery(Slices):
         return self._finish("clean", self.marks.flushed, scan, None)
 
     def _ends_at(self, end: int) -> bool:
-        """Whether the log can end at `end`: it is within the files and no record begins there."""
+        """Whether the log can end at `end`, because no record begins there.
+
+        Raises `CorruptRecord` if `end`, which was proven durable, is outside the files.
+        """
         last = self.log.segments[-1]
         if end > last.end or end < self.log.min_phy:
             raise CorruptRecord(f"{last.path}: the log ends at {last.end} but bytes up to {end} were proven durable; {NEW_COPY}")
@@ -220,6 +242,7 @@ class Recovery(Slices):
         return segment is None or not any(segment.file.read_at(end - segment.base, 8))
 
     def _indexes_missing(self) -> bool:
+        """Whether queues or the key index need a scan of the log, although the stop was clean."""
         queues_gone = self.marks.has_queues and not self.indexes.keys()
         return queues_gone or self._index_gone or self.marks.queues < self.marks.flushed or bool(self._lost())
 
@@ -230,6 +253,7 @@ class Recovery(Slices):
     # --- all other cases
 
     def _unclean(self) -> Generator[Step, None, Recovered]:
+        """Scan the log from the start points, find its end, and bring the queues and the key index in line with it."""
         queues_from, index_from = self._start_points()
         self.indexes.closed_below = queues_from
         lost = self._queues_to_restore(queues_from)
@@ -253,7 +277,11 @@ class Recovery(Slices):
         return recovered
 
     def _queues_to_restore(self, queues_from: int) -> set[tuple[str, int]]:
-        """The queues that may have lost their files since a clean stop."""
+        """The queues that may have lost their files since a clean stop. `_restore_ends` checks them after the scan.
+
+        If the scan begins at the log's start, these are all known queues. Otherwise they are those without a folder, and they are marked
+        as `broken`, because the scan does not reach their older records.
+        """
         lost = set(self._known_ends())
         if queues_from > self.log.min_phy:
             lost = self._lost()
@@ -263,7 +291,11 @@ class Recovery(Slices):
         return lost
 
     def _take_unsaved_queues(self) -> Starts:
-        """Remove the queues whose files a full disk has left behind the log's start. The scan begins there, and builds them again."""
+        """Remove the queues that a full disk has kept from being saved, so that their files end before the log's start.
+
+        The scan begins at the log's start, and builds them again. Returns the queue offset at which each goes on if it has no record
+        left.
+        """
         min_phy = self.log.min_phy
         starts = read_starts(self.disk, min_phy) if self.marks.queues < min_phy else {}
         starts = {key: offset for key, offset in starts.items() if self.deleted.get(key[0], 0) < min_phy}
@@ -272,7 +304,7 @@ class Recovery(Slices):
         return starts
 
     def _take_batch_queues(self) -> dict[tuple[str, int], int]:
-        """Have Apache's queues of batch topics built from the log. Returns their ends."""
+        """Mark the queues of Apache's batch topics as `broken`, so that they are built from the log. Returns their max offsets."""
         ends = batch_queue_ends(self.disk)
         for key, end in ends.items():
             with suppress(CorruptIndex, Unreadable):  # Apache's folder stays after a takeover, so our own queue may be further
@@ -283,6 +315,7 @@ class Recovery(Slices):
         return ends
 
     def _begin_scan(self, start: int, queues_from: int, index_from: int) -> Scan:
+        """Drop what cannot be trusted above the start points, and return the scan that begins at `start`."""
         log = self.log
         marks = self.marks
         if self.foreign:
@@ -297,9 +330,11 @@ class Recovery(Slices):
         """Dispatch the scanned records. Returns the log offset from which they may not be durable."""
         marks = self.marks
         rewrite_from = None if self.foreign else marks.flushed
+        # Indexes that the marks call durable are built again. The marks must be lowered, or a crash would leave them too high.
         if queues_from < marks.queues or index_from < marks.index:
             self.rebuilds(index_from)
         for records in self.sliced(scan.in_runs(None if self.foreign else (queues_from, index_from))):
+            # A foreign store has no flush mark. The first record that is newer than Apache's checkpoint takes its place.
             if rewrite_from is None:
                 flushed_ms = self.checkpoints.apache.log_ms
                 rewrite_from = next((one.phy for one in records if isinstance(one, Scanned) and one.store_ms > flushed_ms), None)
@@ -308,7 +343,10 @@ class Recovery(Slices):
         return rewrite_from
 
     def _check_deleted(self) -> Generator[Step, None, None]:
-        """Rebuild queues in which a power cut undid part of a deletion, so that old files lie among the new topic's files."""
+        """Mark the queues as `broken` in which a power cut undid part of a topic's deletion.
+
+        Their old files lie among those of the new topic with the same name.
+        """
         known = self.indexes.keys() if self.deleted else ()
         for key in [key for key in known if key[0] in self.deleted and key not in self.broken]:
             try:
@@ -351,6 +389,7 @@ class Recovery(Slices):
         return max(self.log.min_phy, self.index.end_phy if self.index.paths else 0)
 
     def _dispatch(self, records: Sequence[Scanned | ScannedRun], queues_from: int, index_from: int) -> None:
+        """Enter scanned records into the queues and the key index, each from its start point on."""
         levels_ms = self.config.delay_levels_ms
         indexed: list[Indexed] = []
         for record in records:
@@ -373,7 +412,10 @@ class Recovery(Slices):
                 pass
 
     def _put_units(self, topic: str, queue_id: int, first: int, end: int, units: bytes, queues_from: int) -> None:
-        """Put the units of ordinary records one by one, until the queue ends with one of them. The others then follow at once."""
+        """Put the consecutive units of one queue from a `ScannedRun`. `first` is their first queue offset.
+
+        They go through `_put_unit` one by one, until the queue ends with one of them. The others are then added with one call.
+        """
         for number, (phy, size, tags) in enumerate(UNIT.iter_unpack(units), 1):
             self._put_unit(Scanned(phy, size, topic, queue_id, first + number - 1, 0, 0, b"", 0), tags, queues_from)
             queue = self.queues.get((topic, queue_id))
@@ -383,8 +425,10 @@ class Recovery(Slices):
                 return
 
     def _put_unit(self, record: Scanned, tags: int, queues_from: int) -> None:
+        """Add a scanned record to its queue. A queue that contradicts the record is removed, and marked as `broken`."""
         phy, _, topic, queue_id, queue_offset, *_ = record
         key = (topic, queue_id)
+        # The topic was deleted after this record.
         if phy < self.deleted.get(topic, 0):
             return
         queue = self.queues.get(key)
@@ -393,6 +437,7 @@ class Recovery(Slices):
                 if key in self.broken:
                     return
                 queue = self.queues[key] = self.indexes.resume(topic, queue_id, queue_offset, queues_from)  # units above may be torn
+            # The queue is empty, but this is not its first message. The earlier ones may be in the log before the scan's start.
             if not queue.max_offset and queue_offset and queues_from > self.log.min_phy:
                 raise CorruptIndex(f"queue {key}: its files are gone")
             self.replaced += queue_offset < queue.max_offset and drop_reused(self.log, queue, topic, queue_id, queue_offset, phy)
@@ -403,7 +448,7 @@ class Recovery(Slices):
             self.broken.add(key)
 
     def _may_end(self, scan: Scan) -> None:
-        """Raises `CorruptRecord` if durable records follow the point at which the scan stopped."""
+        """Check that the log may end where the scan stopped. Raises `CorruptRecord` if durable records follow that point."""
         log = self.log
         end = scan.end
         segment = log.segment_at(end) or log.segments[-1]
@@ -430,6 +475,7 @@ class Recovery(Slices):
         self.rebuilt = tuple(sorted(again))
 
     def _put_again(self, record: Scanned) -> None:
+        """Add a record to a queue that is being rebuilt. Raises `CorruptRecord` if the log itself skips queue offsets."""
         if record.phy < self.deleted.get(record.topic, 0) or record.sys_flag & TRANSACTION_MASK in UNQUEUED:
             return
         tags, _ = tags_and_keys(record.topic, record.properties, record.store_ms, self.config.delay_levels_ms)
@@ -441,6 +487,10 @@ class Recovery(Slices):
             raise CorruptRecord(f"the log itself skips queue offsets: {error}; run `trmq store check`; {NEW_COPY}") from None
 
     def _finish(self, how: str, start: int, scan: Scan, rewrite_from: int | None) -> Recovered:
+        """Make the scan's end the end of the log, and build the `Store`.
+
+        The bytes from `rewrite_from` on are not proven durable, and are written again. It is None after a clean stop.
+        """
         log = self.log
         end = scan.end
         self.log_end.make_final(scan, rewrite_from)
@@ -451,6 +501,7 @@ class Recovery(Slices):
 
 
 def _append(queue: QueueIndex, record: Scanned, tags: int) -> None:
+    """Add a record's unit to its queue. An inner batch gets one unit for each of its messages."""
     phy, size, _, _, queue_offset, sys_flag, _, properties, _ = record
     if sys_flag & INNER_BATCH and (count := inner_count(sys_flag, queue_offset, properties)):
         queue.extend(queue_offset, phy, phy + size, UNIT.pack(phy, size, INNER_TAGS) * count)

@@ -76,7 +76,7 @@ class Elector(Protocol):
         """The ids of the group's brokers, dead ones too, in an order that all groups on these machines share. Empty if there is none."""
 
     async def change_voters(self, peers: str) -> None:
-        """Returns when this list, in the form of dLegerPeers, counts for good. Raises `ConfigError`."""
+        """Replace the voters by `peers`, in the form of dLegerPeers. Returns when the change is final. Raises `ConfigError`."""
 
     async def retire(self) -> None:
         """The master is about to stop, and its slaves have its log. The elector may begin the next election now."""
@@ -89,13 +89,19 @@ class Sites(Protocol):
     """Switches a voting group to other voters. The lists have sorted ids."""
 
     def state(self) -> SiteState:
-        """With the fields that the vote knows."""
+        """The state of the sites. Only the fields that the vote knows are filled in."""
 
     async def begin(self, goal: tuple[str, ...]) -> None:
-        """For the master. Returns when a majority has saved the goal. Each later master goes on towards it. Raises `ConfigError`."""
+        """At the master: begin a switch to the voters `goal`, and return when a majority has saved that goal.
+
+        Each later master goes on towards it. Raises `ConfigError`.
+        """
 
     async def force(self, members: tuple[str, ...], known_generation: int) -> None:
-        """For one of `members`. Returns when it has saved them as the voters. They elect when all have answered. Raises `ConfigError`."""
+        """At one of `members`: force a switch to them, and return when this broker has saved them as the voters.
+
+        They elect a master when all have answered. Raises `ConfigError`.
+        """
 
 
 def no_voters(broker_name: str) -> ConfigError:
@@ -103,8 +109,11 @@ def no_voters(broker_name: str) -> ConfigError:
 
 
 class Failover:
-    """It lives as long as the store is open. The broker begins as a slave without a master. `end_round` ends the present round, and `loss`
-    is what the last stop may have taken. Raises `StoreMismatch` if the epochs cannot be read."""
+    """A broker's newest role assignment, and the epochs of its log. It lives as long as the store is open.
+
+    The broker begins as a slave without a master. `end_round` ends the present round, and `loss` is what the last stop may have taken.
+    Raises `StoreMismatch` if the epochs cannot be read.
+    """
 
     elector: Elector
     """Set before the first round."""
@@ -149,7 +158,7 @@ class Failover:
         self.standby_ids: frozenset[int] = frozenset()
         """The broker ids of the group's standbys. A switch changes them while the links stay open."""
         self.generation = 0
-        """That of the saved vote."""
+        """The generation of the saved vote."""
         self.site_watchers: list[Callable[[], None]] = []
         """They are called when `is_standby`, `standby_ids` or `generation` has changed."""
         self.routed_generation: Callable[[], int] = int
@@ -237,7 +246,7 @@ class Failover:
         return self.epochs.at(end - 1).number, end
 
     def lose_tail(self, at: int) -> None:
-        """The log is damaged from `at` on."""
+        """Note that the log is damaged from `at` on. The broker gives up a master's role, and the elector is told."""
         self.replica.tail_lost(at, *self.position())
         # This slave was elected for its long log, and found the damage before it served. As the master without that tail, it would make
         # the others truncate committed records.
@@ -268,7 +277,10 @@ class Failover:
                 self._reboot_marked = rebooted
 
     async def mark_newcomer(self) -> None:
-        """Call this before the store gets its id from a controller. Raises `DiskFull`."""
+        """Mark a log that has epochs as a newcomer's, durably. Raises `DiskFull`.
+
+        Call this before the store gets its id from a controller.
+        """
         # The log has epochs, which this controller has not given out: the group comes from a vote, or from a controller that is lost.
         has_epochs = self.position()[0] > 0
         if has_epochs and not self.replica.holds(Condition.NEWCOMER):
@@ -329,7 +341,10 @@ class Failover:
             await self._save(epochs)
 
     def _epochs_with_records(self) -> EpochList:
-        """Without the epochs that begin at the log's end or later. They were adopted but not copied yet, or were truncated or lost."""
+        """A copy of the epochs, without those that begin at the log's end or later.
+
+        Such epochs were adopted but not copied yet, or their records were truncated or lost.
+        """
         epochs = EpochList(self.epochs.entries)
         epochs.truncate_suffix(self._store.max_phy)
         return epochs
@@ -340,7 +355,7 @@ class Failover:
 
 
 async def forget_epochs(disk: Disk) -> bool:
-    """Remove the file from a store that is used without elections. Its next records belong to no epoch. Returns whether it was there."""
+    """Remove the epochs of a store that is used without elections: its next records belong to none. Returns whether it had the file."""
     await remove_file(disk, NEWCOMER_PATH)
     # The backup goes first. After a crash between the two steps, `_load` would otherwise find old epochs in it.
     if disk.exists(PATH):

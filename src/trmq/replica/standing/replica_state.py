@@ -56,6 +56,8 @@ class Condition(Enum):
 
 
 class Permission(Enum):
+    """Something that a broker wants to do with its log. `FORBIDDEN_BY` says which conditions forbid it."""
+
     LEAD = auto()
     """Become the master, by an election or by the operator's command."""
     STAY_LEADER = auto()
@@ -124,6 +126,8 @@ def loss_at_start(identity: Identity, last_stop: str, boot_id: str, *, sync_flus
 
 
 class GroupStart(Protocol):
+    """The part of group.json that is needed here. `lacks_from` is the start of the group's log if this log begins later, else None."""
+
     @property
     def lacks_from(self) -> int | None: ...
 
@@ -140,7 +144,10 @@ class StoreFiles(Protocol):
 
 
 class ReplicaState:
-    """Lives as long as the store is open. It begins as the state of a manual group; under elections, `elections_began` follows at once."""
+    """Knows which conditions hold for this broker's log, and answers what the broker may do with it.
+
+    It lives as long as the store is open. It begins as the state of a manual group; under elections, `elections_began` follows at once.
+    """
 
     def __init__(self, store: Store, files: StoreFiles) -> None:
         self._store = store
@@ -149,7 +156,7 @@ class ReplicaState:
         self.committed = EVERYTHING
         """The log offset below which all records are known to be committed. It can be beyond the end of a slave's log."""
         self.is_unfit: Callable[[], bool] = lambda: store.refuse_writes is not None
-        """Under elections, `FitnessCheck` replaces this."""
+        """Whether `Condition.UNFIT` holds. Under elections, `FitnessCheck` replaces this function."""
         self._intact_at: int | None = 0
         """The log is intact when it reaches this offset. None from a possible loss until the broker hears of a commit."""
         self._rebooted = False
@@ -209,6 +216,7 @@ class ReplicaState:
 
     @property
     def intact(self) -> bool:
+        """Whether the log is known to have each committed record that this broker has acknowledged."""
         return self._intact_at is not None and self._store.max_phy >= self._intact_at
 
     # --- events

@@ -56,7 +56,10 @@ def broker_id_of(member: str) -> int:
 
 
 class Voter:
-    """`address` gives this broker's client address, and `retired` the voters that a switch has replaced."""
+    """Feeds one broker's `Election` with messages and time, and turns its results into role assignments.
+
+    `address` gives this broker's client address, and `retired` the voters that a switch has replaced.
+    """
 
     def __init__(
         self, election: Election, failover: Failover, address: Callable[[], str], retired: Callable[[], Collection[str]] = tuple
@@ -80,10 +83,12 @@ class Voter:
         self._decline_s = DECLINE_MIN_S
         """How long it will decline transfers after its next failure."""
         self._interim_until = 0.0
+        """Until this time, a winner serves no reads while a voter with older records catches up. See `INTERIM_TIMEOUTS`."""
         self._transfer_term = 0
         """The term of the campaign that a transfer to this voter began, until it is the master or has lost. Otherwise 0."""
 
     def on_message(self, message: ElectionMessage, now: float) -> None:
+        """Pass another voter's message to the election, and wake the driver if there may be something to save or to send."""
         election = self._election
         # A late heartbeat of a deposed leader must not replace the address of the present one.
         if isinstance(message, MasterHeartbeat) and message.term >= self._leader_term:
@@ -108,6 +113,7 @@ class Voter:
         self._failover.wake.set()
 
     def tick(self, now: float) -> None:
+        """Tell the election the log's fitness and the time. A master that cannot commit steps down here."""
         election = self._election
         election.fitness = self._replica.fitness()
         self._failover.update_reboot_marker()
@@ -152,11 +158,12 @@ class Voter:
         return frozenset(broker_id_of(member) for member in self._election.members if member != self._election.me)
 
     def recount(self) -> None:
-        """Call this in the step in which a leader has changed the voters."""
+        """Make the commit rule count the present voters. Call this in the step in which a leader has changed them."""
         if self._rule is not None:
             self._rule.set_others(self._other_ids())
 
     def _decline_transfers(self, now: float, *, delay_campaign: bool) -> None:
+        """Decline transfers to this voter for a while. The next such time is twice as long, up to `DECLINE_MAX_S`."""
         self._election.decline(now + self._decline_s, delay_campaign=delay_campaign)
         self._decline_s = min(2 * self._decline_s, DECLINE_MAX_S)
 
@@ -223,6 +230,7 @@ class Voter:
         return "no majority of dLegerPeers has elected a master"
 
     def with_address(self, message: Message) -> Message:
+        """The message to send: a heartbeat gets this broker's client address, and any other message stays as it is."""
         if isinstance(message, Heartbeat):
             return MasterHeartbeat(**msgspec.structs.asdict(message), address=self._address())
         return message
