@@ -1,7 +1,8 @@
-"""OpenTelemetry spans for sends and deliveries. Only `connect(tracing=...)` imports this module, and only it makes these subclasses.
+"""OpenTelemetry spans for sends and deliveries. Only `connect(tracing=...)` imports this module and uses its subclasses.
 
 A send span's context travels in the message's properties, and becomes the parent of each process span. A process span is the current span
-inside `async with message`. Each face enters that block in the application's own task or thread, or copies its context for the handler.
+inside `async with message`. The APIs for Trio, asyncio and threads each enter that block in the application's own task or thread, or copy
+its context for the handler.
 
 Source: OpenTelemetry's semantic conventions for messaging spans, and for RocketMQ.
 """
@@ -55,7 +56,7 @@ class Tracing:
         self._tracer: trace.Tracer = trace.NoOpTracer()
 
     def use(self, provider: trace.TracerProvider | None) -> None:
-        """None: the global provider, also if the program sets it later."""
+        """Take the tracer from this provider. None: the global provider, also if the program sets it later."""
         self._tracer = trace.get_tracer("trmq", tracer_provider=provider)
 
     @contextmanager
@@ -82,12 +83,13 @@ class Tracing:
 
 
 def _number(properties: Mapping[str, str], name: str) -> int:
+    """The property as a number. 0 if it is missing, is no whole number, or has more than 15 digits."""
     text = properties.get(name, "")
     return int(text) if len(text) < 16 and text.isdecimal() else 0
 
 
 def _about(message_id: str, properties: Mapping[str, str], born_ms: int) -> dict[str, Any]:
-    """The attributes of one message."""
+    """The span attributes of one message. Attributes without a value are left out."""
     delay = _number(properties, DELAY)
     after_ms = _number(properties, TIMER_DELAY_MS)
     due_ms = (after_ms and born_ms + after_ms) or _number(properties, TIMER_DELIVER_MS) or _number(properties, TIMER_OUT_MS)
@@ -105,7 +107,10 @@ def _about(message_id: str, properties: Mapping[str, str], born_ms: int) -> dict
 
 
 def _with_context(properties: Mapping[str, str] | None) -> dict[str, str]:
-    """These properties with the current context. It replaces the context of a message that is passed on."""
+    """A copy of the properties with the current trace context. It replaces the context of a received message that is sent on.
+
+    A context value is left out if it contains a separator of the properties' encoding.
+    """
     added: dict[str, str] = {}
     propagate.inject(added)
     replaced = propagate.get_global_textmap().fields if added else ()
@@ -114,20 +119,23 @@ def _with_context(properties: Mapping[str, str] | None) -> dict[str, str]:
 
 
 def _carrying(message: Message) -> Message:
-    """The message with the current context, if its properties have room for that."""
+    """A copy of the message with the current trace context. The message stays as it is if its properties would become too long."""
     encoded = encode_properties(_with_context(decode_properties(message.properties)))
     return attrs.evolve(message, properties=encoded.decode()) if len(encoded) <= SENT_PROPERTIES_BYTES_MAX else message
 
 
 class TracedProducer(Producer):
-    """Each call is one send span."""
+    """A `Producer` that makes one send span for each call, and puts the span's context into the messages."""
 
     def _span(self, topic: str, attributes: Mapping[str, Any]) -> Any:
         return self._instance.feature(Tracing).span("send", topic, attributes)
 
     @contextmanager
     def _sending(self, topic: str | Message, body: Body, options: dict[str, Any]) -> Iterator[tuple[Message, trace.Span]]:
-        """Takes the options of the message out of `options`."""
+        """Open a send span for one message, and yield the message with that context, and the span.
+
+        It removes the message's own options from `options`. The rest (`queue`, `selector`, `timeout`) is for the send.
+        """
         own = {name: options.pop(name) for name in list(options) if name not in ("queue", "selector", "timeout")}
         message = self._message(topic, body, cast(Any, own))
         about = _about(message.unique_key, decode_properties(message.properties), self._instance.host.wall_ms())
@@ -141,7 +149,7 @@ class TracedProducer(Producer):
             return result
 
     async def enqueue(self, topic: str | Message, body: Body = b"", **options: Any) -> PendingSend:
-        """The span ends when the message is in the buffer."""
+        """Enqueue within a span. The span ends when the message is in the buffer."""
         with self._sending(topic, body, options) as (message, _):
             return await super().enqueue(message, **options)
 
@@ -153,7 +161,7 @@ class TracedProducer(Producer):
     async def transaction(
         self, topic: str | Message, body: Body = b"", *, check_after: int | None = None, **options: Any
     ) -> AsyncIterator[Transaction]:
-        """The span covers the block."""
+        """Run the transaction within a span that covers the whole block."""
         with self._sending(topic, body, options) as (message, span):
             span.set_attribute(TYPE, "transaction")
             async with super().transaction(message, check_after=check_after, **options) as transaction:
@@ -190,10 +198,14 @@ class TracedProducer(Producer):
 
 
 class TracedDelivery(Delivery):
-    """Each `async with` is one process span. A handler of `serve` is inside such a block already, so its own adds no span."""
+    """A `Delivery` whose `async with` block is a process span.
+
+    Only the outermost block makes a span. A handler of `serve` is inside such a block already, so its own block adds none.
+    """
 
     __slots__ = ("_blocks",)
     _blocks: tuple[ExitStack, ...]
+    """One stack for each open `async with`, the outermost first. Only that one holds a span. Unset before the first block."""
 
     def again(self) -> Delivery:
         other = cast(TracedDelivery, super().again())
@@ -209,6 +221,10 @@ class TracedDelivery(Delivery):
         return self
 
     def _begin_span(self, block: ExitStack) -> None:
+        """Start the process span, which `block` ends.
+
+        If the message has a send span's context, that span is the parent. The new span then links to it, and to the span that was current.
+        """
         consumer = cast(Consumer, self.owner)
         attributes = _about(self.message_id, self.properties, self.born_ms) | {
             "messaging.consumer.group.name": consumer.group,
@@ -228,5 +244,5 @@ class TracedDelivery(Delivery):
         try:
             return await super().__aexit__(kind, error, traceback)
         finally:
-            for block in blocks[-1:]:  # none if a face repeats this call after a signal
+            for block in blocks[-1:]:  # none if `trmq.sync` repeats this call after a signal
                 block.__exit__(kind, error, traceback)

@@ -1,4 +1,7 @@
-"""`Api`: the routes below /api/, the user that each runs as, and errors as JSON.
+"""`Api`: the web console's HTTP routes below /api/. It decides as which user each request runs, and turns errors into JSON.
+
+A GET route shows what the `Watcher` has sampled, or fetches it as the console's own user. A POST route that reads messages or changes
+something opens a client as the *visitor*: the user who has logged in. So the brokers check that user's rights.
 
 If the console requires a login, `routes` protects every route that is not in `PUBLIC`. So a new route needs no step of its own.
 """
@@ -36,7 +39,9 @@ audit = logging.getLogger("trmq.audit")
 
 REQUEST_BYTES_MAX = 1 << 20
 REQUEST_S = 30.0
+"""The time limit of one request."""
 CLIENTS_MAX = 8
+"""The most clients that are open for visitors at once. Further requests wait."""
 PUBLIC = frozenset({"session", "login"})
 """The routes that the login form needs."""
 NO_USERS = "nobody can log in, because the brokers have no users: turn on access control, or start the console without --require-login"
@@ -47,6 +52,8 @@ FilledText = Annotated[str, msgspec.Meta(min_length=1, max_length=1024)]
 
 
 class Login(msgspec.Struct):
+    """The body of a login request."""
+
     user: FilledText
     password: FilledText
 
@@ -56,7 +63,10 @@ class LoginRequired(Exception):
 
 
 class Api:
-    """`connect(credentials=...)` opens a client. With `require_login`, the pages need a login whatever the brokers say."""
+    """The handlers of the routes. Each returns a value that `_answer` encodes as JSON.
+
+    `connect(credentials=...)` opens a client. With `require_login`, the pages need a login whatever the brokers say.
+    """
 
     def __init__(self, watcher: Watcher, connect: Connect, switches: Switches, *, require_login: bool) -> None:
         self._watcher = watcher
@@ -66,7 +76,7 @@ class Api:
         self._logins = Logins(PasswordCheck(watcher, connect))
         self._clients = trio.CapacityLimiter(CLIENTS_MAX)
         self._resending = trio.Lock()
-        """A resend looks for an earlier copy, and then sends. Two at once would both find none."""
+        """Held during a resend, which looks for an earlier copy and then sends. Two resends at once would both find none."""
 
     def routes(self) -> list[Route]:
         gets: dict[str, Handler] = {
@@ -124,10 +134,11 @@ class Api:
             logger.warning(NO_USERS)
 
     async def _sampled(self, view: Callable[[Watcher], object], request: Request) -> object:
+        """Serve a view of the watcher's samples. No broker is asked."""
         return view(self._watcher)
 
     async def _fetched(self, view: Callable[[Watcher, str], Awaitable[object]], request: Request) -> object:
-        """A view for which the console's own user asks the brokers."""
+        """Serve a view of the topic or group in the parameter `name`. The console's own user asks the brokers for it."""
         name = _name(request)
         if not self._watcher.broker_answered.is_set():  # a broker that has just started may require a login
             raise HTTPException(503, NO_BROKER_YET)
@@ -136,6 +147,10 @@ class Api:
     async def _as_visitor(
         self, work: Callable[[Client, T], Awaitable[object]], kind: type[T], request: Request, lock: trio.Lock | None = None
     ) -> object:
+        """Decode the request's body as `kind`, and run `work` with a new client that has the visitor's credentials.
+
+        Without a login the client has no credentials, and the answer is 401 if a broker has access control. `lock` is held around the work.
+        """
         asked = await _read(request, kind)
         user = self._logins.user(_token(request))
         if user is None and self._guarded():
@@ -146,11 +161,14 @@ class Api:
     async def _sending(
         self, work: Callable[[Client, T], Awaitable[object]], kind: type[T], request: Request, lock: trio.Lock | None = None
     ) -> object:
+        """Run `_as_visitor` for a request that sends messages. A read-only console answers 403."""
         if refusal := self._switches.refusal_to_send():
             raise HTTPException(403, refusal)
         return await self._as_visitor(work, kind, request, lock)
 
     async def _resend(self, request: Request) -> object:
+        """Resend dead letters, one request at a time, and write that to the audit log."""
+
         async def logged(mq: Client, asked: messages.Resend) -> object:
             self._audit(request, f"a resend of {len(asked.letters)} dead letters of {asked.group!r}")
             return await messages.resend(mq, asked)
@@ -158,28 +176,36 @@ class Api:
         return await self._sending(logged, messages.Resend, request, self._resending)
 
     def _audit(self, request: Request, what: str) -> None:
-        """The brokers log changes too, but they see only the console's address."""
+        """Log the user and the browser's address for a change.
+
+        The brokers log changes too, but they see only the console's address.
+        """
         user = self._logins.user(_token(request))
         browser = request.client and request.client.host
         audit.info("user %r at %s confirms %.500s", user and user.access_key, browser, what)
 
     async def _changing(self, work: Callable[[Client, A], Awaitable[object]], kind: type[A], request: Request) -> object:
+        """Run `_as_visitor` for a change of the cluster, if the console's flags allow it. A confirmed change goes to the audit log."""
+
         async def logged(mq: Client, asked: A) -> object:
             if asked.confirm:
                 self._audit(request, repr(asked))
             return await work(mq, asked)
 
+        # While no broker has answered, this raises 503. The refusal below would wrongly say that a broker has no users.
         self._guarded()
         if refusal := self._switches.refusal_to_change(self._watcher.picture.all_guarded):
             raise HTTPException(403, refusal)
         return await self._as_visitor(logged, kind, request)
 
     def _guarded(self) -> list[str]:
+        """The addresses of the brokers with access control. Raises 503 while no broker has answered, because they are unknown then."""
         if self._watcher.picture.is_blank:
             raise HTTPException(503, "no broker has told the console whether a login is needed: try again when the overview shows one")
         return self._watcher.picture.guarded
 
     async def _session(self, request: Request) -> object:
+        """Tell the page who is logged in, and what the console allows. A visitor who is locked out learns only that a login is needed."""
         if await self._is_locked_out(request):
             return {"login_required": True, "user": None}
         user = self._logins.user(_token(request))
@@ -189,6 +215,7 @@ class Api:
         return {"login_required": self._requires_login, "guarded": bool(picture.guarded), "user": user and user.access_key, **rights}
 
     async def _login(self, request: Request) -> object:
+        """Check the user's password at the brokers, and return the token for later requests."""
         asked = await _read(request, Login)
         picture = self._watcher.picture
         if not picture.is_blank and not picture.guarded:
@@ -204,7 +231,7 @@ class Api:
 
 
 def _token(request: Request) -> str:
-    """It has a header of its own, because a reverse proxy may use Authorization."""
+    """The request's login token, or "". It has a header of its own, because a reverse proxy may use Authorization."""
     return request.headers.get("X-Trmq-Login", "")
 
 
@@ -215,10 +242,12 @@ def _name(request: Request) -> str:
 
 
 async def _read(request: Request, kind: type[T]) -> T:
+    """Decode the request's JSON body as `kind`. Raises 413 if it is too large, and 400 if it is invalid."""
     body = bytearray()
     try:
         async for part in request.stream():
-            if len(body) <= REQUEST_BYTES_MAX:  # a browser reads the answer only when it has sent everything
+            # The rest of a body that is too large is read and dropped. A browser reads the answer only when it has sent everything.
+            if len(body) <= REQUEST_BYTES_MAX:
                 body += part
         if len(body) > REQUEST_BYTES_MAX:
             raise HTTPException(413, "the request has more than 1 MiB: send a large message with `trmq produce`")
@@ -228,6 +257,7 @@ async def _read(request: Request, kind: type[T]) -> T:
 
 
 async def _answer(handler: Handler, request: Request) -> Response:
+    """Run the handler for at most `REQUEST_S`, and return its result or its error as a JSON response."""
     try:
         with trio.move_on_after(REQUEST_S):
             return _json(await handler(request))
@@ -242,5 +272,5 @@ async def _answer(handler: Handler, request: Request) -> Response:
 
 
 def _json(value: object, status: int = 200) -> Response:
-    """Unlike msgspec, `json` can write a sender's text that is not valid Unicode."""
+    """A JSON response. It uses `json`, which unlike msgspec can write a sender's text that is not valid Unicode."""
     return Response(json.dumps(value, default=msgspec.to_builtins, separators=(",", ":")), status, media_type="application/json")

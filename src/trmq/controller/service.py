@@ -45,7 +45,7 @@ from .watch import MasterWatch
 log = logging.getLogger("trmq.controller")
 
 BODY_BYTES_MAX = 64 * 1024
-"""A body is a list of ids or of broker names. It is kept while its request waits."""
+"""The limit of a request's body, which is a list of ids or of broker names. It is kept in memory while its request waits."""
 WITHOUT_BODY: dict[int, tuple[type[Header], Callable[[Rules, Any, float], Decision]]] = {
     RequestCode.CONTROLLER_GET_NEXT_BROKER_ID: (headers.GetNextBrokerId, Rules.next_id),
     RequestCode.CONTROLLER_APPLY_BROKER_ID: (headers.ApplyBrokerId, Rules.apply_id),
@@ -54,6 +54,7 @@ WITHOUT_BODY: dict[int, tuple[type[Header], Callable[[Rules, Any, float], Decisi
     RequestCode.CONTROLLER_GET_REPLICA_INFO: (headers.GetReplicaInfo, Rules.replica_info),
     RequestCode.CLEAN_BROKER_DATA: (headers.CleanBrokerData, Rules.clean),
 }
+"""Request code -> its header class and the rule that decides it, for the leader's requests that have no body."""
 
 
 @attrs.define
@@ -73,7 +74,7 @@ def _change_details(command: Command) -> dict[str, str] | None:
 
 
 def _accepted_users(host: Host, config: ControllerConfig) -> ConfiguredUsers | None:
-    """None if the controller serves everybody. Raises `ConfigError`."""
+    """The users whose requests the controller serves. None if it serves everybody. Raises `ConfigError`."""
     if config.cluster_authentication_enabled:
         config.require_inner_user("clusterAuthenticationEnabled")
         advice = "a controller serves only the operator (initAuthenticationUser) and servers (innerClientAuthenticationCredentials)"
@@ -85,7 +86,10 @@ def _accepted_users(host: Host, config: ControllerConfig) -> ConfiguredUsers | N
 
 
 class Controller(Service):
-    """One controller. Its log is a file in the root of the host's disk. Raises `ConfigError` for a bad peer list."""
+    """One controller: a member of the controllers' Raft group, and the server for their requests.
+
+    Its log is a file in the root of the host's disk. `node` exists only after `run` has begun. Raises `ConfigError` for a bad peer list.
+    """
 
     node: Node
     _watch: MasterWatch
@@ -123,12 +127,14 @@ class Controller(Service):
             self._host.disk.unlock(f"{name}.lock")
 
     def _use_settings(self) -> None:
+        """Put the settings into effect, after they were loaded or an admin command has changed them."""
         self.config = self._settings.config
         if (unclean := self.config.enable_elect_unclean_master) != self._rules.unclean:
             log.warning("an admin command has set %s=%s, which outlasts a restart", UPDATABLE, str(unclean).lower())
             self._rules.unclean = unclean
 
     async def _start_raft(self, nursery: trio.Nursery, path: str) -> None:
+        """Open the Raft log at `path`, and start the node and the `MasterWatch`. A single controller also waits until it leads."""
         timeouts = Timeouts.of_ms(self.config.controller_election_timeout_ms)
         self.node = await Node.open(self._host, nursery, self.group, path, self.state, timeouts, self.config.inner_credentials)
         self._watch = MasterWatch(self._host, nursery, self.node, self._rules, notify=self.config.notify_broker_role_changed)
@@ -138,6 +144,7 @@ class Controller(Service):
             await self.node.until(lambda: self.node.raft.settled)
 
     async def _listen(self, nursery: trio.Nursery) -> Address:
+        """Start serving the port, and return the bound address."""
         config = self.config
         ip, port = self.group.addresses[self.group.me]
         limits = Limits.of(config)
@@ -150,15 +157,17 @@ class Controller(Service):
 
     @property
     def elections(self) -> dict[bool, int]:
+        """How many elections this controller has led, by whether they gave a master."""
         return self._watch.elections
 
     def alive(self, group: BrokerGroup) -> int:
-        """The number of its brokers whose heartbeats arrive here."""
+        """The number of the group's brokers whose heartbeats arrive here."""
         return sum(self._rules.liveness.alive(group, member, trio.current_time()) for member in group.members)
 
     # --- the `Service` protocol
 
     def handle(self, conn: Connection, command: Command) -> Answer:
+        """Serve one request. An operator's change also goes to the audit log."""
         code = command.code
         if code == RequestCode.TRMQ_RAFT_MESSAGE:
             self.node.peers.handle(conn, command)
@@ -170,6 +179,7 @@ class Controller(Service):
         return audited(Change(conn, command, checked_user(command), details), partial(self._handle_rare, command))
 
     def _handle_rare(self, command: Command) -> Answer:
+        """Serve any request other than Raft messages and heartbeats. A request that has to wait becomes a `Job`."""
         code = command.code
         if code == RequestCode.CONTROLLER_GET_METADATA_INFO:
             return self._metadata(command)
@@ -189,6 +199,7 @@ class Controller(Service):
         return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark=f" request type {code} not supported")
 
     def closed(self, conn: Connection) -> None:
+        """Handle the end of a connection. Brokers whose heartbeats came on it stop being alive, and the watch checks their groups."""
         self.node.peers.closed(conn)
         for name in conn.state_of(Heartbeats).groups:
             self._rules.liveness.closed(name, conn)
@@ -199,6 +210,7 @@ class Controller(Service):
     # --- requests that every controller answers
 
     def _heartbeat(self, conn: Connection, command: Command) -> bytes:
+        """Record a broker's heartbeat, and wake the watch if it may lead to an election. That of an unknown broker is only answered."""
         beat = command.header(BrokerHeartbeat)
         now = trio.current_time()
         liveness = self._rules.liveness
@@ -208,12 +220,14 @@ class Controller(Service):
             was_alive = liveness.alive(group, beat.broker_id, now)
             if liveness.heartbeat(group, beat, conn, now):
                 conn.state_of(Heartbeats).groups.add(group.name)
+                # The master's timeout ends before the watch's next check. The watch would notice the master's death too late.
                 sooner = beat.broker_id == group.master and liveness.deadline(group, beat.broker_id) < self._watch.due
                 if not was_alive or group.master is None or (sooner and self.node.raft.leading):
                     self._watch.wake.set()
         return encode_response(command, ResponseCode.SUCCESS)
 
     def _metadata(self, command: Command) -> bytes:
+        """Answer with the controllers of the group and their leader, as far as this controller knows it."""
         group = self.node.peers.group
         leader = self.node.raft.election.leader
         address = group.address_text(leader) if leader is not None and leader in group.addresses else None
@@ -238,7 +252,10 @@ class Controller(Service):
     # --- requests for the leader
 
     def _register(self, request: headers.RegisterToController, now: float) -> Decision:
-        """A broker that registers has restarted. Its last heartbeat may name records that it has lost, so it must not win with that."""
+        """Decide a registration. If it succeeds, the broker does not count as alive until its next heartbeat.
+
+        A broker that registers has restarted. Its last heartbeat may name records that it has lost, and must not win it an election.
+        """
         group = self.state.groups.get(request.broker_name)
         decision = self._rules.register(request, now)
         liveness = self._rules.liveness
@@ -247,6 +264,7 @@ class Controller(Service):
         return decision
 
     def _with_body(self, command: Command) -> HandlerSteps:
+        """Check the size of the request's body, decode it in steps, and return the job that decides the request."""
         size_max = min(BODY_BYTES_MAX, self.config.request_body_bytes_max)
         if len(command.body) > size_max:
             remark = f"the body has {len(command.body)} bytes, requests of type {command.code} may have {size_max}"
@@ -258,6 +276,11 @@ class Controller(Service):
         return Job(partial(self._answer, command, partial(self._rules.alter, command.header(headers.AlterSyncStateSet), wanted)))
 
     async def _answer(self, command: Command, decide: Callable[[float], Decision]) -> bytes:
+        """Call `decide(now)` on the complete state, and return the encoded answer when a quorum stands behind it.
+
+        A change is committed first. Without a change, a quorum confirms that this controller still leads. A controller that does not lead,
+        or stops leading meanwhile, answers CONTROLLER_NOT_LEADER.
+        """
         try:
             await self.node.settle()
             decision = decide(self._watch.now())
@@ -271,6 +294,7 @@ class Controller(Service):
         return encode_response(command, decision.code, decision.header, remark=decision.remark, body=body)
 
     async def _change_members(self, command: Command, peers: str) -> bytes:
+        """Change the voters of the controllers' own Raft group to `peers`, for an operator."""
         try:
             await self.node.change_members(peers)
         except NotLeader:

@@ -1,9 +1,11 @@
 """`Rebalancer`: shares a topic's queues among the members of a group, and takes this member's share.
 
-A round asks the masters for the members and applies a strategy of `route.rebalance`. It releases the lost queues and starts the new ones:
-first the lock, then the start offset. Brokers are asked in parallel, so a silent broker does not delay the queues of the others.
+Here a *round* is one rebalance. It asks the masters for the members and applies a strategy of `route.rebalance`. It releases the lost
+queues and starts the new ones: first the lock (if orderly), then the start offset. Brokers are asked in parallel, so a silent broker does
+not delay the queues of the others.
 
-A round runs every 20 s. It runs at once when the members or a route change, or a broker returns. An unfinished round is repeated after 1 s.
+A round runs every 20 s. It runs at once when the members or a route change, or a broker returns. An unfinished round is repeated after 1 s,
+and that pause doubles up to 20 s.
 
 Source: `RebalanceImpl`, `RebalancePushImpl`; ref:client#5.
 """
@@ -33,11 +35,13 @@ from .queue_locks import LockKeeper
 logger = logging.getLogger("trmq.client")
 
 REVIEW_PAUSE = 1.0
-"""The pause after a queue failed to go back. Each try starts a round, and without the pause each round would start a try."""
+"""Seconds to pause after `_go_back` has failed. Each try starts a round, and without the pause each round would start a try."""
 NAMED_MAX = 20
 """The most queues that a log line names."""
 REBALANCE = 20.0
+"""Seconds between two rounds while nothing changes."""
 UNSETTLED = 1.0
+"""Seconds before the first repetition of an unfinished round."""
 OPENING = 1.0
 """Opening a consumer waits for the start offsets, but stops waiting when none arrives for this many seconds."""
 
@@ -45,7 +49,7 @@ Strategy = Callable[[Sequence[MessageQueue], Sequence[str], str], Sequence[Messa
 
 
 class Rebalancer:
-    """One per consumer."""
+    """Decides which queues one consumer holds, and adds them to its `Assignment` or releases them."""
 
     def __init__(
         self, instance: Instance, options: ConsumerOptions, assignment: Assignment, strategy: Strategy, consumer: AssignmentListener
@@ -60,13 +64,16 @@ class Rebalancer:
         self._missing: set[str] = set()
         """Topics without a route. The log names each once."""
         self._first_missed: dict[str, float] = {}
+        """Topic -> when the name server first said that the topic does not exist."""
         self._logged: dict[str, tuple[MessageQueue, ...]] = {}
+        """Topic -> the queues that `_log_queues` has logged last."""
         self.first_round = trio.Event()
+        """Set when the first round has ended, with or without success, or when the consumer closes."""
         self.shared: set[str] = set()
         """The topics of which this member has had its whole share at some time."""
 
     async def begin(self) -> None:
-        """Wait until the start offsets are known. A silent broker is not waited for."""
+        """Wait for the first round, which finds the start offsets. Stop waiting when no queue has been added for `OPENING` seconds."""
         known = -1
         while known < len(self._assignment.caches) and not self.first_round.is_set():
             known = len(self._assignment.caches)
@@ -96,7 +103,7 @@ class Rebalancer:
             pause = UNSETTLED if settled or not period.cancelled_caught or wanted.is_set() else min(2 * pause, REBALANCE)
 
     async def _round(self, topic: str, nursery: trio.Nursery) -> bool:
-        """Rebalance one topic. False: try again soon."""
+        """Rebalance one topic. Returns False if the share is unknown or not completely taken, so that the round is repeated soon."""
         route = await self._route(topic)
         if route is None or (mine := await self._share(route)) is None:
             return False
@@ -109,12 +116,15 @@ class Rebalancer:
         settled = not new or await self._take(topic, new)
         if settled and not self._frozen:
             self.shared.add(topic)
+        # A broker that was down may know that the group is older than it seemed. Then a queue has started behind unread messages.
         if self._assignment.start_offsets.may_be_late(topic, len(route.brokers)):
             nursery.start_soon(self._review, topic, nursery)
         self._log_queues(topic, len(route.subscribe))
+        # A queue of our share that is still being released has to be taken again in a later round.
         return settled and not (self._assignment.leaving.keys() & set(mine))
 
     async def _route(self, topic: str) -> TopicRoute | None:
+        """The topic's route, or None if the query fails. Logs a missing or unreadable topic."""
         try:
             route = await self._instance.route(topic)
         except TrmqError as error:
@@ -135,6 +145,7 @@ class Rebalancer:
         if members is None:
             return None
         me = self._instance.client_id
+        # A broker has refused this client's heartbeat, so the client is no member and gets no queue. The warning has the reason.
         if me not in members and (refusal := self._instance.health.refusal(self._options.group)):
             self._consumer.stall_warnings.left_out(refusal)
         elif not members:
@@ -155,10 +166,12 @@ class Rebalancer:
         logger.info("group %s: %d of %d queues of %s are consumed here: %s", self._options.group, len(mine), count, topic, names or "none")
 
     def _no_route(self, topic: str, error: TrmqError) -> None:
+        """Log a failed route query. A topic that stays missing for `NEW_TOPIC_S` gets one warning, unless it is a retry topic."""
         if topic.startswith(RETRY_PREFIX):
             logger.debug("no queues of %s yet: %s", topic, error)
         elif isinstance(error, RouteNotFound) and topic not in self._missing:
             now = trio.current_time()
+            # A send may have just created the topic, and the name servers learn that a moment later.
             if now < self._first_missed.setdefault(topic, now) + NEW_TOPIC_S:
                 return
             self._missing.add(topic)
@@ -202,7 +215,10 @@ class Rebalancer:
         return settled
 
     async def _start_offset(self, queue: MessageQueue) -> int | None:
-        """The queue's start offset, or None if the broker refuses. A reset that arrives meanwhile wins."""
+        """Find the queue's start offset. None if the broker refuses. Raises `ConnectionLost`, `RequestTimeout`.
+
+        If a reset arrives during the query, its offset is returned instead. `Assignment.drop_moved` puts it into `taking`.
+        """
         self._assignment.taking[queue] = None
         try:
             start = await self._assignment.start_offsets.find(queue)
@@ -216,14 +232,17 @@ class Rebalancer:
         return start if moved is None else moved
 
     async def _commit_new(self, queues: Sequence[MessageQueue]) -> None:
-        """Commit the start offsets that this member chose itself."""
+        """Commit the start offsets that this member chose itself. Otherwise the next owner would choose again, and skip messages."""
         new = self._assignment.start_offsets.new.intersection(queues)
         caches = self._assignment.caches
         self._assignment.start_offsets.new -= new
         await self._assignment.commit([caches[queue] for queue in sorted(new & caches.keys())], confirmed=True)
 
     async def _review(self, topic: str, nursery: trio.Nursery) -> None:
-        """Ask the brokers again since when the group consumes the topic. If the group is older than was known, its queues go back."""
+        """Ask the brokers again since when the group consumes the topic, and rewind the queues that this member has started too late.
+
+        `begun` has two values for each queue: its start offset (`began`), and the time from which that offset was found (`for_ms`).
+        """
         assignment = self._assignment
         starts = self._assignment.start_offsets
         since_ms = await starts.refresh_since_ms(topic)
@@ -233,6 +252,7 @@ class Rebalancer:
                 continue
             with suppress(TrmqError):  # the next round tries again
                 offset = await starts.since(queue, since_ms)
+                # During the query, a reset or another review has changed the queue's start, or the queue was released.
                 if begun.get(queue) != (began, for_ms) or queue not in assignment.caches:
                     continue
                 if offset < began:
@@ -242,6 +262,10 @@ class Rebalancer:
                 begun[queue] = min(offset, began), since_ms
 
     async def _go_back(self, cache: ProcessQueue[Delivery], offset: int, before: tuple[int, int]) -> None:
+        """Commit the earlier `offset` for a queue that `_review` has dropped, so that a round takes the queue again from there.
+
+        If the commit fails, the queue's entry in `begun` is restored to `before`.
+        """
         if not await self._assignment.resume_at(cache, offset):
             await trio.sleep(REVIEW_PAUSE)
             begun = self._assignment.start_offsets.begun[cache.queue.topic]

@@ -1,9 +1,11 @@
-"""`Redelivery`: brings a nacked message back.
+"""`Redelivery`: arranges the next delivery of a message that a pull consumer has nacked, or makes it a dead letter.
 
 The consumer sends the message back to its broker, which delivers it again after a delay and makes it a dead letter in the end. If the
 broker does not take it, the consumer publishes a copy to the retry topic. If that fails too, it hands the message out again after 5 s.
 
 An orderly queue pauses instead, and hands out the same message again.
+
+A `delay_level` above 0 chooses the delay. With 0, the group's retry policy or the default applies. Below 0, it asks for a dead letter.
 
 Source: `ConsumeMessageConcurrentlyService`, `ConsumeMessageOrderlyService`; ref:client#6.
 """
@@ -34,15 +36,21 @@ from .ready_queues import ReadyQueues
 logger = logging.getLogger("trmq.client")
 
 LOCAL_RETRY = 5.0
+"""Seconds until a message that no broker has taken back is handed out again."""
 ORDERLY_RETRY = 1.0
+"""Seconds for which an orderly queue pauses after a nack, unless a delay level or the group's policy gives another time."""
 
-# How long a dead letter with a reason waits for the route of the retry topic, and how often it asks. A leaving consumer waits longer.
 ROUTE_S = 2.0
+"""How long a dead letter with a reason waits for the route of the retry topic. A leaving consumer waits longer."""
 ROUTE_AGAIN_S = 0.1
+"""The pause between two queries for that route."""
 
 
 class Redelivery:
-    """One per consumer. The pauses run in `timers`, which is cancelled when the consumer leaves."""
+    """Carries out the nacks of one consumer. The pauses run in `timers`, which is cancelled when the consumer leaves.
+
+    A message is finished only when a broker has stored its copy. Until then, the queue's committed offset cannot pass the message.
+    """
 
     def __init__(self, sender: Sender, options: ConsumerOptions, ready: ReadyQueues, tasks: BrokerTasks, timers: trio.Nursery) -> None:
         self._instance = sender.instance
@@ -73,16 +81,21 @@ class Redelivery:
             self._timers.start_soon(self._follow_policy, waiting, delay_level)
 
     def _is_last_try(self, retries: int) -> bool:
+        """Whether an orderly message has used up its retries. The consumer's own limit overrides that of the group."""
         own = self._options.max_reconsume_times
         limit = self._policy.orderly_limit if own is None else own
         return limit is not None and retries >= limit
 
     async def _follow_policy(self, waiting: Delivery, delay_level: int) -> None:
-        """The queue is paused, and not busy, while the broker is asked for the policy. So a seek or a rebalance need not wait."""
+        """Get the group's retry policy, and then offer an orderly message again after its delay, or make it a dead letter.
+
+        The queue is paused, and not busy, while the broker is asked for the policy. So a seek or a rebalance need not wait.
+        """
         failed_at = trio.current_time()
         retries = waiting.reconsume_times - 1
         delay_ms = await self._policy.delay_ms(waiting.queue, retries)
         cache = waiting.cache
+        # The group's limit may be known only now. If the message has reached it, undo `_next_try` and make the dead letter.
         if self._is_last_try(retries) and not (cache.dropped or cache.closing):
             cache.pending.remove(waiting)
             cache.paused = False
@@ -110,7 +123,10 @@ class Redelivery:
         self._ready.offer(cache)
 
     async def _dead_letter(self, message: Delivery) -> None:
-        """Publish the dead letter. If that fails (a body that cannot be unpacked), the broker copies the message as it is."""
+        """Make an orderly message a dead letter, and let its queue go on. If no broker stores it, the message is offered again.
+
+        The consumer publishes the dead letter. If that fails (a body that cannot be unpacked), the broker copies the message as it is.
+        """
         if await self._copy(message, -1, self.republish, self.send_back):
             message.cache.finish(message)
             self._ready.advance(message.cache)
@@ -118,8 +134,11 @@ class Redelivery:
             self.offer_later(message, ORDERLY_RETRY)
 
     async def refuse(self, message: Delivery) -> None:
-        """Make a dead letter with the reason. On Apache's broker, only a copy that the consumer publishes can carry it. So the broker's
-        own copy is made only if that one fails, or if the body cannot be sent again."""
+        """Make a dead letter of a message that the application never sees. `message.failure` has the reason.
+
+        On Apache's broker, only a copy that the consumer publishes can carry the reason. So the broker's own copy is made only if
+        publishing fails, or if the body cannot be sent again.
+        """
         reason = message.failure
         with_reason = [self.republish] if _can_be_sent(message, self._instance.body_bytes_max) else []
         if with_reason:
@@ -134,7 +153,10 @@ class Redelivery:
             self._ready.advance(message.cache)
 
     async def _wait_for_retry_route(self) -> None:
-        """The first heartbeat of a group creates its retry topic, and the name server learns that later. A consumer waits only once."""
+        """Wait up to `ROUTE_S` for the route of the retry topic. All calls share the deadline of the first one.
+
+        The first heartbeat of a group creates its retry topic, and the name server learns that later.
+        """
         self._route_deadline = min(self._route_deadline, trio.current_time() + ROUTE_S)
         with suppress(TrmqError), trio.move_on_at(self._route_deadline):
             while True:
@@ -145,7 +167,10 @@ class Redelivery:
                     await trio.sleep(ROUTE_AGAIN_S)
 
     async def _copy(self, message: Delivery, delay_level: int, *ways: Callable[[Delivery, int], Awaitable[bool]]) -> bool:
-        """Try each way until one stores a safe copy. Returns False if all fail; further tries then pause for a while."""
+        """Call the `ways` in order, and last `_send_back_to_part`, until one has stored a safe copy. Returns whether one has.
+
+        After all have failed, further tries for this message id pause for a while (`Unconfirmed`). They return False without a request.
+        """
         if self._unconfirmed.take_turn(message.message_id, trio.current_time()):
             for way in (*ways, self._send_back_to_part):
                 if await way(message, delay_level):
@@ -155,14 +180,19 @@ class Redelivery:
         return False
 
     async def send_back(self, message: Delivery, delay_level: int) -> bool:
-        # a static topic's queue names no broker, and its message is published again: it may come from an older part
+        """Ask the master of the message's queue to copy it from its own log. Returns whether the master has done so."""
+        # A static topic's queue names no real broker group, so no master is found. Its message is published again instead, because it
+        # may come from an older part of the queue, at another broker group.
         address = self._instance.live_master(message.queue.topic, message.queue.broker_name)
         if address is None:
             return False
         return await self._send_back_to(message.queue.broker_name, address, message, delay_level)
 
     async def _send_back_to_part(self, message: Delivery, delay_level: int) -> bool:
-        """The last way for a static topic's message, for example if its body cannot be unpacked. Any broker group may have its part."""
+        """Send a static topic's message back to the master that stores it. Returns False for any other topic.
+
+        This is the last way, for example if the body cannot be unpacked. Any broker group may have the message's part of the queue.
+        """
         route = self._instance.known_route(message.queue.topic)
         if route is not None and route.leaders:
             for name, address in route.masters().items():
@@ -171,7 +201,10 @@ class Redelivery:
         return False
 
     async def _stores(self, broker_name: str, address: str, message: Delivery) -> bool:
-        """Apache's broker would take back whichever message it has at this log offset."""
+        """Whether the broker has this very message at its log offset.
+
+        Without this check, Apache's broker would take back whichever message it has at that offset.
+        """
         fields = {"offset": str(message.phy_offset), "topic": message.queue.topic}
         try:
             answer = await self._instance.ask(address, RequestCode.VIEW_MESSAGE_BY_ID, fields, timeout=5.0)
@@ -181,7 +214,9 @@ class Redelivery:
         return any((one.offset_message_id, one.store_ms) == (message.offset_message_id, message.store_ms) for one in found)
 
     async def _send_back_to(self, broker_name: str, address: str, message: Delivery, delay_level: int) -> bool:
+        """Send CONSUMER_SEND_MSG_BACK to this broker, and return whether it has confirmed the request."""
         fields = self._send_back_fields(message, delay_level) | {"bname": broker_name}
+        # Apache's broker does not apply the group's retry policy, so the consumer asks for the matching delay level.
         if not delay_level and (level := await self._policy_level(message)):
             fields |= {"delayLevel": str(level), BY_POLICY: "true"}
         try:
@@ -212,7 +247,10 @@ class Redelivery:
         return fields
 
     async def republish(self, message: Delivery, delay_level: int) -> bool:
-        """A normal send to the retry topic; the broker turns too many tries into a dead letter."""
+        """Publish a copy to the retry topic with a normal send, and return whether it is stored safely.
+
+        The broker makes a dead letter of a copy with more tries than its limit. So a limit of 0 asks for a dead letter at once.
+        """
         times = message.reconsume_times + 1
         limit = self._options.max_reconsume_times if delay_level >= 0 else 0
         properties = retry_properties(message, times, limit)
@@ -234,7 +272,7 @@ class Redelivery:
 
 
 def _next_try(message: Delivery) -> Delivery:
-    """The copy for the next delivery. An orderly queue takes it back at once, and pauses."""
+    """Return a copy of the message for its next delivery, with one more retry. An orderly queue takes the copy back at once, and pauses."""
     cache = message.cache
     waiting = message.again()
     waiting.reconsume_times += 1
@@ -245,6 +283,7 @@ def _next_try(message: Delivery) -> Delivery:
 
 
 def _can_be_sent(message: Delivery, size_max: int) -> bool:
+    """Whether the body can be decompressed, and has a size that a send allows."""
     try:
         return 0 < len(message.body) <= size_max
     except MessageIllegal:

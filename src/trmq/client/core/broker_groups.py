@@ -3,8 +3,8 @@
 The master answers for its group. While it is down, a slave answers; one warning says that the slave may lag. If no broker of a group
 answers, the request fails. A change needs the masters: `masters` names the groups that have none.
 
-A group leaves the routes when its last broker is down. So whatever changes or judges the cluster takes its groups from `concerned`,
-which reads the name servers' durable roster.
+A group leaves the routes when its last broker is down. So a command that changes or checks the cluster takes its groups from
+`concerned`, which reads the name servers' durable roster.
 """
 
 from __future__ import annotations
@@ -32,9 +32,10 @@ logger = logging.getLogger("trmq.client")
 
 T = TypeVar("T")
 
-# How long a change looks for the next master, and how often. Apache's name server sends no notice.
 HAND_OVER_S = 3.0
+"""How long a change looks for the next master."""
 AGAIN_S = 0.1
+"""The pause between two queries for the next master. Apache's name server sends no notice of it."""
 
 GroupAddresses = Mapping[int, str]
 """The brokers of one group: broker id -> "ip:port". Empty if they are all down."""
@@ -51,13 +52,16 @@ class GroupAnswers:
 
 
 class BrokerGroups:
-    """One per `Admin`."""
+    """Finds the broker groups that the requests of one `Admin` concern, and asks them."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._masterless: set[str] = set()
+        """The groups for which a slave has answered last. Each has had its warning."""
         self._down: list[str] = []
+        """The groups that were down at the last call of `running`."""
         self._disputed: set[str] = set()
+        """The groups of which `_warn_of_disputed` has warned."""
         self._replicated: dict[str, str] = {}
         """Address -> broker group, for the groups in which `to_change` has seen several brokers."""
 
@@ -68,7 +72,10 @@ class BrokerGroups:
         return await self._concerned(await self._instance.name_servers.roster(), cluster, route)
 
     async def to_change(self, cluster: str | None = None, route: TopicRoute | None = None) -> dict[str, GroupAddresses]:
-        """Like `concerned`. It also enters the running groups that the roster lacks, so that a later change misses them."""
+        """The broker groups that a change must reach, as in `concerned`.
+
+        It also adds the running groups to the roster if they have no entry. So a later change notices when one of them is down.
+        """
         roster = await self._instance.name_servers.roster()
         await self._instance.name_servers.enrol(roster)
         members = {name: group.broker_addrs.values() for name, group in roster.groups.items()}
@@ -76,7 +83,10 @@ class BrokerGroups:
         return await self._concerned(roster, cluster, route)
 
     async def at_master(self, address: str, change: Callable[[str], Awaitable[T]]) -> T:
-        """Make a change at a master that `to_change` has found, or at its successor if it hands over. It must be safe to repeat."""
+        """Call `change(address)` at a master that `to_change` has found, or at its successor if it hands over.
+
+        `change` must be safe to repeat. It is repeated for up to `HAND_OVER_S`, and only in a group with several brokers.
+        """
         name = self._replicated.get(address)
         deadline = trio.current_time() + HAND_OVER_S
         while True:
@@ -111,6 +121,7 @@ class BrokerGroups:
         return missing
 
     async def _denies_topic(self, address: str, topic: str) -> bool:
+        """Whether the broker answers that it does not have the topic. False after any other failure."""
         try:
             await self._instance.ask(address, RequestCode.GET_TOPIC_CONFIG, {"topic": topic, "lo": "true"})
         except TrmqError as error:
@@ -118,7 +129,10 @@ class BrokerGroups:
         return False
 
     def _warn_of_disputed(self, roster: Roster) -> None:
-        """A name server that `trmq ha retire` did not know of brings the group back."""
+        """Warn once of each group that is down, and that only some name servers know.
+
+        If `trmq ha retire` did not know of a name server, that server brings the retired group back into the roster.
+        """
         for name in roster.down():
             if name not in self._disputed and (knowing := roster.only_known_at(name)):
                 self._disputed.add(name)
@@ -140,7 +154,10 @@ class BrokerGroups:
         return found
 
     async def check_complete(self, topic: str | None = None, cluster: str | None = None) -> None:
-        """For the end of a command that has shown what the running groups know. Raises `ConnectionLost` if that is not all."""
+        """Raise `ConnectionLost` if a broker group of the topic or the cluster is down.
+
+        A command calls this at its end, after it has shown what the running groups know.
+        """
         route = None
         if topic is not None:
             try:
@@ -172,7 +189,11 @@ class BrokerGroups:
     async def collect(
         self, groups: Mapping[str, GroupAddresses], code: int, fields: Mapping[str, str] | None = None, *, timeout: float = API_TIMEOUT
     ) -> GroupAnswers:
-        """Ask each group, and return the failures together with the answers."""
+        """Ask all groups in parallel, and return the failures together with the answers.
+
+        Within a group, the master is asked first, and then the slaves by id. A refusal counts as the group's answer. Each group must have
+        at least one address.
+        """
         by_slave: set[str] = set()
 
         async def one(name: str) -> Command:
@@ -199,6 +220,7 @@ class BrokerGroups:
         return GroupAnswers(answers, failures, silent, tuple(sorted(by_slave)))
 
     def _note(self, name: str, *, by_slave: bool) -> None:
+        """Remember whether a slave has answered for the group, and warn when that begins."""
         if by_slave and name not in self._masterless:
             logger.warning("broker group %s has no master now: a slave answers for it, which may be a little behind", name)
         (self._masterless.add if by_slave else self._masterless.discard)(name)
@@ -218,12 +240,12 @@ class BrokerGroups:
 
 
 def no_route(topic: str) -> TopicRoute:
-    """Stands for the route of a topic that no running broker has."""
+    """An empty route, for a topic that no running broker has."""
     return TopicRoute(topic, (), (), {})
 
 
 def retire_hint(down: Collection[str]) -> str:
-    """The end of a remedy, for groups whose brokers are all down."""
+    """The end of an error's advice: how to retire a group whose brokers are all down. Empty if there is no such group."""
     return f", or run `trmq ha retire {min(down)}` if it is gone for good" if down else ""
 
 

@@ -17,7 +17,8 @@ Restarted brokers may swap addresses, as containers do, and routes show that onl
 the client asks for the name of the broker that answers at a lost address, and uses that broker only for its own group.
 
 Heartbeats and unregister requests go to a broker one at a time, and a heartbeat is built when its turn comes. So the last request that a
-broker gets is up to date. A broker refuses a whole heartbeat if the user lacks one right. Each group is then introduced alone.
+broker gets is up to date. A broker refuses a whole heartbeat if the user lacks one right. The client then sends a separate
+heartbeat for each group. To *introduce* a group is to name it in a heartbeat.
 
 Source: `MQClientInstance#findBrokerAddressInSubscribe`, `PullAPIWrapper#recalculatePullFromWhichNode`; ref:client#4.1. Upholds P-SLV-2,
 P-SLV-4.
@@ -48,7 +49,9 @@ from .routes import MASTER, UNLISTED, TopicRoute
 logger = logging.getLogger("trmq.client")
 
 QUIET = 1.0
+"""Seconds of silence after which a broker that holds pulls gets an empty heartbeat."""
 QUIET_ALONE = 3.0
+"""The same for the only broker of a group."""
 UNREACHABLE_HINT = "; if it runs, set its brokerIP1 to an address that this machine can reach (in Docker: the host's, with the same port)"
 
 
@@ -63,9 +66,11 @@ class BrokerChoice:
 
 
 class HeartbeatBodies:
-    """`full()` returns a heartbeat body and the consumer groups in it. `empty` is a body without groups.
+    """Supplies the bodies of a client's heartbeats.
 
-    `parts()` returns a body for each consumer group, and under "" one for all producers."""
+    `full()` returns a body with all groups, and the names of the consumer groups in it. `empty` is a body without groups. `parts()` returns
+    a body for each consumer group, and under "" one for all producers.
+    """
 
     def __init__(
         self, full: Callable[[], tuple[bytes, frozenset[str]]], empty: bytes, parts: Callable[[], dict[str, bytes]] = dict
@@ -76,7 +81,11 @@ class HeartbeatBodies:
 
 
 class BrokerHealth:
-    """One per client. `known` says whether a route names an address. `changed` is called when a broker is lost or returns."""
+    """Knows which brokers are lost for one client, probes them, and sends the heartbeats that introduce the client's groups.
+
+    `known(address)` says whether a route names the address. `changed()` is called when a broker is lost or returns. While the client is
+    open, each lost broker has one `_probe` task, and only that task ends the loss.
+    """
 
     def __init__(
         self,
@@ -94,7 +103,7 @@ class BrokerHealth:
         self.down = LostBrokers()
         self._lost = self.down.addresses
         self.elects: dict[str, bool] = {}
-        """The broker groups whose master has said that it stores a repeated send once, and whether they elect the next one."""
+        """Broker group -> whether it elects its masters. Only groups whose master has said that it stores a repeat once are here."""
         self._names: dict[str, str] = {}
         """Address -> the name of the broker that answers there after a loss."""
         self._mismatched: set[tuple[str, str]] = set()
@@ -108,9 +117,13 @@ class BrokerHealth:
         self._refusal = ""
         """The reason of the last refused heartbeat."""
         self._checking: set[str] = set()
+        """The addresses for which a `_check` task runs."""
         self._watched: set[str] = set()
+        """The addresses for which a `_watch` task runs."""
         self._held: dict[str, dict[trio.CancelScope, None]] = {}
+        """Address -> the cancel scopes of the long polls at that broker."""
         self._fallbacks: dict[trio.CancelScope, None] = {}
+        """The cancel scopes of the long polls at another broker than the wanted one."""
         self._appeared = Broadcast()
         self._turns: dict[str, trio.Lock] = {}
 
@@ -160,7 +173,7 @@ class BrokerHealth:
     # --- lost and returning brokers
 
     def lost(self, address: str) -> None:
-        """Mark a broker as lost: it cannot be reached, or it is silent."""
+        """Mark a broker as lost, because it cannot be reached or is silent. This cancels its long polls, and starts to probe it."""
         if (pause := self.down.add(address, trio.current_time())) is None:
             return
         self._names.pop(address, None)
@@ -174,19 +187,22 @@ class BrokerHealth:
         self._nursery.start_soon(self._probe, address, pause)
 
     def probe_now(self, address: str) -> None:
-        """There is news that the broker is up. If it is lost, skip the pause before its next probe."""
+        """Skip the pause before the next probe, if the broker is lost. Call this when there is news that the broker is up."""
         if address in self._pauses:
             self._pauses[address].cancel()
 
     def broker_appeared(self) -> None:
-        """A broker has returned or is new in a route. Pulls at a fallback choose their broker again."""
+        """Announce that a broker has returned or is new in a route. Pulls at a fallback are cancelled, and choose their broker again."""
         for scope in self._fallbacks:
             scope.cancel()
         self._appeared.notify_all()
         self._changed()
 
     async def _probe(self, address: str, pause: float) -> None:
-        """Send heartbeats until the broker answers or is in no route. If a later route names it, it counts as a new broker."""
+        """Send heartbeats to a lost broker until it answers or is in no route, and then end its loss.
+
+        `pause` is the wait before the first heartbeat. If a later route names a forgotten broker, it counts as a new one.
+        """
         silent = 0
         told = False
         while True:
@@ -205,8 +221,10 @@ class BrokerHealth:
                 told = True
                 hint = "" if address in self._met else UNREACHABLE_HINT
                 logger.warning("broker %s does not answer; it is asked again until it does%s", address, hint)
+            # A quick failure means that the machine refuses the connection. A slow one means that the machine is silent.
             (self._refuses.add if trio.current_time() - asked < QUIET else self._refuses.discard)(address)
             silent = silent + 1 if conn is not None and conn is self._remoting.connected(address) else 0
+            # Two heartbeats in a row got no answer on the same connection. It is taken for half-open, so the next probe needs a new one.
             if silent == 2:
                 self._remoting.abandon(address)
             pause = PROBE
@@ -242,11 +260,13 @@ class BrokerHealth:
                 return False
             body, groups = self._bodies.full()
             answers = await self._beat(conn, body, groups)
+            # The broker has refused the whole heartbeat, perhaps because of one group. Separate heartbeats register the permitted groups.
             if answers and _lacks_a_right(conn) and len(parts := self._bodies.parts()) > 1:
                 for group, part in parts.items():
                     answers = answers and await self._beat(conn, part, frozenset({group}), whole=False)
             if answers:
                 self._met.add(address)
+                # After a restart, a broker of another group may have this address.
                 if address in self._lost:
                     with suppress(ConnectionLost, RequestTimeout):
                         await self._learn_name(conn, address)
@@ -260,6 +280,7 @@ class BrokerHealth:
             raise ConnectionLost(f"another broker than {broker_name!r} is at {address}", definite=True)
 
     async def _learn_name(self, conn: Connection, address: str) -> None:
+        """Store the name of the broker behind `conn` in `_names`. If the connection does not tell it, ask for the configuration, once."""
         if name := conn.states[Dialled].broker_name:  # the user may not be allowed to read the configuration
             self._names[address] = name
         elif not conn.state_of(BrokerSession).asked_for_name:
@@ -269,6 +290,10 @@ class BrokerHealth:
                 self._names[address] = name
 
     async def _beat(self, conn: Connection, body: bytes, groups: frozenset[str] | None = None, *, whole: bool = True) -> bool:
+        """Send one heartbeat, and return whether the broker is alive. A refusal counts as alive, and so does other traffic after a timeout.
+
+        `groups` are the groups in `body`, or None for an empty heartbeat. `whole` says that they are all groups of the client.
+        """
         heard = conn.heard
         try:
             answer = await conn.request(RequestCode.HEART_BEAT, {}, body, timeout=ANSWER)
@@ -286,7 +311,7 @@ class BrokerHealth:
         return True
 
     def suspect(self, address: str) -> None:
-        """A request has timed out, or the broker was replaced: check whether the broker still answers."""
+        """Check in the background whether the broker still answers. Call this after a request has timed out, or the broker was replaced."""
         if address not in self._lost and address not in self._checking and not self._remoting.closed:
             self._checking.add(address)
             self._nursery.start_soon(self._check, address)
@@ -319,7 +344,7 @@ class BrokerHealth:
             self._fallbacks.pop(scope, None)
 
     async def _watch(self, address: str, quiet: float) -> None:
-        """Check that the broker is alive while it holds requests."""
+        """Check that the broker is alive while it holds long polls: send an empty heartbeat after `quiet` seconds without traffic."""
         while self._held[address]:
             conn = self._remoting.connected(address)
             heard = 0 if conn is None else conn.heard
@@ -332,7 +357,10 @@ class BrokerHealth:
 
 
 def _note_answer(conn: Connection, answer: Command, groups: frozenset[str] | None, *, whole: bool) -> None:
-    """Remember which groups a heartbeat has introduced. `whole`: it named all groups of the client."""
+    """Record in the connection's session which groups a heartbeat has introduced, or which were denied. Log a refusal.
+
+    `whole`: the heartbeat named all groups of the client, so its result replaces the earlier ones.
+    """
     session = conn.state_of(BrokerSession)
     if groups is not None:
         others = {} if whole else {group: remark for group, remark in session.denied.items() if group not in groups}
@@ -346,4 +374,5 @@ def _note_answer(conn: Connection, answer: Command, groups: frozenset[str] | Non
 
 
 def _lacks_a_right(conn: Connection) -> bool:
+    """Whether the broker has denied a group for a missing permission, and not for a failed authentication."""
     return any(remark != NOT_AUTHENTICATED for remark in conn.state_of(BrokerSession).denied.values())

@@ -38,7 +38,7 @@ Handler = Callable[[Connection, Command], Answer]
 
 
 class Instance:
-    """One client id. Open it with `run` in a nursery before use; all methods are for tasks of that same Trio run."""
+    """The shared state behind one client id. Start `run` in a nursery before use; all methods are for tasks of that same Trio run."""
 
     def __init__(
         self,
@@ -65,13 +65,14 @@ class Instance:
         self.default_topic_queues = default_topic_queues
         self.namespace = ""
         self.waits_for_name_server = True
-        """A first send does, within its timeout. A command that somebody has typed fails at once."""
+        """Whether a send without a route waits for a name server, within its timeout. The command line turns this off, to fail at once."""
         self.body_bytes_max = body_bytes_max
         self.windows = Windows()
         first = host.random.randrange(len(name_servers))
         self.name_servers = NameServers(host, self.remoting, name_servers, first, lambda: bool(self.table.routes))
         self.proxied = ProxiedBrokers(self.remoting, self.name_servers)
         self.consumers: dict[str, RegisteredConsumer] = {}
+        """The open consumers by group. Heartbeats name them."""
         self.producers: dict[str, int] = {}
         table = RouteTable(
             nursery,
@@ -99,6 +100,7 @@ class Instance:
         self._handlers: dict[int, Handler] = {RequestCode.TRMQ_NEW_MASTERS: self._new_masters.notified}
 
     def new_key(self) -> str:
+        """A new unique key (UNIQ_KEY)."""
         return self.keys.next(self.host.wall_ms())
 
     # --- asking
@@ -112,7 +114,7 @@ class Instance:
         *,
         timeout: float = API_TIMEOUT,
     ) -> Command:
-        """The answer with code 0. Raises `RemoteRefused` for any other, `ConnectionLost`, `RequestTimeout`."""
+        """Send a request, and return its answer with code 0. Raises `RemoteRefused` for any other, `ConnectionLost`, `RequestTimeout`."""
         if isinstance(address, str) and address in self.proxied:
             return await self.proxied.ask(address, code, fields, body, timeout)
         return await call(self.remoting, address, code, fields, body, timeout)
@@ -133,7 +135,7 @@ class Instance:
         raise problem or ConnectionLost(f"no address of broker {broker_name!r} is known", definite=True)
 
     async def ask_queue(self, queue: MessageQueue, code: int, fields: Mapping[str, str], *, timeout: float = API_TIMEOUT) -> Command:
-        """`ask_group` at the queue's group. If a static topic's queue has moved, its new leader is asked."""
+        """Ask the broker group that serves the queue, as `ask_group` does. If a static topic's queue has moved, its new leader is asked."""
         home = self.home(queue)
         try:
             return await self.ask_group(queue.topic, home, code, fields, timeout=timeout)
@@ -155,6 +157,7 @@ class Instance:
         return queue.broker_name if route is None else route.home(queue)
 
     def _route_changed(self, old: TopicRoute | None, new: TopicRoute) -> None:
+        """Tell the parts of the client that a topic's route has changed. `old` is None for the topic's first route."""
         self.key_homes.route_changed(old, new)
         if old is not None and old.leaders != new.leaders:  # the new leader needs the locks, and the commits that the old one refused
             for consumer in self.consumers.values():
@@ -162,10 +165,12 @@ class Instance:
         if old is None or old.brokers != new.brokers:
             self.heartbeats.send_soon()
             self._new_masters.first_route.set()
+            # The route has a new broker, or a known broker has become a master. Waiting sends and pulls may use it.
             if old is None or new.addresses() - old.addresses() or new.masters().items() - old.masters().items():
                 self.health.broker_appeared()
 
     async def _has_topic(self, address: str, topic: str) -> bool:
+        """Whether the broker confirms that it has the topic. A broker that is unconnected or was lost recently is not asked."""
         if not self.health.is_stable(address):
             return False
         try:
@@ -175,15 +180,18 @@ class Instance:
         return True
 
     def known_route(self, topic: str) -> TopicRoute | None:
+        """The cached route, or None. This asks no name server."""
         return self._routes.get(topic)
 
     def _master_lost(self) -> bool:
+        """Whether the master of any cached route is lost."""
         if not self.health.down.addresses:
             return False
         masters = {members.get(MASTER) for route in self._routes.values() for members in route.brokers.values()}
         return any(address is not None and self.health.is_lost(address) for address in masters)
 
     def _brokers_changed(self) -> None:
+        """Tell the route table, the heartbeats and the consumers that a broker is lost, has returned or is new."""
         if self._master_lost() or self.table.awaited():
             self.table.masters_changed()
         self.heartbeats.brokers_changed()
@@ -191,6 +199,10 @@ class Instance:
             consumer.brokers_changed()
 
     def master(self, topic: str, broker_name: str) -> str | None:
+        """The address of the group's master by the cached route, even if it is lost.
+
+        None if the route has no master, or if a broker of another group answers at that address.
+        """
         route = self._routes.get(topic)
         address = None if route is None else route.address(broker_name)
         return address if address is None or self.health.is_of(address, broker_name) else None
@@ -209,17 +221,21 @@ class Instance:
     # --- the instance's own tasks
 
     async def run(self) -> None:
-        """Periodic work until cancelled."""
+        """Refresh the routes, send heartbeats and follow new masters, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.table.run)
             nursery.start_soon(self.heartbeats.run)
             nursery.start_soon(self._new_masters.run)
 
     def _advice(self, address: Address) -> str:
+        """The hint for the error of a failed connection. Only a broker that was never reached gets one."""
         return "" if address in self._reached or address in self.name_servers else UNREACHABLE_HINT
 
     def _on_closed(self, address: Address) -> None:
-        """A broker forgets our groups when the connection ends. So it counts as lost until it has answered a new heartbeat."""
+        """Handle the end of a connection to a broker or a name server.
+
+        A broker forgets our groups when the connection ends. So it counts as lost until it has answered a new heartbeat.
+        """
         self._reached.add(address)
         if address not in self.name_servers:
             ip, port = address
@@ -242,6 +258,7 @@ class Instance:
         self._handlers[code] = handler
 
     def _on_request(self, connection: Connection, command: Command) -> Answer:
+        """Pass a broker's request to its handler. An unknown code is refused, unless the request is one-way."""
         if (handler := self._handlers.get(command.code)) is not None:
             return handler(connection, command)
         if command.is_oneway:

@@ -1,6 +1,9 @@
 """`NameServers`: sends a client's requests to the name server that answered last, and to the others when that one fails.
 
 A host name stands for every name server behind it. A request looks the names up again if the last lookup is old.
+
+Name servers do not talk to each other, so their answers may differ. A change goes to all of them, and `roster` merges what all know. An
+answer is *stale* if it lists a broker group's brokers from before a forced switch (`Generations`).
 """
 
 from __future__ import annotations
@@ -42,15 +45,19 @@ NOT_GRPC = (
 HEAD_START = 0.5
 """If a name server has not answered after this many seconds, the next one is asked too."""
 RECENT_S = 1.0
+"""Seconds for which `recent_roster` reuses a roster."""
 LATE_FOR_S = 30.0
-"""With two sites: for this long, a roster does not wait again for a name server that was late, unless that shows a sign of life."""
+"""With two sites: for this long, `roster` does not wait again for a name server that was late, unless it shows a sign of life."""
 NO_NAME_SERVER = "no name server answers"
 CANNOT_TELL = NO_NAME_SERVER, "name server not ready"
-"""So begin the refusals of the proxy, and of Apache's name server just after its start. They have no code of their own."""
+"""The first words of two refusals that have no code of their own: the proxy's, and that of Apache's name server just after its start."""
 
 
 class NameServers:
-    """`first` is the index of the address to begin with. `has_routes()` says whether the client can go on without a name server."""
+    """The name servers of one client, and the queries for routes and for the roster.
+
+    `first` is the index of the address to begin with. `has_routes()` says whether the client can go on without a name server.
+    """
 
     def __init__(
         self, host: Host, remoting: RemotingClient, addresses: Sequence[Address], first: int, has_routes: Callable[[], bool]
@@ -65,30 +72,38 @@ class NameServers:
         self.on_generation: Callable[[str], None] = lambda name: None
         """Called with a broker group, when an answer first tells of its forced switch."""
         self._late: dict[Address, tuple[float, int | None]] = {}
-        """Since when, and its `_heard` at that time."""
+        """Name server that `roster` has stopped waiting for -> since when, and the value of `_heard` at that time."""
         self._given = tuple(addresses)
+        """The addresses as the user gave them. `addresses` has the result of the last lookup."""
         self._former: set[Address] = set()
+        """The addresses before the last lookup, and older ones that were still connected then."""
         self._host = host
         self._names = ServerNames(host)
         self._look_at = -math.inf if has_names(addresses) else math.inf
+        """When the next lookup is due. Never, if all given addresses are IP addresses."""
         self._looking = trio.Lock()
         self._remoting = remoting
         self._current = addresses[first]
+        """The name server that is asked first."""
         self._has_routes = has_routes
         self._silent = False
+        """The warning that no name server answers was logged, and none has answered `ask` since."""
         self._pinned: Roster | None = None
+        """The fixed result of `roster` inside `one_roster`."""
         self._recent: Roster | None = None
         self._recent_until = -math.inf
         self._reading_recent = trio.Lock()
 
     def text(self, separator: str) -> str:
+        """The given addresses as text, for error messages."""
         return separator.join(f"{ip}:{port}" for ip, port in self._given)
 
     def __contains__(self, address: Address) -> bool:
-        """Also a name server that a lookup has dropped, while a connection to it may be open."""
+        """Whether this is a name server's address. One that a lookup has dropped counts too, while a connection to it may be open."""
         return address in self.addresses or address in self._former or address in self._given
 
     async def _look_up(self) -> None:
+        """Resolve the host names again, if that is due. If another task is doing so, wait for its result."""
         if trio.current_time() < self._look_at and not self._looking.locked():
             return
         async with self._looking:
@@ -108,7 +123,10 @@ class NameServers:
         return self.addresses
 
     async def ask(self, code: int, fields: Mapping[str, str] | None = None, body: bytes = b"", *, timeout: float = API_TIMEOUT) -> Command:
-        """The first answer. Raises `RemoteRefused`, `ConfigError` for a broker's address, or `ConnectionLost` without an answer."""
+        """Ask the name servers in turn, beginning with the current one, and return the first answer.
+
+        Raises `RemoteRefused`, `ConfigError` for a broker's address, or `ConnectionLost` without an answer.
+        """
         await self._look_up()
         first = self._place()
         order = self.addresses[first:] + self.addresses[:first]
@@ -126,15 +144,17 @@ class NameServers:
         return answer
 
     def note(self, server: Address, groups: Collection[BrokerData]) -> None:
-        """Take the generations from an answer."""
+        """Record the generations in an answer of `server`, and call `on_generation` for each group whose generation has risen."""
         self.knows_sites = self.knows_sites or any(group.has_sites for group in groups)
         risen = self.generations.note(server, groups)
+        # The current name server has not told of a forced switch that this one knows, so its routes may be stale.
         if self.generations.knows_more(server, self._current):
             self._current = server
         for name in risen:
             self.on_generation(name)
 
     def _heard(self, address: Address) -> int | None:
+        """The traffic counter of the connection to this name server, or None without one. A change is a sign of life."""
         conn = self._remoting.connected(address)
         return None if conn is None else conn.heard
 
@@ -142,6 +162,7 @@ class NameServers:
         return self.addresses.index(self._current) if self._current in self.addresses else 0
 
     def _no_answer(self, error: TrmqError) -> ConnectionLost:
+        """Return the error for a request that no name server has answered. Also make a new lookup due, and warn once."""
         names = self.text(", ")
         if has_names(self._given):  # they may have moved
             self._look_at = -math.inf
@@ -151,6 +172,10 @@ class NameServers:
         return ConnectionLost(f"{NO_NAME_SERVER} ({names}): {error}{REMEDY}", definite=True)
 
     async def _ask_one(self, address: Address, code: int, fields: Mapping[str, str] | None, body: bytes, timeout: float) -> Command:
+        """Ask one name server. Raises like `call`, and `ConfigError` or `OnlyApacheProxy` if the address is of another kind of server.
+
+        A refusal in `CANNOT_TELL` becomes `ConnectionLost`, so that the caller asks the next name server.
+        """
         known = self._remoting.connected(address)
         heard = 0 if known is None else known.heard
         try:
@@ -177,7 +202,7 @@ class NameServers:
             ) from error
 
     async def is_apache_proxy(self, address: Address, timeout: float) -> bool:
-        """For a server that has refused a request for name servers. Raises `ConnectionLost`, `RequestTimeout`."""
+        """Whether a server that has refused a request for name servers is Apache's proxy. Raises `ConnectionLost`, `RequestTimeout`."""
         fields = {"topic": AUTO_CREATE_TOPIC}
         return is_of_apache_proxy(await self._remoting.request(address, RequestCode.GET_ROUTEINFO_BY_TOPIC, fields, timeout=timeout))
 
@@ -189,7 +214,10 @@ class NameServers:
             raise error
 
     async def require_right_to_change(self) -> None:
-        """For a command whose last step changes the name servers. Raises `ConfigError` if they would refuse that."""
+        """Raise `ConfigError` if the name servers would refuse a change by this user.
+
+        This is for a command whose last step changes the name servers.
+        """
         try:
             await self.ask(RequestCode.GET_KV_CONFIG, {"namespace": "TRMQ", "key": "none"})  # it needs the same right, and changes nothing
         except RemoteRefused as error:
@@ -197,6 +225,7 @@ class NameServers:
                 raise ConfigError(f"nothing was changed, because this command also changes the name servers: {error.remark}") from None
 
     async def _entries(self, address: Address) -> dict[str, RosterEntry]:
+        """The roster's entries at one name server, by broker group."""
         try:
             answer = await self._ask_one(address, RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": ROSTER}, b"", API_TIMEOUT)
         except RemoteRefused as error:
@@ -206,7 +235,10 @@ class NameServers:
         return {name: RosterEntry.decode(text) for name, text in decode_body(answer.body, KVTable).table.items()}
 
     async def _listing(self, address: Address, *, with_entries: bool = True, with_silent: bool = False) -> Listing:
-        """The roster is read first. Else a group that starts between the two requests would seem to be down."""
+        """Ask one name server for its broker groups: the registered ones, and those in its roster.
+
+        The roster is read first. Else a group that starts between the two requests would seem to be down.
+        """
         entries = await self._entries(address) if with_entries else {}
         fields = {WITH_DOWN: "true"} | ({WITH_SILENT: "true"} if with_silent else {})
         answer = await self._ask_one(address, RequestCode.GET_BROKER_CLUSTER_INFO, fields, b"", API_TIMEOUT)
@@ -215,7 +247,8 @@ class NameServers:
         enrolled = {name: BrokerData(name, {}, entry.cluster) for name, entry in entries.items()}
         groups = enrolled | cluster.broker_addr_table
         for name, entry in entries.items():
-            # A move from Apache ends by stopping its drained brokers. Only a command has entered them, so nobody has to retire them.
+            # A move from Apache ends by stopping its drained brokers. They are in the roster only because `enrol` has added them. So
+            # they are left out, and the operator need not retire them.
             is_only_enrolled = entry == RosterEntry(entry.cluster)
             if is_only_enrolled and not groups[name].broker_addrs and await self._is_drained(address, name):
                 del groups[name]
@@ -229,8 +262,11 @@ class NameServers:
         return True
 
     async def roster(self, *, with_entries: bool = True) -> Roster:
-        """All broker groups. Every name server is asked, because one may have lost its disk. After the first answer, the others have
-        `HEAD_START`. Raises like `ask`. Without the entries, which are large, it may lack groups that are down."""
+        """All broker groups, also those that are down. Raises like `ask`.
+
+        Every name server is asked, because one may have lost its disk. After the first answer, the others have `HEAD_START` seconds.
+        Without the entries, which are large, the result may lack groups that are down.
+        """
         if self._pinned is not None:
             return self._pinned
         listings: dict[Address, Listing] = {}
@@ -242,6 +278,7 @@ class NameServers:
             except TrmqError as error:
                 failures[address] = error
             if listings and (missing := {*self.addresses} - {*listings, *failures}):
+                # With two sites, the name servers of one site may all be down. If they were late before, do not wait for them each time.
                 patience = 0 if self.knows_sites and missing <= late.keys() else HEAD_START
                 waiting.deadline = min(waiting.deadline, trio.current_time() + patience)
 
@@ -257,8 +294,10 @@ class NameServers:
         return Roster([listings[address] for address in sorted(listings, key=lambda address: address != self._current)])
 
     async def recent_roster(self) -> Roster:
-        """A roster with the present masters, and with entries that are at most `RECENT_S` old. They are large, and an application may
-        ask for a missing topic in a loop."""
+        """A roster with the present masters, and with entries that are at most `RECENT_S` old.
+
+        The entries are cached because they are large, and an application may ask for a missing topic in a loop.
+        """
         masters = (await self.roster(with_entries=False)).with_master()
         async with self._reading_recent:
             if self._recent is None or trio.current_time() >= self._recent_until or self._recent.with_master() != masters:
@@ -268,7 +307,10 @@ class NameServers:
 
     @asynccontextmanager
     async def one_roster(self) -> AsyncIterator[None]:
-        """For a short command that owns the client: all its steps see the same broker groups."""
+        """Read the roster once, and let `roster` return it throughout the block.
+
+        This is for a short command that owns the client: all its steps see the same broker groups.
+        """
         self._pinned = await self.roster()
         try:
             yield
@@ -276,7 +318,10 @@ class NameServers:
             self._pinned = None
 
     async def enrol(self, roster: Roster) -> None:
-        """Nobody else enters Apache's brokers at Apache's name servers. After a failure, the next change tries again."""
+        """Add a roster entry for each running broker group, at each name server that lists the group without one.
+
+        Nobody else enters Apache's brokers at Apache's name servers. A failure is ignored, because the next change tries again.
+        """
 
         async def put(place: tuple[Address, str]) -> None:
             address, name = place
@@ -330,6 +375,7 @@ class NameServers:
         self.note(self._current, route.broker_datas)
         if not (stale := self.generations.stale(route.broker_datas)):
             return route
+        # The answer has brokers from before a forced switch, which may still acknowledge sends. Another name server may know the new ones.
         if (other := await self._best_route(fields)) is not None:
             return other
         route.broker_datas = [self.generations.renewed(group) for group in route.broker_datas]
@@ -356,9 +402,10 @@ class NameServers:
         return None
 
     async def ask_for_notices(self, servers: Sequence[Address]) -> Collection[Address]:
-        """Ask for their notices of new masters, and for their generations: the one in use may have missed a forced switch.
+        """Ask these name servers to announce new masters to this client. Returns those that have not answered.
 
-        Returns those that have not answered."""
+        It also reads their generations, because the name server in use may have missed a forced switch.
+        """
         code = RequestCode.GET_ROUTEINFO_BY_TOPIC
         fields = {"topic": AUTO_CREATE_TOPIC, TELL_NEW_MASTERS: "true"}
 
@@ -375,6 +422,9 @@ class NameServers:
         self._current = address
 
     def disconnected(self, address: Address) -> None:
-        """Go to the next name server. If this one has restarted, some brokers register with it only after half a minute."""
+        """Go to the next name server if the connection to the current one has ended.
+
+        That server may have restarted, and some brokers register with it again only after half a minute.
+        """
         if address == self._current:
             self._current = self.addresses[(self._place() + 1) % len(self.addresses)]

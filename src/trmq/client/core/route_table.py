@@ -33,16 +33,17 @@ logger = logging.getLogger("trmq.client")
 
 POLL_NAME_SERVER = client_times.ROUTE_POLL_S
 
-# The first and the longest pause between refreshes while a master is missing. The pause doubles each time.
 POLL_MASTERLESS = 2.0
+"""The first pause between refreshes while a master is missing, in seconds. The pause doubles each time."""
 POLL_MASTERLESS_MAX = 10.0
+"""The longest pause between refreshes while a master is missing."""
 
 SETTLE = 1.0
 """The shortest pause between two refreshes, in seconds."""
 
 
 class _RouteQuery:
-    """One query to the name servers about one topic."""
+    """One query to the name servers about one topic. When `answered` is set, `route` is the result, or else `error` is."""
 
     def __init__(self) -> None:
         self.answered = trio.Event()
@@ -51,8 +52,11 @@ class _RouteQuery:
 
 
 class RouteTable:
-    """`ask(topic)` queries a name server, in `nursery`. `changed(old, new)` is called for each new or changed route. `master_lost()` says
-    whether a listed master is lost. `has(address, topic)` says whether an unlisted broker is up and has the topic."""
+    """The cached routes of one client, by topic.
+
+    `ask(topic)` queries a name server, in `nursery`. `changed(old, new)` is called for each new or changed route. `master_lost()` says
+    whether a listed master is lost. `has(address, topic)` says whether an unlisted broker is up and has the topic.
+    """
 
     def __init__(
         self,
@@ -74,6 +78,7 @@ class RouteTable:
         self._master_lost = master_lost
         self._has = has
         self._questions: dict[tuple[str, bool], _RouteQuery] = {}
+        """The running queries, by topic and `create`."""
         self._masterless: dict[str, dict[str, float]] = {}
         """Topic -> broker groups without a master, and since when."""
         self._masters: dict[str, str] = {}
@@ -83,10 +88,12 @@ class RouteTable:
         self.moves = 0
         """How often a master has been replaced."""
         self._fences = 0
+        """Counts the calls of `fence`. A query that overlaps one is repeated."""
         self._switched: set[str] = set()
         """The broker groups that have had a forced switch."""
         self._watchers: dict[str, list[Callable[[], None]]] = {}
         self._stale: set[str] = set()
+        """The topics that `refresh_soon` has named since the last refresh."""
         self._wanted = Signal()
         self._masters_changed = False
         """A master was lost or is back."""
@@ -125,6 +132,7 @@ class RouteTable:
         return await self.fetch(topic)
 
     async def _answer(self, question: _RouteQuery, topic: str, create: bool) -> None:
+        """Run the query in a task of the client, cache its route, and wake all tasks that wait for it."""
         try:
             while True:
                 fences = self._fences
@@ -142,6 +150,11 @@ class RouteTable:
             question.answered.set()
 
     async def _look_up(self, topic: str, create: bool) -> TopicRoute:
+        """Ask a name server, and return the route to cache. This also updates `borrowed` and `_masterless`.
+
+        If the name server does not know the topic, the cached route stays. Without one, `create` borrows the template's route, and
+        otherwise this raises `RouteNotFound`.
+        """
         old = self.routes.get(topic)
         now = trio.current_time()
         try:
@@ -167,8 +180,11 @@ class RouteTable:
         raise _not_found(topic)
 
     async def _at_new_brokers(self, old: TopicRoute) -> TopicRoute:
-        """A forced switch may have lost the topic. Its route gets the template's addresses, so that a send creates it again. It keeps
-        its own queues, because the topic may only be unlisted for a moment."""
+        """Return `old` with the present addresses of the groups that have had a forced switch. They come from the auto-create template.
+
+        The switch may have lost the topic, and a send to the new master creates it again. The route keeps its own queues, because the topic
+        may only be unlisted for a moment.
+        """
         try:
             template = read_route(AUTO_CREATE_TOPIC, await self._ask(AUTO_CREATE_TOPIC))
         except TrmqError:
@@ -177,12 +193,16 @@ class RouteTable:
         return attrs.evolve(old, brokers={**old.brokers, **found})
 
     async def _unlisted(self, old: TopicRoute, new: TopicRoute, now: float) -> list[str]:
-        """The broker groups that have recently left the topic's route, but are up and still have the topic."""
+        """The broker groups that keep their queues although the name server does not list them (see `UNLISTED`).
+
+        They have recently left the topic's route, but are up and still have the topic.
+        """
         gone = [name for name, since in self._masterless[old.topic].items() if name not in new.brokers and now - since < UNLISTED]
         masters = {name: address for name in gone if (address := old.address(name)) is not None}
         return [name for name, address in masters.items() if await self._has(address, old.topic)]
 
     def _keep(self, topic: str, route: TopicRoute) -> None:
+        """Cache the route. If it has changed, record the replaced masters, and call `changed` and the topic's watchers."""
         old = self.routes.get(topic)
         self.routes[topic] = route
         if old != route:
@@ -214,7 +234,10 @@ class RouteTable:
         return any(address in route.addresses() for route in self.routes.values()) or address in self.awaited()
 
     def fence(self, broker_name: str) -> None:
-        """A forced switch has replaced this group's brokers. They may still acknowledge sends, so no route is better than the old one."""
+        """Remove this group's addresses from all routes, because a forced switch has replaced its brokers.
+
+        The old brokers may still acknowledge sends. So it is safer to have no address than an old one.
+        """
         self._fences += 1
         self._switched.add(broker_name)
         for topic, old in list(self.routes.items()):
@@ -225,7 +248,7 @@ class RouteTable:
                 self.masters_changed()
 
     def forget(self, topic: str) -> None:
-        """The topic was deleted."""
+        """Drop the route of a topic that was deleted."""
         self.routes.pop(topic, None)
         self.borrowed.discard(topic)
         self._masterless.pop(topic, None)
@@ -236,7 +259,7 @@ class RouteTable:
         self._wanted.set()
 
     def masters_changed(self) -> None:
-        """A master was lost, or one that is missing from the routes is back."""
+        """Restart the sequence of short refresh pauses: a master was lost, or one that is missing from the routes is back."""
         self._masters_changed = True
         self._wanted.set()
 
@@ -255,6 +278,7 @@ class RouteTable:
             self.closed = True
 
     async def _refresh_periodically(self) -> None:
+        """Refresh all routes when the period ends. Between those times, refresh only the topics of `refresh_soon`."""
         pause = POLL_MASTERLESS
         polled = trio.current_time()
         while True:

@@ -1,5 +1,7 @@
 """Reads and commits a group's offsets on the brokers. Broadcasting consumers use files instead (`local_offsets.py`).
 
+It also asks the brokers since when the group consumes a topic. A queue without an offset starts at that time (`consume.start_offsets`).
+
 Source: `RemoteBrokerOffsetStore`; ref:client#5.
 """
 
@@ -30,7 +32,7 @@ logger = logging.getLogger("trmq.client")
 RETURNED_S = 1.0
 """Seconds that a lost master gets to answer when a queue moves to another member."""
 
-# After a failed check, the next one waits half a second plus five times the duration of the check.
+# After a failed check of a lost master (`_returned`), the next one waits `ABSENT_S` plus `ABSENT` times the duration of that check.
 ABSENT_S = 0.5
 ABSENT = 5.0
 
@@ -39,6 +41,8 @@ NO_TRAILS: Mapping[MessageQueue, Trail] = {}
 
 
 class Offsets(Protocol):
+    """The place where a consumer keeps its offsets: the brokers, or local files."""
+
     async def read(self, queue: MessageQueue) -> int | None:
         """The stored offset, None if there is none. Raises `TrmqError` when it cannot be known now."""
         ...
@@ -52,8 +56,10 @@ class Offsets(Protocol):
         ...
 
     async def begin(self, queue: MessageQueue, since_ms: int | None) -> int | None:
-        """The broker's start offset for a group without an offset that consumes the topic since `since_ms`. None: the consumer chooses.
-        Raises `TrmqError`."""
+        """Ask the broker where a group without an offset starts the queue. None: the consumer chooses.
+
+        `since_ms` is the time since which the group consumes the topic, if that is known. Raises `TrmqError`.
+        """
         ...
 
     async def commit(
@@ -68,14 +74,15 @@ class Offsets(Protocol):
         ...
 
     async def share_since(self, topic: str, ms: int) -> None:
-        """Tell that time to the masters. Each goes back in the queues that it has started too late."""
+        """Tell the masters that the group consumes the topic since `ms`. Each rewinds the queues that it has started too late."""
         ...
 
 
 class BrokerOffsets:
     """Offsets of a group on the brokers that hold the queues: at the master, or at a slave while the master does not answer.
 
-    `by_hand`: the application moves the group itself, so each commit makes a provisional start final."""
+    A start offset that the broker chose is *provisional* if the broker may still rewind it (`share_since`). With `by_hand`, the application
+    moves the group itself, so each commit makes such a start final."""
 
     def __init__(self, instance: Instance, group: str, *, by_hand: bool = False) -> None:
         self._instance = instance
@@ -92,6 +99,7 @@ class BrokerOffsets:
         self._entered: set[tuple[str, str]] = set()
         """(Topic, broker name) where the group is known to have an offset."""
         self._entering: defaultdict[tuple[str, str], trio.Lock] = defaultdict(trio.Lock)
+        """Held during the group's first commit in a topic and broker group."""
 
     def _entry(self, queue: MessageQueue) -> tuple[str, str]:
         return queue.topic, self._instance.home(queue)
@@ -114,7 +122,8 @@ class BrokerOffsets:
     async def begin(self, queue: MessageQueue, since_ms: int | None) -> int | None:
         if since_ms is None:
             return await self._query(queue, {})
-        # Apache's broker keeps no time. If trmq takes its store later, the group seems older than all messages.
+        # Apache's broker does not keep this time. If trmq takes over its store later, the group seems older than all messages. So the
+        # start is provisional only if every broker that has answered knows the time.
         all_keep_time = None not in self._since_ms.get(queue.topic, {}).values()
         return await self._query(queue, {BEGAN_MS: str(since_ms)} | ({PROVISIONAL: "true"} if all_keep_time else {}))
 
@@ -128,6 +137,7 @@ class BrokerOffsets:
         return await self._instance.ask(master, code, fields, timeout=timeout)
 
     async def _query(self, queue: MessageQueue, more: dict[str, str]) -> int | None:
+        """Send QUERY_CONSUMER_OFFSET with `more` fields. Returns the offset, or None if the broker has none."""
         code = RequestCode.QUERY_CONSUMER_OFFSET
         try:
             offset = offset_of(await self._ask(queue, code, more, timeout=5.0), code)
@@ -162,6 +172,7 @@ class BrokerOffsets:
         return min((ms for ms in answers.values() if ms is not None), default=None)
 
     def _since_fields(self, topic: str) -> dict[str, str]:
+        """The fields of an offset query that asks since when the group consumes the topic. An empty `BEGAN_MS` means that question."""
         return {"consumerGroup": self._group, "topic": topic, "queueId": "0", BEGAN_MS: ""}
 
     async def share_since(self, topic: str, ms: int) -> None:
@@ -169,7 +180,10 @@ class BrokerOffsets:
             await ask_each(sorted(answers), lambda name: self._tell_since(topic, name, ms))
 
     async def _tell_since(self, topic: str, name: str, ms: int) -> None:
-        """A master is told again on a new connection, because it may have crashed."""
+        """Tell one master the group's earliest time, unless it has got that time on the present connection.
+
+        A master is told again on a new connection, because it may have crashed.
+        """
         instance = self._instance
         master = self._instance.live_master(topic, name)
         if master is None or self._told.get((topic, name)) == (instance.remoting.connected(master), ms):
@@ -185,7 +199,8 @@ class BrokerOffsets:
         """Commit one offset. Without a trail it counts as chosen by the application, not reached by reading. Raises `RemoteRefused`,
         `ConnectionLost`, `RequestTimeout`.
 
-        The group's first commit in a topic goes alone. Of two first commits that it handles at once, Apache's broker may keep only one."""
+        Other commits wait for the group's first one in a topic. If Apache's broker handles two first commits at once, it may keep only one.
+        """
         if (entry := self._entry(queue)) not in self._entered:
             async with self._entering[entry]:
                 if entry not in self._entered:
@@ -267,7 +282,10 @@ class BrokerOffsets:
         return stored
 
     async def _commit_one(self, queue: MessageQueue, offset: int, trail: Trail | None, confirmed: bool) -> bool:
-        """Raises `ConnectionLost` or `RequestTimeout`, so that the caller skips the other queues of this broker."""
+        """Commit one offset, and return False if the broker refuses it.
+
+        Raises `ConnectionLost` or `RequestTimeout`, so that the caller skips the other queues of this broker.
+        """
         try:
             await (self.store if confirmed else self._tell)(queue, offset, trail)
         except NO_ANSWER:

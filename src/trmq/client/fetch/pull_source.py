@@ -34,6 +34,7 @@ from trmq.wire.trail import Trail
 READER_GROUP = TOOLS_GROUP
 """Readers without a group pull under this name, which every broker knows. They cannot commit, because they would share its offsets."""
 ERROR_DELAY = 1.0
+"""Seconds before a broker that has refused is asked again. It also limits the other pauses of this module."""
 REFUSED = 10.0
 """Seconds for which a broker that refused is avoided, if another one can be asked."""
 SHORT = 0.1
@@ -41,15 +42,20 @@ SHORT = 0.1
 IDLE_FREE = 3
 """This many fast empty answers in a row cause no pause."""
 IDLE_DELAY = 0.02
+"""After those, the pause is this many seconds times the number of such answers."""
 BUSY = frozenset({ResponseCode.SYSTEM_BUSY, ResponseCode.SERVICE_NOT_AVAILABLE, ResponseCode.GO_AWAY})
 """After these refusals by a master, a slave may still serve the pull. Any other refusal counts for the whole broker group."""
 NOTHING = frozenset({ResponseCode.PULL_NOT_FOUND, ResponseCode.PULL_RETRY_IMMEDIATELY, ResponseCode.PULL_OFFSET_MOVED})
+"""The codes of an answer that has no messages, and is no refusal."""
 
 
 @attrs.frozen
 class Found(Generic[R]):
-    """`messages` have passed the tag filter. `last` is the last intact record, wanted or not. With `then_damaged` the record at
-    `next_offset` is damaged."""
+    """An answer with at least one intact record.
+
+    `messages` have passed the tag filter. `last` is the last intact record, wanted or not. With `then_damaged`, the record at `next_offset`
+    is damaged.
+    """
 
     messages: list[R]
     next_offset: int
@@ -83,6 +89,8 @@ class Damaged:
 
 @attrs.frozen
 class Refused:
+    """The broker has refused the pull with this response code."""
+
     code: int
     remark: str | None
 
@@ -91,8 +99,11 @@ Outcome: TypeAlias = Found[R] | Empty | Moved | Damaged | Refused
 
 
 class PullSource(Generic[R]):
-    """The source of one queue for one consumer `group` (None: brokers need no heartbeat first). `trail` names the last messages read. It is
-    sent to each broker until that broker returns messages."""
+    """Pulls one queue from the best broker of its group. The caller keeps the offset.
+
+    `group` is the consumer group that a broker must know from a heartbeat before a pull (None: no heartbeat is needed). `trail` names the
+    last messages read. It is sent to each broker until that broker returns messages. `kind` is the class of the messages.
+    """
 
     def __init__(
         self,
@@ -114,7 +125,9 @@ class PullSource(Generic[R]):
         self._group = group
         self.trail = trail or Trail()
         self._refused: dict[str, float] = {}
+        """Address -> when that broker last refused, returned a damaged record, or answered too fast without progress."""
         self._idle = 0
+        """The number of fast answers in a row that have not moved the offset."""
 
     def order(self) -> list[BrokerChoice]:
         """All brokers of the group: first those that answer, then those that refused recently, then the lost ones."""
@@ -143,8 +156,10 @@ class PullSource(Generic[R]):
             await self.instance.health.wait_for_change()
 
     async def fetch(self, choice: BrokerChoice, fields: Mapping[str, str], timeout: float) -> Outcome[R] | None:
-        """Send a pull. None: choose a broker again. Raises `RemoteProtocolError`. After `ConnectionLost` or `RequestTimeout` the broker
-        counts as lost."""
+        """Send one pull, and return its outcome. None: `BrokerHealth` has cancelled the pull, so choose a broker again.
+
+        Raises `RemoteProtocolError`. After `ConnectionLost` or `RequestTimeout` the broker counts as lost.
+        """
         response = await self._ask(choice, fields, timeout)
         if response is None:
             return None
@@ -161,10 +176,12 @@ class PullSource(Generic[R]):
         outside = code == ResponseCode.PULL_OFFSET_MOVED
         if outside and choice.broker_id == MASTER:
             return Moved(told, reset=response.remark == OFFSET_RESET)
+        # A slave may lag, so its next offset counts only if it lies behind messages that the filter has left out.
         may_skip = choice.broker_id == MASTER or (self._subscription.selects and not outside)
         return Empty(max(position, told) if may_skip else position, code)
 
     def _decode(self, body: bytes, position: int, header: PullMessageResponse) -> Found[R] | Damaged:
+        """Decode the records of a pull from `position`, up to the first damaged one, and apply the tag filter."""
         end = header.next_begin_offset
         if end < position:
             raise RemoteProtocolError(f"asked for messages from offset {position} on, the answer ends at {end}")
@@ -182,6 +199,7 @@ class PullSource(Generic[R]):
         return Found(messages, end, last, problem is not None)
 
     async def _ask(self, choice: BrokerChoice, fields: Mapping[str, str], timeout: float) -> Command | None:
+        """Send the pull, after a heartbeat if the broker does not know the group. None if the scope of `holding` was cancelled."""
         health = self.instance.health
         deadline = trio.current_time() + timeout
         try:
@@ -209,7 +227,7 @@ class PullSource(Generic[R]):
         return True
 
     def mark_corrupt(self, choice: BrokerChoice) -> None:
-        """This broker returned a damaged record. Prefer another one, which may have a good copy."""
+        """Avoid this broker, because it has returned a damaged record. Another one may have a good copy."""
         self._refused[choice.address] = trio.current_time()
 
     async def back_off(self, choice: BrokerChoice, started: float, *, moved: bool) -> bool:
@@ -257,7 +275,11 @@ def plain_pull(queue: MessageQueue, offset: int, count: int) -> dict[str, str]:
 def _decode_logical(
     data: bytes, queue: MessageQueue, kind: type[R], first: int, end: int, delta: int | None
 ) -> tuple[list[R], CorruptRecord | None]:
-    """`decode_pulled` for an answer that may have an `offsetDelta`. A static topic's records have physical offsets and queue ids."""
+    """Decode like `decode_pulled`, and translate a static topic's records to the logical queue.
+
+    Such records have the offsets and the id of a physical queue. `delta` is the answer's `offsetDelta`: the logical offset minus the
+    physical one. It is None if the answer has no such field.
+    """
     if delta is None:
         return decode_pulled(data, queue, kind, first, end)
     messages, problem = decode_pulled(data, queue, kind, first - delta, end - delta)
@@ -268,8 +290,10 @@ def _decode_logical(
 
 
 async def read_at(instance: Instance, queue: MessageQueue, kind: type[R], offset: int, count: int, group: str = READER_GROUP) -> list[R]:
-    """A single lookup, with no position to keep: the messages from `offset` on, up to the first damaged one. Raises `RemoteRefused` if
-    there is none, and other `TrmqError`s."""
+    """Pull up to `count` messages from `offset` on, without keeping a position. The result ends before the first damaged record.
+
+    Raises `RemoteRefused` if there is no message, and other `TrmqError`s.
+    """
     response = await instance.ask_queue(queue, RequestCode.PULL_MESSAGE, plain_pull(queue, offset, count) | {"consumerGroup": group})
     return _decode_logical(
         data=response.body,
@@ -282,6 +306,9 @@ async def read_at(instance: Instance, queue: MessageQueue, kind: type[R], offset
 
 
 async def start_trail(instance: Instance, queue: MessageQueue, offset: int, trail: Trail) -> None:
-    """Add the message before `offset` to the trail. It identifies the log of an offset that no read led to. Raises `TrmqError`."""
+    """Add the message before `offset` to the trail. Raises `TrmqError`.
+
+    The caller has not reached this offset by reading. The added message shows a broker to which log the offset belongs.
+    """
     for message in await read_at(instance, queue, Received, offset - 1, 1):
         trail.add(message.offset, message.phy_offset, message.store_ms)

@@ -1,7 +1,10 @@
 """`LiteRequests`: the requests of a `LiteConsumer`, and its subscriptions.
 
-A broker keeps subscriptions only in memory, and only for some minutes. So they are all sent again before a pop on a new connection, and
-every `SYNC_S`. Each broker gets all of them: a lite topic moves to another broker when the number of queues changes.
+A *lite topic* is a named stream of messages within a parent topic. In an exclusive group it has one subscriber: a later subscription
+*takes it over*, and the broker sends the earlier subscriber a notice.
+
+A broker keeps subscriptions only in memory, and only for some minutes. So a *complete list* of them is sent before a pop on a new
+connection, and every `SYNC_S`. Each broker gets all of them: a lite topic moves to another broker when the number of queues changes.
 
 Source: ref:features#lite; `MQClientAPIImpl#processPopLiteResponse`.
 """
@@ -40,7 +43,7 @@ logger = logging.getLogger("trmq.client")
 
 SYNC_S = 30.0
 LISTS_MAX = 3
-"""Complete lists before one pop."""
+"""The most complete lists that are sent before one pop, if the subscriptions keep changing meanwhile."""
 
 
 @attrs.define(eq=False)
@@ -49,9 +52,9 @@ class Wanted:
 
     topic: str
     names: dict[str, int] = attrs.Factory(dict)
-    """Each with the time of its subscription in ms. By it, a broker that has missed a takeover knows who came last."""
+    """Lite topic -> the time of its subscription in ms. A broker that has missed a takeover learns from it who subscribed last."""
     untold: int = 0
-    """Counts takeovers, refusals and cancelled changes. They change `names`, and no request tells the brokers."""
+    """Counts the changes of `names` of which no request tells the brokers: takeovers, refusals and cancelled changes."""
     listing: defaultdict[str, trio.Lock] = attrs.Factory(lambda: defaultdict(trio.Lock))
     """For each broker group, held while a complete list is under way."""
     sent: dict[str, tuple[Connection | None, float]] = attrs.Factory(dict)
@@ -59,14 +62,15 @@ class Wanted:
     subscribing: Counter[str] = attrs.Factory(Counter)
     """The names whose subscription is under way."""
     ended: bool = False
+    """The consumer is closing, so no more complete lists are sent."""
 
 
 def referee(instance: Instance, topic: str, name: str) -> str | None:
-    """The broker group whose notice of a takeover counts. None if it is down: then each notice does.
+    """The broker group that decides who has the lite topic `name`. None if it is down: then any broker's notice of a takeover counts.
 
     If two consumers subscribe at the same moment, two brokers may prefer different ones, and both consumers get a notice. The other
     brokers follow the referee with the next complete lists. All consumers must name the same referee, so only the present route decides.
-    While no group is away, it is the one that gets the lite topic's messages."""
+    While no group is away, the referee is the group that gets the lite topic's messages."""
     route = instance.known_route(topic)
     if route is None or not route.publish:
         return None
@@ -81,12 +85,15 @@ class Takeovers:
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self.by_group: dict[str, Wanted] = {}
+        """Consumer group -> the subscriptions of this client's lite consumer in that group."""
         instance.handle(RequestCode.NOTIFY_UNSUBSCRIBE_LITE, self._on_notice)
 
     def _on_notice(self, connection: Connection, command: Command) -> None:
+        """Handle NOTIFY_UNSUBSCRIBE_LITE: drop the subscription, unless the referee is connected and another broker has sent the notice."""
         header = command.header(NotifyUnsubscribeLite)
         if (wanted := self.by_group.get(header.consumer_group)) is not None:
-            if header.trmq_listed and header.lite_topic in wanted.subscribing:  # that subscription follows the list, and takes over
+            # The notice answers a complete list. A new subscription to this name follows that list, and takes the lite topic back.
+            if header.trmq_listed and header.lite_topic in wanted.subscribing:
                 return
             broker = referee(self._instance, wanted.topic, header.lite_topic)
             address = None if broker is None else self._instance.master(wanted.topic, broker)
@@ -97,15 +104,20 @@ class Takeovers:
 
 @attrs.frozen
 class LiteRequests(PopRequests):
+    """The pops, acks and subscription requests of one `LiteConsumer`."""
+
     wanted: Wanted
 
     @property
     def _client_id(self) -> str:
-        """Apache's broker allows one group for each id."""
+        """A client id of its own for this group, because Apache's broker allows only one group for each id."""
         return f"{self.instance.client_id}@{self.group}"
 
     async def control(self, broker: str, action: Any, names: list[str], option: OffsetOption | None = None) -> None:
-        """Send a change. It must not overtake an older complete list, which would undo it."""
+        """Send a change of the subscriptions to one broker group.
+
+        It first waits for a complete list that is under way. If the change overtook that older list, the list would undo it.
+        """
         async with self.wanted.listing[broker]:
             pass
         await self._send(broker, action, names, option)
@@ -124,6 +136,7 @@ class LiteRequests(PopRequests):
         )
 
     async def synchronize(self, broker: str) -> None:
+        """Send the complete list to this broker group, unless the present connection has carried one within `SYNC_S`."""
         wanted = self.wanted
         address = self.instance.master(self.wanted.topic, broker)
         try:
@@ -141,6 +154,7 @@ class LiteRequests(PopRequests):
                 untold = wanted.untold
                 at = trio.current_time()
                 await self._send(broker, "COMPLETE_ADD", list(wanted.names))
+            # If `untold` has grown during the request, the broker has got an outdated list, and needs another.
             if untold == wanted.untold:
                 wanted.sent[broker] = connection, at
                 return
@@ -162,6 +176,10 @@ class LiteRequests(PopRequests):
         return self.read(broker, asked, answer) if answer.code == ResponseCode.SUCCESS else ([], False)
 
     def read(self, broker: str, asked: PopMessage, answer: Command) -> tuple[list[Delivery], bool]:
+        """Decode a pop's answer, and give each message its offset within its lite topic, its retry count and its handle.
+
+        Returns the messages, and whether the broker may have more.
+        """
         head = answer.header(PopMessageResponse)
         found = self._sound(bytes(answer.body), broker)
         messages = list(found.values())
@@ -191,7 +209,11 @@ class LiteRequests(PopRequests):
         return messages, len(messages) == asked.max_msg_nums
 
     def _sound(self, data: bytes, broker: str) -> dict[int, Delivery]:
-        """The messages by their place in the answer. A damaged body stops only its lite topic: the others would come with it each time."""
+        """The deliverable messages of an answer, by their index in it. Raises `CorruptRecord` if damage leaves none.
+
+        A damaged body holds back only the later messages of its own lite topic. The other lite topics go on, because their messages would
+        come together with the damaged one in each pop.
+        """
         messages, problem = decode_intact(data, broker, self.kind)
         if problem is None:
             return dict(enumerate(messages))
@@ -216,7 +238,7 @@ class LiteRequests(PopRequests):
         return found
 
     async def ack(self, messages: list[Delivery], timeout: float) -> None:
-        """Lite topics have no batch of acks."""
+        """Send one ack for each message, in parallel, because lite topics have no batch of acks. Raises the first failure."""
 
         async def ack_one(number: int) -> None:
             message = messages[number]
@@ -235,7 +257,11 @@ class LiteRequests(PopRequests):
             raise error
 
     async def change(self, message: Delivery, invisible_ms: int, timeout: float, *, counts: bool = True) -> None:
-        """The handle stays. `suspend` applies to all popped messages of the lite topic, so only the first of them may ask for it."""
+        """Set the message's invisible time. Its handle stays the same.
+
+        `counts=False` sets `suspend`, so that the next delivery is not counted as a retry. That applies to all popped messages of the lite
+        topic, so only the first of them may ask for it.
+        """
         fields = ChangeInvisibleTime(
             consumer_group=self.group,
             topic=self.wanted.topic,

@@ -39,9 +39,10 @@ from .pop_requests import PopRequests
 
 logger = logging.getLogger("trmq.client")
 
-# The first and the longest pause in the search for the retry topic.
 ROUTE_AGAIN_S = 0.5
+"""The first pause between two queries for the route of the retry topic. It doubles each time."""
 ROUTE_AGAIN_S_MAX = 30.0
+"""The longest such pause."""
 
 ASK_ONCE_S = 1.0
 """How long `receive(timeout=0)` waits for the brokers' answers."""
@@ -50,6 +51,7 @@ RENEWED_S_MIN = 1.0
 
 
 def milliseconds(name: str, seconds: float, least: float) -> int:
+    """Convert the invisible time in the option `name` to ms. Raises `ConfigError` outside `least` to `INVISIBLE_S_MAX` seconds."""
     if not least <= seconds <= INVISIBLE_S_MAX:
         raise ConfigError(f"{name}={seconds}: give {least:g} to {INVISIBLE_S_MAX} seconds")
     return round(seconds * 1000)
@@ -73,7 +75,7 @@ def check_count(name: str, count: int) -> None:
 
 @attrs.frozen(kw_only=True)
 class PopOptions:
-    """See `Client.simple_consumer` for the meaning of each."""
+    """The settings of a `SimpleConsumer`. See `Client.simple_consumer` for the meaning of each."""
 
     group: str
     subscriptions: tuple[Subscription, ...]
@@ -126,6 +128,7 @@ class SimpleConsumer:
         self._membership = GroupMembership(instance, self, self.group, self._subscriptions, self._buffer.routes_changed)
 
     def _pop_of(self, one: Subscription) -> PopMessage:
+        """The template for the pop requests of one subscription. The queue id -1 stands for any queue."""
         options = self.options
         init_mode = FROM_FIRST if options.from_where is FromWhere.FIRST else FROM_LAST
         asked = PopMessage(
@@ -142,7 +145,8 @@ class SimpleConsumer:
         asked.exp_type = one.kind
         asked.exp = one.expression
         asked.attempt_id = self.instance.new_key() if options.orderly else None
-        if one.topic == self._retry_topic:  # one at a time: Apache's answer does not tell this topic from its pop retry topic
+        # Pop one message at a time here. Apache's answer does not distinguish the messages of this topic from those of its pop retry topic.
+        if one.topic == self._retry_topic:
             asked.init_mode = FROM_FIRST
             asked.max_msg_nums = 1
         return asked
@@ -166,6 +170,7 @@ class SimpleConsumer:
         return []
 
     async def _take(self, count: int, popped: int, *, once: bool = False) -> list[Delivery]:
+        """Wait for up to `count` messages, and start their renewal. Each pop asks for `popped` messages."""
         messages = await self._buffer.take(count, popped, once=once)
         self._renewals.begin(messages)
         return messages
@@ -210,11 +215,12 @@ class SimpleConsumer:
         raise StopAsyncIteration
 
     def _own(self, message: Delivery) -> Delivery:
+        """Return the message. Raises `ConfigError` unless a simple consumer of this group has popped it."""
         if not hasattr(message, "handle") or message.owner.group != self.group:  # type: ignore[attr-defined]  # only a pop gives a handle
             raise ConfigError(f"{message!r} was not received by a simple consumer of group {self.group}")
         return message
 
-    # --- for its messages
+    # --- called by its messages. A decision waits for a renewal that is under way, because that renewal may change the handle.
 
     def acked(self, message: Delivery) -> None:
         self._renewals.end(message, partial(self._decisions.ack, message))
@@ -223,6 +229,11 @@ class SimpleConsumer:
         self._renewals.end(message, partial(self._send_nack, message, delay_level))
 
     def _send_nack(self, message: Delivery, delay_level: int) -> None:
+        """Make a dead letter (`delay_level` below 0), or keep the message invisible for the delay of its level.
+
+        With level 0, the group's retry policy applies. The default is the first level if orderly, and otherwise one more level for each
+        retry.
+        """
         if delay_level < 0:
             self._decisions.dead_letter(message)
         else:
@@ -233,15 +244,17 @@ class SimpleConsumer:
         self._renewals.end(message, partial(self._decisions.give_back, message))
 
     def abandoned(self, message: Delivery) -> None:
-        """Its handler was cancelled. It comes again after its invisible time."""
+        """Stop renewing a message whose handler was cancelled. It comes again after its invisible time."""
         self._renewals.end(message)
 
     def after_failure(self, message: Delivery) -> str:
+        """The text for the log that says what happens to a message whose handler has failed."""
         return f"it comes back later, or after the group's last try (retryMaxTimes) it is a dead letter, in %DLQ%{self.group}"
 
     # --- for the client
 
     async def open(self, nursery: trio.Nursery) -> None:
+        """Get the routes, join the group, and start the background tasks in `nursery`."""
         instance = self.instance
         topics = [one.topic for one in self.options.subscriptions]
         await first_routes(instance, topics, self.group)
@@ -258,6 +271,7 @@ class SimpleConsumer:
             nursery.start_soon(self._find_retries)
 
     async def _warn_if_missing(self, topic: str) -> None:
+        """Warn if the topic still does not exist after `NEW_TOPIC_S`. Until it does, its route is borrowed from the template."""
         await trio.sleep(NEW_TOPIC_S)
         with suppress(TrmqError):
             await self.instance.route(topic)
@@ -265,7 +279,10 @@ class SimpleConsumer:
             logger.warning("topic %s does not exist (yet); the consumer of group %s waits for it", topic, self.group)
 
     async def _find_retries(self) -> None:
-        """The first heartbeat of a group creates its retry topic, and the name server learns that later."""
+        """Ask for the route of the group's retry topic until it is known, so that the consumer pops that topic too.
+
+        The first heartbeat of a group creates its retry topic, and the name server learns that later.
+        """
         instance = self.instance
         pause = ROUTE_AGAIN_S
         await self._mark_retry_topic()
@@ -277,6 +294,7 @@ class SimpleConsumer:
             pause = min(2 * pause, ROUTE_AGAIN_S_MAX)
 
     async def _mark_retry_topic(self) -> None:
+        """Give the group an offset in its retry topic, at the first master that agrees. A resend of dead letters looks for one."""
         route = self.instance.known_route(self.options.subscriptions[0].topic)
         for name, master in route.masters().items() if route else ():
             with suppress(TrmqError):
@@ -284,7 +302,7 @@ class SimpleConsumer:
                 return
 
     def problems(self) -> list[str]:
-        """For `Client.health`."""
+        """The reasons why this consumer is not healthy, for `Client.health`."""
         if self._buffer.stopped:
             return [f"the consumer of group {self.group} is stopping"]
         if not self._membership.joined:
@@ -306,7 +324,7 @@ class SimpleConsumer:
         return self._membership.consumer_data("CONSUME_POP", self.options.from_where)
 
     def rebalance_soon(self) -> None:
-        """The members of its group share all queues."""
+        """Do nothing, because all members of the group share all queues."""
 
     def brokers_changed(self) -> None:
-        """Each request looks for its master."""
+        """Do nothing, because each request looks up its master."""

@@ -42,6 +42,7 @@ class Reader:
         self._instance = instance
         self._subscription = subscription
         self._offsets = None if group is None else BrokerOffsets(instance, group, by_hand=True)
+        """The committed offsets of the reader's group. None without a group."""
         self._positions = Positions(instance, subscription.topic)
         self._puller = ReaderPuller(instance, subscription, group or READER_GROUP, self._positions)
         self._turns = BrokerTurns()
@@ -74,7 +75,10 @@ class Reader:
         await self._add_queues(self._positions.new())
 
     async def _add_queues(self, queues: Iterable[MessageQueue]) -> None:
-        """Add the queues in one step. A queue whose broker does not answer starts at 0, and the first pull corrects that."""
+        """Give the queues their first offsets as positions, all in one step.
+
+        A queue whose broker does not answer starts at 0, and the first pull corrects that.
+        """
         new = by_broker(queues, self._instance.home)
         if not new:
             return
@@ -97,6 +101,7 @@ class Reader:
             raise ConnectionLost("this reader is closed: read inside its `with` block, or open another", definite=True)
 
     def _check(self, queue: MessageQueue) -> MessageQueue:
+        """Return the queue. Raises `ConfigError` if this reader does not know it, or if the topic has lost it."""
         if queue not in self._positions.offsets or self._positions.is_gone(queue):
             raise ConfigError(f"{queue} is not a readable queue of topic {self.topic!r}; queues() lists them")
         return queue
@@ -141,7 +146,7 @@ class Reader:
         self._positions.chosen_ms[queue] = self._instance.host.wall_ms()
 
     async def _go(self, queue: MessageQueue, offset: int) -> None:
-        """Seek to an offset that a broker returned."""
+        """Seek to an offset that a broker returned. Unlike `seek`, it keeps a trail that shows to which log the offset belongs."""
         self._positions.trails[queue] = await self._puller.trail_to(queue, offset)
         self._positions.offsets[queue] = offset
         self._positions.seeks += 1
@@ -207,6 +212,7 @@ class Reader:
         some = by_broker(told, self._instance.home)
 
         async def store(queue: MessageQueue) -> None:
+            # An offset that the application chose goes without a trail. So the broker does not take it for an offset of an older log.
             chosen = offsets is not None or self._positions.chosen.get(queue) == told[queue]
             await kept.store(queue, told[queue], None if chosen else self._positions.trails[queue])
 
@@ -215,6 +221,7 @@ class Reader:
             raise error
 
     def _own_offsets(self) -> BrokerOffsets:
+        """The offsets of the reader's group. Raises `ConfigError` without a group, and `ConnectionLost` if the reader is closed."""
         self._check_open()
         if self._offsets is None:
             raise ConfigError(f"this reader has no group to keep its offsets; give one: mq.reader({self.topic!r}, group=...)")
@@ -249,6 +256,7 @@ class Reader:
                     return []
                 continue
             self._positions.advance(batch)
+            # An empty batch is fetched again only if time is left and the topic has got new queues meanwhile.
             if batch.messages or trio.current_time() >= deadline or not (self._positions.offsets and self._positions.added()):
                 return batch.messages
 
@@ -258,6 +266,7 @@ class Reader:
             self._positions.offsets[message.queue] = message.offset
 
     def _rotated(self, queues: Sequence[MessageQueue]) -> list[MessageQueue]:
+        """The queues in their order, beginning at a random one, so that no queue is always the first."""
         if not queues:
             return []
         start = self._instance.host.random.randrange(len(queues))

@@ -1,9 +1,13 @@
-"""`Backlog`: a topic's requests that wait for a broker group's next master. It gives them to that master in the order of their calls.
+"""`Backlog`: holds a producer's requests for one topic while a broker group has no master, and sends them to the next one in call order.
 
 A send joins it if its master was lost or has refused it for not being the master. A send to a fixed queue also joins while others wait, so
 that it cannot overtake them. A send that a broker has got before is *repeated*: it has a mark of `wire.repeat`, and is stored once.
 
-A backlog posts all its requests in one step, and is then empty. Rejected: waking the tasks of the sends, because they run in any order.
+To *post* a request is to write it to the connection, with a callback for its answer. A backlog posts all its requests in one step, and is
+then empty. Rejected: waking the tasks of the sends, because they run in any order.
+
+A try is *open* until it has an answer or has failed. The *origin* of a connection is its local address, which a broker stores as the born
+host of its records. A repeat's mark names the origins on which the first copy may have come.
 
 Upholds P-ONCE-3, P-ONCE-5.
 """
@@ -42,7 +46,7 @@ EARLIER_TRIES_S = 2 * LAST_ANSWERS_S
 Broken = deque[tuple[str, str]]
 """The address and the origin of a group's last connections that have ended with open sends, the newest first."""
 next_number = count().__next__
-"""Numbers the calls, in their order."""
+"""Returns the next call number. A backlog sorts its requests by these numbers."""
 
 
 def is_for_next_master(answer: Command, *, is_send: bool = True) -> bool:
@@ -55,38 +59,48 @@ def is_for_next_master(answer: Command, *, is_send: bool = True) -> bool:
 
 @attrs.define(eq=False)
 class Carried:
-    """A request in a backlog. `is_send` is false for one that may be repeated without a mark."""
+    """A request in a backlog, with the state of its tries. Times are those of Trio's clock."""
 
     number: int
+    """Its place in the order of the calls (`next_number`)."""
     queue: MessageQueue
     code: int
     fields: Header | Mapping[str, str]
     body: Buffer = b""
     is_send: bool = True
+    """False for a request that may be repeated without a mark, such as the end of a transaction."""
     is_ordered: bool = False
+    """It is a send to a fixed queue."""
     deadline: float = inf
-    """It waits for no answer beyond this time."""
+    """The caller waits for no answer beyond this time."""
     repeat_until: float = inf
-    """With an unknown outcome, it waits for no master beyond this time."""
+    """After a try with an unknown outcome, the caller waits for no master beyond this time."""
     unknown: bool = False
-    """A try may have stored it."""
+    """A try may have stored the request."""
     address: str = ""
-    """That of the last try."""
+    """The address of the broker that got the last try."""
     post: object | None = None
-    """Stands for the try that is open. The answer to an earlier one may still come."""
+    """A token for the open try, or None if there is none. It identifies late answers to earlier tries, which are ignored."""
     is_in_window: bool = False
+    """The backlog has entered the window for the open try, and must leave it when that try ends."""
     answer: Command | None = None
     problem: TrmqError | None = None
     """Why the last try has failed."""
     changed: Signal = attrs.Factory(Signal)
+    """Wakes the caller in `Backlog.carry`."""
 
     @property
     def master_until(self) -> float:
+        """Until when the request may wait for a master."""
         return self.repeat_until if self.unknown else self.deadline
 
 
 class Backlog:
-    """One per topic and broker group. It has a task only while requests wait."""
+    """The waiting requests of one topic and broker group. It has a task only while requests wait.
+
+    It also tracks the sends to fixed queues that `Sender` makes directly. They may still fail and join, and later sends must not overtake
+    them.
+    """
 
     def __init__(self, instance: Instance, topic: str, name: str, broken: Broken) -> None:
         self._instance = instance
@@ -94,16 +108,20 @@ class Backlog:
         self._name = name
         self._broken = broken
         self.waiting: dict[Carried, None] = {}
+        """The requests that wait for a master, as an ordered set. A posted request is not in it."""
         self._open: dict[int, str] = {}
-        """The tries that must stay ahead of later ones, by number, each with its address."""
+        """Call number -> broker address, for the open tries that must stay ahead of later ones."""
         self._address = ""
-        """That of the latest such try."""
+        """The address of the latest such try."""
         self._dialling = 0
+        """The number of sends that wait for a connection in `dial`."""
         self._closed = Broadcast()
+        """Notified when an open try ends while requests wait."""
         self._refused_on: Connection | None = None
+        """The connection on which a broker has just refused a request. The backlog pauses before it uses that one again."""
         self._is_running = False
 
-    # --- for a try that its own task makes
+    # --- for a try that the caller's task makes directly
 
     def holds_back(self, address: str) -> bool:
         """Whether a send to a fixed queue at this address could overtake earlier ones."""
@@ -119,10 +137,14 @@ class Backlog:
 
     @property
     def has_unposted(self) -> bool:
-        """Whether a send that has its connection must still join: earlier ones have lost theirs, or have waited for the same one."""
+        """Whether a send that has just got its connection must join the backlog to keep its order.
+
+        That is so if other sends have lost their connection, or are still waiting for the same one.
+        """
         return bool(self.waiting or self._dialling)
 
     def opened(self, number: int, address: str) -> None:
+        """Record that the call `number` has an open try at `address`. Call `closed` when the try ends."""
         self._open[number] = self._address = address
 
     def closed(self, number: int) -> None:
@@ -130,10 +152,11 @@ class Backlog:
             self._closed.notify_all()
 
     def note_failure(self, request: Carried, address: str, conn: Connection | None, outcome: Command | TrmqError) -> None:
-        """A try has lost its connection, or has got a refusal that will pass."""
+        """Record that a try has lost its connection, or has got a temporary refusal."""
         if isinstance(outcome, TrmqError):
             request.problem = outcome
             request.unknown |= not outcome.definite
+            # The broker may have stored the request. The marks of the repeats name this connection, so that the master finds that copy.
             if conn is not None and not outcome.definite and (one := (address, _origin(conn))) not in self._broken:
                 self._broken.appendleft(one)
             self._instance.health.lost(address)
@@ -146,7 +169,11 @@ class Backlog:
     # --- waiting
 
     async def ask(self, request: Carried) -> Command:
-        """The answer to a request that trmq's brokers may get twice, and others only once. Raises like `Connection.request`."""
+        """Send a request that is no send to the master, and return the answer. Raises like `Connection.request`.
+
+        If a trmq master is lost or replaced, the request goes to the next master, so it must be safe to repeat. Other brokers get it only
+        once.
+        """
         instance = self._instance
         may_repeat = self._name in instance.health.elects
         if (address := instance.master(self._topic, self._name)) is not None and not (may_repeat and self.waiting):
@@ -170,9 +197,11 @@ class Backlog:
         return ConnectionLost(f"broker {self._name!r} has no master now", definite=True)
 
     async def carry(self, request: Carried, leave_at: float = inf) -> None:
-        """Have the request sent until a master answers, or its time is over. It then has an `answer`, or not.
+        """Put the request into the backlog, and wait until a master answers or the time is over.
 
-        One that is certainly not stored returns at `leave_at`, and also if the window has no room for it."""
+        `request.answer` then has the answer, or None. A request that is certainly not stored returns earlier: at `leave_at`, or when the
+        window has no room for it.
+        """
         request.answer = None
         self._join(request)
         try:
@@ -183,16 +212,19 @@ class Backlog:
                 with trio.move_on_at(due):
                     await request.changed.wait()
                 if request.post is not None:
+                    # A busy event loop may have reached the deadline before it has read the answer.
                     await catch_up(request.changed, request.deadline)
         finally:
             self.waiting.pop(request, None)
             if request.post is not None:
+                # The time is over, or the caller is cancelled, while a try is open. The broker may still store the request.
                 self._close(request)
                 request.unknown = True
                 request.problem = RequestTimeout(f"no answer from {request.address} to request {request.code} in time", definite=False)
                 self._instance.health.suspect(request.address)
 
     def _join(self, request: Carried) -> None:
+        """Add the request to `waiting`, and start the backlog's task if necessary. Does nothing if the client is closed."""
         if self._instance.remoting.closed:
             return
         self.waiting[request] = None
@@ -201,6 +233,7 @@ class Backlog:
             self._instance.nursery.start_soon(self._run)
 
     async def _run(self) -> None:
+        """Wait for a master, connect to it, and post the waiting requests. Ends when none is left."""
         try:
             while self.waiting and not self._instance.remoting.closed:
                 if (address := self._master()) is None:
@@ -215,6 +248,7 @@ class Backlog:
         return self._instance.live_master(self._topic, self._name)
 
     async def _wait_for_news(self, seconds: float) -> None:
+        """Ask for a new route, and wait up to `seconds` for a broker to return or to appear."""
         self._instance.refresh_soon(self._topic)
         with trio.move_on_after(seconds):
             await self._instance.health.wait_for_change()
@@ -228,10 +262,12 @@ class Backlog:
                 request.problem = error
             self._instance.health.lost(address)
             return None
+        # This broker has just refused, for example during a hand-over. Without a pause, the requests would be refused in a tight loop.
         if conn is self._refused_on:
             self._refused_on = None
             await self._wait_for_news(HAND_OVER_S)
             return None
+        # Earlier sends are still connecting, or are open at the former master. If they fail, they join, and must be posted first.
         with trio.move_on_after(EARLIER_TRIES_S):
             while self._dialling or any(at != address for at in self._open.values()):
                 await self._closed.wait()
@@ -240,7 +276,11 @@ class Backlog:
     # --- posting
 
     def _post_all(self, address: str, conn: Connection) -> None:
-        """The repeats have fitted into the window before. The other sends go on alone if it has no room for them."""
+        """Post the waiting requests in the order of their calls, and wake their callers.
+
+        A repeat needs no room in the window, because it has fitted before. Any other send is posted only if the window has room. If not, it
+        returns to its caller, as does a request whose time is over.
+        """
         now = trio.current_time()
         window = self._instance.windows[self._name]
         requests = sorted((request for request in self.waiting if now < request.master_until), key=attrgetter("number"))
@@ -258,12 +298,14 @@ class Backlog:
         self._release()
 
     def _release(self) -> None:
+        """Empty `waiting`, and wake the callers. A caller whose request was not posted returns without an answer."""
         waiting = self.waiting
         self.waiting = {}
         for request in waiting:
             request.changed.set()
 
     def _ended(self, request: Carried, post: object, conn: Connection, outcome: Command | ConnectionLost) -> None:
+        """Handle the outcome of the posted try `post`: keep the answer, or put the request back to wait for a master."""
         if request.post is not post:  # its caller has left
             return
         if isinstance(outcome, ConnectionLost) or is_for_next_master(outcome, is_send=request.is_send) or _leaves_doubt(request, outcome):
@@ -275,6 +317,7 @@ class Backlog:
         request.changed.set()
 
     def _close(self, request: Carried) -> None:
+        """End the request's open try, and free its room in the window."""
         request.post = None
         self.closed(request.number)
         if request.is_in_window:
@@ -282,9 +325,11 @@ class Backlog:
 
 
 def _leaves_doubt(request: Carried, answer: Command) -> bool:
-    """A new master may have the first copy, and still refuse the repeat, as while its slaves are connecting.
+    """Whether a refused repeat must be tried again at this group, because its outcome is still unknown.
 
-    An ordered send fails instead, because the master may have stored the next one."""
+    A new master may have the first copy, and still refuse the repeat, for example while its slaves are connecting. An ordered send fails
+    instead, because the master may have stored the next one.
+    """
     return request.is_send and request.unknown and not request.is_ordered and judge_send(answer.code) is Verdict.TRY_ANOTHER
 
 
@@ -293,8 +338,12 @@ def _origin(conn: Connection) -> str:
 
 
 def _mark(broken: Broken, address: str, conn: Connection, client_id: str) -> str:
-    """A broker reads the origins only in the first repeat of a connection, so each names those of all."""
+    """The mark for the repeats on `conn`. It has the client's id and the origins of all broken connections.
+
+    A broker reads the origins only in the first repeat of a connection. So each mark names the origins of all repeats.
+    """
     origins = [client_origin(client_id), *(origin for _, origin in broken)]
+    # A broken connection went to this same broker. With the origin of the present connection, the broker can detect NAT.
     if any(at == address for at, _ in broken):
         origins.append(RETURNED_AS + _origin(conn))
     return " ".join((UNIQUE_MARK, *origins))

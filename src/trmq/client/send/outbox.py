@@ -1,11 +1,12 @@
 """`Outbox`: sends a producer's buffered messages, and reports the outcome of each. `SendBuffer` makes the decisions.
 
-One task keeps the time, and each request has a task. They belong to the client, so a cancelled caller does not disturb a batch.
+One task starts the requests when they are due, and each request has a task. These tasks belong to the client, so a cancelled caller does
+not disturb a batch.
 
 A broker refuses a whole batch for one bad message. Then each message is sent again alone, and only the bad one fails.
 
-A rate limit fails no enqueued message: nothing was stored, so it returns to the buffer. Meanwhile a `send` passes the buffer, unless it
-has to stay behind buffered messages of its topic.
+A rate limit fails no enqueued message: nothing was stored, so it returns to the buffer. Meanwhile a `send` bypasses the buffer, unless
+it has to stay behind buffered messages of its topic.
 
 **No failure passes unnoticed.** After an enqueued message has failed, every `flush` raises. The closing producer raises the failures that
 no caller has got (`receipts`). Rejected: a `flush` that raises a failure only once. Its caller may not be the one who enqueued the
@@ -42,7 +43,7 @@ WARN_S = 60.0
 LIMITED_S = 0.1, 0.3
 """The range of a lane's pause after a rate limit has refused it. The broker saves the unused rate of a second."""
 FAILED_NOTE = "an enqueued message has failed, so each later flush() of this producer raises"
-"""The faces copy the notes of an error to a cancellation that takes its place."""
+"""A note on each such error. `trmq.aio` and `trmq.sync` copy the notes of an error to a cancellation that takes its place."""
 
 
 class _Buffered(Entry):
@@ -59,6 +60,7 @@ class _Buffered(Entry):
         self.changed: trio.Event | None = None
 
     async def change(self) -> None:
+        """Wait until the entry is admitted to the buffer, or gets its outcome."""
         if self.changed is None:
             self.changed = trio.Event()
         await self.changed.wait()
@@ -120,19 +122,26 @@ class PendingSend:
 
 
 class Outbox:
-    """One per producer. It starts no task before its first message."""
+    """Drives the `SendBuffer` of one producer, and keeps the failures of its enqueued messages.
+
+    It starts no task before its first message.
+    """
 
     def __init__(self, sender: Sender, limits: BufferLimits) -> None:
         self.buffer: SendBuffer[_Buffered] = SendBuffer(limits, sender.key_queues, sender.lite_homes.queues, _Buffered.wake)
         self._sender = sender
         self._limits = limits
         self._unseen: dict[_Buffered, Exception] = {}
+        """The enqueued messages that have failed, and whose error no call has raised to the application yet."""
         self._failures: deque[Exception] = deque(maxlen=limits.buffer_messages)
         """The latest failures of enqueued messages, seen or not."""
         self._failed_count = 0
         self._look = Signal()
+        """Wakes `_run`, because a request may be due."""
         self._ended = Broadcast()
+        """Notified when messages have left the buffer."""
         self._scope: trio.CancelScope | None = None
+        """The cancel scope of `_run`. None before the first message."""
         self._closed = False
         self._yield_at = 0.0
         self._warn_at = -inf
@@ -147,9 +156,14 @@ class Outbox:
     async def send(
         self, message: Message, queue: MessageQueue | None, selector: Selector | None, timeout: float | None, *, hurry: bool
     ) -> SendResult:
+        """Send a message through the buffer, and wait for its result. With `hurry` it does not linger.
+
+        A cancelled call withdraws its message, unless the message is already in a request.
+        """
         alone = selector is not None or timeout is not None or not self._limits.can_batch(message)
         has_no_order = queue is None and message.sharding_key is None
         passes_a_limit = self.buffer.is_slowed and (has_no_order or not self.buffer.has_topic(message.topic))
+        # The buffer is of no use to a message that joins no batch and keeps no order. And under a rate limit it may be full for minutes.
         if (alone and has_no_order) or passes_a_limit:
             return await self._sender.send(message, timeout=timeout, queue=queue, selector=selector)
         entry = _Buffered(message, queue, alone=alone, watched=True)
@@ -164,7 +178,9 @@ class Outbox:
             raise
 
     async def enqueue(self, message: Message, queue: MessageQueue | None) -> PendingSend:
+        """Add a message to the buffer, and return its handle. Waits only while the buffer is full."""
         await trio.lowlevel.checkpoint_if_cancelled()
+        # The application does not look at the failures. Without this limit, the failed messages would fill the memory.
         if len(self._unseen) >= self._limits.buffer_messages:
             self.raise_unseen()
         entry = _Buffered(message, queue, alone=not self._limits.can_batch(message), watched=False)
@@ -174,7 +190,7 @@ class Outbox:
             try:
                 await entry.change()
             except BaseException as error:
-                if not self._withdraw(entry, error):  # it got room, and left with a request
+                if not self._withdraw(entry, error):  # the message was admitted meanwhile, and is in a request
                     note_unknown(error, message)
                 raise
         elif now >= self._yield_at:
@@ -190,7 +206,7 @@ class Outbox:
             await self._ended.wait()
 
     def raise_failures(self) -> None:
-        """For `flush`. It forgets nothing."""
+        """Raise the latest failures of enqueued messages as one group, for `flush`. They stay recorded, so each later call raises too."""
         if self._failures:
             group = ExceptionGroup(f"{self._failed_count} of the enqueued messages failed", list(dict.fromkeys(self._failures)))
             group.add_note(f"{FAILED_NOTE}: open a new producer, or wait with result() for your own messages")
@@ -204,12 +220,12 @@ class Outbox:
             raise group
 
     def log_unseen(self) -> None:
-        """For a producer whose block ends with another error."""
+        """Log the failures that the application has not seen. This is for a producer whose block ends with another error."""
         for error in list(self._unseen.values())[:1]:
             logger.error("%d of the enqueued messages failed, and the producer is closed; the first: %s", len(self._unseen), error)
 
     async def close(self) -> None:
-        """Take no more messages, and send the buffered ones. When the caller's time is over, the rest fails."""
+        """Take no more messages, and send the buffered ones. If the caller is cancelled, the unfinished messages fail."""
         self._closed = True
         try:
             await self.sent()
@@ -217,6 +233,7 @@ class Outbox:
             self._give_up()
 
     def _add(self, entry: _Buffered, now: float, *, hurry: bool = False) -> None:
+        """Put the entry into the buffer, and start `_run` on first use. Raises `SendFailed` if the producer is closed."""
         instance = self._sender.instance
         if self._closed or instance.remoting.closed:
             raise SendFailed(CLOSED, entry.message.unique_key, unknown=False)
@@ -227,6 +244,7 @@ class Outbox:
             self._look.set()
 
     def _withdraw(self, entry: _Buffered, why: BaseException) -> bool:
+        """Remove an entry that is in no request, and return whether that was so. The error `why` then gets a note that says so."""
         if withdrawn := self.buffer.withdraw(entry):
             why.add_note(f"the message to {entry.message.topic!r} was still in the buffer; it is not sent")
             self._look.set()
@@ -236,6 +254,7 @@ class Outbox:
     # --- sending
 
     async def _run(self, scope: trio.CancelScope) -> None:
+        """Start a task for each request that is due, until cancelled."""
         try:
             with scope:
                 async with trio.open_nursery() as nursery:
@@ -249,12 +268,14 @@ class Outbox:
             self._give_up()
 
     async def _carry_out(self, request: Request[_Buffered]) -> None:
+        """Send one request, as a single message or as a batch, and pass its outcomes to `_end`."""
         entries = request.entries
         first = request.entries[0]
         outcomes: Sequence[SendResult | Exception]
         try:
             if first.outcome is not None:
                 return  # the producer has given up meanwhile
+            # If a caller waits for a message, `Sender` waits out a rate limit. Otherwise `_end` returns the messages to the buffer.
             watched = any(entry.watched for entry in entries)
             if len(entries) == 1:
                 stored = await self._sender.send(
@@ -270,8 +291,13 @@ class Outbox:
             self._end(request, outcomes)
 
     def _end(self, request: Request[_Buffered], outcomes: Sequence[SendResult | Exception]) -> None:
+        """Finish a request: give each message its outcome, unless it returns to the buffer.
+
+        After a rate limit, the enqueued messages return. After a refusal of a batch's content, all return, and are sent one by one.
+        """
         error = outcomes[0] if isinstance(outcomes[0], Exception) else None
         if error is not None:
+            # If this request has found no route, the messages that have waited for that route fail with it.
             for entry in self.buffer.stranded(request):
                 self.buffer.withdraw(entry)
                 self._settle(entry, _own(error, entry, sent=False))
@@ -287,6 +313,7 @@ class Outbox:
         self._ended.notify_all()
 
     def _settle(self, entry: _Buffered, outcome: SendResult | Exception) -> None:
+        """Give the entry its final outcome, and wake its waiters. The failure of an enqueued message is kept for `flush`."""
         entry.outcome = outcome
         if not entry.watched and isinstance(outcome, Exception):
             if not self._unseen:
@@ -301,7 +328,10 @@ class Outbox:
         entry.wake()
 
     def _warn_of_status(self, result: SendResult) -> None:
-        """The message is stored, so nothing raises. But it may lack its flush or its second copy."""
+        """Warn that an enqueued message was stored with another status than SEND_OK, at most once in `WARN_S`.
+
+        The message is stored, so nothing raises. But it may lack its flush or its second copy.
+        """
         if (now := trio.current_time()) >= self._warn_at:
             self._warn_at = now + WARN_S
             text = "an enqueued message is stored in %s, but with the status %s; result() tells the status of each message"
@@ -314,6 +344,7 @@ class Outbox:
         self.buffer = SendBuffer(self._limits, self._sender.key_queues, self._sender.lite_homes.queues, _Buffered.wake)
         for entry in [*buffer.inside, *buffer.outside]:
             text = f"send to topic {entry.message.topic!r} failed: the producer closed first; call flush(), or raise drain_timeout"
+            # An admitted entry without a lane is in a request, so a broker may store it.
             self._settle(entry, SendFailed(text, entry.message.unique_key, unknown=entry.lane is None and entry in buffer.inside))
         self._ended.notify_all()
         if self._scope is not None:
@@ -328,11 +359,15 @@ def _refusal(error: Exception | None) -> int | None:
 
 
 def _is_about_content(code: int | None) -> bool:
+    """Whether this refusal is final and no rate limit, so that one bad message of a batch may have caused it."""
     return code is not None and code != ResponseCode.FLOW_CONTROL and judge_send(code) is Verdict.REFUSED
 
 
 def _own(error: Exception, entry: Entry, *, sent: bool) -> Exception:
-    """The error of a request, for one message."""
+    """Copy a request's `SendFailed` for one message, with that message's unique key. Other errors are returned as they are.
+
+    `sent` says that the message was in the request. Otherwise it is certainly not stored.
+    """
     if not isinstance(error, SendFailed):
         return error
     own = SendFailed(str(error), entry.message.unique_key, unknown=error.unknown and sent)

@@ -32,7 +32,10 @@ MANY = 256
 
 
 class NotYet:
-    """Stands among the bodies of `send_many` while another thread draws the next one. After `wait()` there may be more."""
+    """A placeholder among the bodies of `send_many`: another thread is still getting the next body from the application.
+
+    The worker that receives it awaits `wait()`, and then asks for the next body again.
+    """
 
     def __init__(self, wait: Callable[[], Awaitable[object]]) -> None:
         self.wait = wait
@@ -79,6 +82,7 @@ class Producer:
         return make_message(topic, body, self._instance.new_key(), self._instance.body_bytes_max, **options)
 
     def _message(self, topic: str | Message, body: Body, options: MessageOptions) -> Message:
+        """The message of a send call: `topic` itself if it is a prepared `Message`, and otherwise a new one."""
         if not isinstance(topic, Message):
             return make_message(topic, body, self._instance.new_key(), self._instance.body_bytes_max, **options)
         if body != b"" or options:
@@ -191,6 +195,7 @@ class Producer:
         last_turns: dict[str, trio.Event] = {}
 
         def following() -> Iterator[tuple[int, Body | Message | NotYet]]:
+            """Number the bodies. An error of the application's iterator is recorded as a failure, and ends the bodies."""
             number = 0
             try:
                 for body in bodies:
@@ -203,6 +208,7 @@ class Producer:
         numbered = following()
 
         async def work() -> None:
+            """Send one body after the other. All workers take them from the same iterator."""
             for number, body in numbered:
                 if isinstance(body, NotYet):
                     await body.wait()
@@ -328,11 +334,13 @@ class Producer:
 
 
 def check_several(bodies: object) -> None:
+    """Raise `TypeError` if `bodies` is a single body, and not a collection of bodies."""
     if isinstance(bodies, Body):  # each character would become a message
         raise TypeError(f"bodies is one {type(bodies).__name__}: give a list of bodies, or use `send`")
 
 
 def _check_batch(topic: str, parts: Sequence[Message]) -> None:
+    """Raise `MessageIllegal` if these messages cannot be sent as one batch to `topic`."""
     if not parts:
         raise MessageIllegal("a batch needs at least one message")
     if topic.startswith(RETRY_PREFIX):
@@ -349,7 +357,7 @@ def _check_batch(topic: str, parts: Sequence[Message]) -> None:
 
 
 def _pack_batch(topic: str, parts: Sequence[Message], size_max: int, *, queue_chosen: bool) -> Message:
-    """The parts as one message. Its `unique_key` lists the keys of all parts."""
+    """Encode the parts as one batch message. Its `unique_key` lists the keys of all parts. Raises `MessageIllegal`."""
     _check_batch(topic, parts)
     sharding_keys = sorted({part.sharding_key for part in parts if part.sharding_key is not None})
     if len(sharding_keys) > 1 and not queue_chosen:

@@ -23,7 +23,7 @@ CREATE_S = 1.0
 LOOK_S = 1.0
 """A send looks this long for a new master. Then it goes on as if there were none."""
 HAND_OVER_S = 0.1
-"""A send asks a master that is handing over again after this time. No notice says that a hand-over has failed."""
+"""After this time, a send asks again at a master that is handing over. No notice says that a hand-over has failed."""
 
 
 class _RouteSearch:
@@ -38,15 +38,20 @@ class _RouteSearch:
 
 
 class PublishRoutes:
-    """One per `Sender`. With `create_topics`, an unknown topic borrows the route of the auto-create template."""
+    """Answers the questions of one `Sender` about routes and masters, and does its waiting for them.
+
+    With `create_topics`, an unknown topic borrows the route of the auto-create template.
+    """
 
     def __init__(self, instance: Instance, *, create_topics: bool) -> None:
         self._instance = instance
         self._create_topics = create_topics
         self._created: set[str] = set()
+        """The topics for which `create_elsewhere` has run."""
         self._searches: dict[str, _RouteSearch] = {}
 
     async def route(self, topic: str) -> TopicRoute:
+        """The topic's cached route, which is fetched on first use. Raises like `RouteTable.route`."""
         route = self._instance.known_route(topic)
         if route is None or not route.publish:
             route = await self._instance.route(topic, create=self._create_topics)
@@ -67,6 +72,7 @@ class PublishRoutes:
         return await self._lead_search(topic, timeout)
 
     async def _lead_search(self, topic: str, timeout: float) -> TopicRoute:
+        """Search for the route, and share the result or the error with the sends that wait in `search`."""
         search = self._searches[topic] = _RouteSearch()
         try:
             search.route = await self._look_for_route(topic, timeout)
@@ -93,6 +99,7 @@ class PublishRoutes:
             await trio.sleep(min(AGAIN, left))
 
     async def _ask_for_route(self, topic: str, timeout: float) -> TopicRoute:
+        """Fetch the route once. Raises a definite `ConnectionLost` if no name server answers within `timeout`."""
         while True:
             with trio.move_on_after(timeout) as limit:
                 return await self._instance.fresh_route(topic, create=self._create_topics)
@@ -106,7 +113,10 @@ class PublishRoutes:
         return self._instance.health.down.groups(route.brokers, route.address)
 
     def passed_over(self, route: TopicRoute, tried: tuple[str, ...]) -> set[str]:
-        """The broker groups that can take no message now. If that leaves none, a full window is better than a lost master."""
+        """The broker groups that can take no message now: their master is lost, or their window is full.
+
+        If that leaves no untried group, only the lost ones are returned. A wait at a full window is better than a try at a lost master.
+        """
         windows = self._instance.windows
         lost = self.lost(route)
         unable = lost.union(name for name in route.brokers if windows.waiting and windows[name].full)
@@ -151,14 +161,17 @@ class PublishRoutes:
         return True
 
     def is_static(self, topic: str) -> bool:
+        """Whether the topic is a static topic, whose queues can move between broker groups."""
         route = self._instance.known_route(topic)
         return route is not None and bool(route.leaders)
 
     def has_silent_master(self, topic: str) -> bool:
+        """Whether a master of the topic is lost, and its machine does not even refuse connections."""
         route = self._instance.known_route(topic)
         return route is not None and any(address in route.masters().values() for address in self._instance.health.silent())
 
     def has_other_group(self, topic: str, tried: tuple[str, ...]) -> bool:
+        """Whether the topic has a writable broker group that is not in `tried`, and whose master is not lost."""
         route = self._instance.known_route(topic)
         return route is not None and bool({queue.broker_name for queue in route.targets}.difference(tried, self.lost(route)))
 
@@ -178,14 +191,14 @@ class PublishRoutes:
         return False
 
     async def follow_leader(self, queue: MessageQueue) -> None:
-        """A static topic's queue has left the group that `queue` names. Fetch the route, and pause if it does not show that yet."""
+        """Fetch the route after a static topic's queue has left the group that `queue` names. Pause if the route does not show that yet."""
         with suppress(TrmqError), trio.move_on_after(LOOK_S):
             if (await self._instance.refresh(queue.topic)).home(queue) != queue.broker_name:
                 return
         await trio.sleep(AGAIN)
 
     async def create_elsewhere(self, made: MessageQueue) -> None:
-        """A broker has created the topic for its first message. Create it in the other broker groups too.
+        """Create a new topic in the other broker groups, after the broker of the queue `made` has created it for its first message.
 
         Otherwise all later messages would depend on that one broker. Java's producer gets the same result by sending to each group.
         """
@@ -200,7 +213,10 @@ class PublishRoutes:
         self._instance.refresh_soon(topic)
 
     async def _create_at(self, address: str, topic: str, queues: int) -> None:
-        """This asks first, because a broker that ignores `IF_ABSENT` would change a topic that it has."""
+        """Create the topic at this broker, unless the broker has it.
+
+        This asks first, because a broker that ignores `IF_ABSENT` would change a topic that it has.
+        """
         header = CreateTopic(
             topic,
             default_topic=AUTO_CREATE_TOPIC,

@@ -6,13 +6,13 @@ messages of one lane.
 **Order.** A sharding key is in one request at a time, and so is a queue that the application named. When a topic's queues change, the
 waiting messages are sorted into lanes again. So a key moves to its new queue only after its earlier request has ended.
 
-**Without a route** the queue of a key is unknown. Then one message goes ahead alone, and its send looks for the route.
+**Without a route** the queue of a key is unknown. Then one message is sent ahead alone, and its send looks for the route.
 
 **Limits.** A message counts from its admission until its request ends. Messages that do not fit wait outside, in order.
 
 **A broker's rate limit.** Refused messages return to the head of their lane, which pauses. Then the lane has one request at a time, with
-one message at first and twice as many after each other request. A broker takes a batch of any size, and refuses all producers until it is
-paid for.
+one message at first and twice as many after each request that the limit does not refuse. The batches start small because a broker accepts
+a batch of any size, and then refuses all producers until its rate has made up for that batch.
 """
 
 from __future__ import annotations
@@ -38,10 +38,11 @@ BATCH_MESSAGES_MAX = 1000
 BUFFER_MESSAGES = 10_000
 BUFFER_BYTES = 32 << 20
 SLOWED_S = 10.0
-"""A lane is as fast as before when no rate limit has refused it for this time."""
+"""A lane returns to full speed when no rate limit has refused it for this time."""
 DETOUR = re.compile(f"\x02(TIMER_\\w+|{TRAN_MSG}|{PRIORITY})\x01")
 """Finds the properties that brokers refuse or ignore in a batch."""
 NO_WAIT = f"\x02{WAIT}\x01false\x02"
+"""The encoded property of a message that is sent with `wait=False`."""
 
 
 class Unnamed(Enum):
@@ -70,7 +71,11 @@ class BufferLimits:
             raise ConfigError(f"buffer_messages={self.buffer_messages}, buffer_bytes={self.buffer_bytes}: both must be at least 1")
 
     def can_batch(self, message: Message) -> bool:
-        """A batch is not compressed, and holds no delayed message and none for a retry or dead-letter topic."""
+        """Whether the message may be sent in a batch.
+
+        A batch is not compressed. It holds no message that is delayed, transactional, or has a priority or a lite topic, and none for a
+        retry or dead-letter topic.
+        """
         if message.delayed or message.lite or message.topic[0] == "%" or DETOUR.search(message.properties):
             return False
         return len(message.body) <= (self.max_batch_size if self.compress_over is None else self.compress_over)
@@ -86,12 +91,15 @@ class Entry:
         self.queue = queue
         self.alone = alone
         self.size = FIXED_SIZE + len(message.body) + len(message.properties)
+        """The size of the message in a batch."""
         self.order = queue if message.sharding_key is None else message.sharding_key
         """Entries of a topic with the same value keep their order, unless it is None."""
         self.number = 0
+        """Its place in the order in which the entries were added, from 1."""
         self.since = 0.0
+        """When it was added. Its linger time begins then."""
         self.lane: _Lane | None = None
-        """Where it waits. None while it is outside or in a request."""
+        """The lane in which it waits. None while it is outside or in a request."""
 
 
 E = TypeVar("E", bound=Entry)
@@ -101,6 +109,11 @@ QueuesOf = Callable[[str], Sequence[MessageQueue]]
 
 @attrs.define(eq=False)
 class _Lane:
+    """The waiting entries of one topic for one place, oldest first.
+
+    `size` is their sum, and `requests` counts the lane's running requests.
+    """
+
     place: Place
     entries: OrderedDict[Entry, None] = attrs.Factory(OrderedDict)
     size: int = 0
@@ -111,6 +124,8 @@ class _Lane:
 
 @attrs.define(eq=False)
 class _Topic:
+    """The lanes of one topic. `queues` and `homes` are the values by which its entries were sorted into the lanes."""
+
     queues: Sequence[MessageQueue]
     homes: Sequence[MessageQueue]
     lanes: dict[Place, _Lane] = attrs.Factory(dict)
@@ -120,13 +135,15 @@ class _Topic:
 
 @attrs.define
 class _Slowed:
+    """The state of a lane that a rate limit has refused: when it may send again, and the most messages for its next request."""
+
     resume_at: float
     batch_max: int = 1
 
 
 @attrs.frozen
 class Request(Generic[E]):
-    """Messages that are sent together. `newest` is the number of the buffer's last message at that time."""
+    """Messages that are sent together. `newest` is the number of the buffer's last message when the request was made."""
 
     entries: list[E]
     place: Place
@@ -134,8 +151,12 @@ class Request(Generic[E]):
 
 
 class SendBuffer(Generic[E]):
-    """`queues(topic)` returns the writable queues that are known now. `admitted(entry)` is called for an entry that waited outside.
+    """The buffered messages of one producer, in lanes.
 
+    Each unfinished entry is in `outside` or in `inside`, and both keep the order of the numbers. An entry in `inside` is in one lane or in
+    one request. `size` is the sum of the sizes in `inside`.
+
+    `queues(topic)` returns the writable queues that are known now. `admitted(entry)` is called for an entry that waited outside.
     `homes(topic)` returns the queues for lite topics, if they are known. They include those of broker groups that are down.
     """
 
@@ -146,15 +167,16 @@ class SendBuffer(Generic[E]):
         self.size = 0
         self.newest = 0
         self.next_at = inf
-        """When a lane has lingered long enough, as of the last `take`."""
+        """When to call `take` again, because a lane's linger time or pause ends. Each `take` sets it."""
         self._linger = limits.linger or 0.0
         self._queues = queues
         self._homes = homes
         self._admitted = admitted
         self._topics: dict[str, _Topic] = {}
         self._slowed: dict[tuple[str, Place], _Slowed] = {}
-        """By topic and place. It outlasts an empty lane."""
+        """The lanes that a rate limit has refused, by topic and place. An entry stays when its lane is empty and removed."""
         self._hurry_to = 0
+        """Entries up to this number do not linger, in any lane."""
 
     def add(self, entry: E, now: float, *, hurry: bool = False) -> bool:
         """Admit the entry, or let it wait outside. Returns whether `take` has to look again. With `hurry` it does not linger."""
@@ -169,7 +191,7 @@ class SendBuffer(Generic[E]):
         return hurry or entry.alone or len(lane.entries) == 1 or self._is_full(lane) or len(self.inside) == self.limits.buffer_messages
 
     def hurry(self) -> int:
-        """No message that is here now lingers any more. Returns the number of the last one."""
+        """End the linger time of all present messages. Returns the number of the last one, for `holds`."""
         self._hurry_to = self.newest
         return self.newest
 
@@ -204,6 +226,7 @@ class SendBuffer(Generic[E]):
         if self._slowed:
             self._slowed = {lane: slowed for lane, slowed in self._slowed.items() if now < slowed.resume_at + SLOWED_S}
         for name, topic in list(self._topics.items()):
+            # The topic's queues have changed, so a waiting sharding key may belong to another lane.
             if (current := (self._queues(name), self._homes(name))) != (topic.queues, topic.homes):
                 topic.queues, topic.homes = current
                 self._sort_again(topic)
@@ -219,7 +242,7 @@ class SendBuffer(Generic[E]):
                 del self._topics[name]
 
     def ended(self, request: Request[E], *, again_alone: bool = False) -> None:
-        """The request is over. With `again_alone` its messages stay, and each gets a request of its own."""
+        """Finish a request, and free the room of its messages. With `again_alone` they stay, and each gets a request of its own."""
         topic = self._close(request)
         if self._slowed and (slowed := self._slowed.get((request.entries[0].message.topic, request.place))) is not None:
             slowed.batch_max = min(BATCH_MESSAGES_MAX, max(slowed.batch_max, 2 * len(request.entries)))
@@ -233,7 +256,10 @@ class SendBuffer(Generic[E]):
         self._admit_waiting()
 
     def limited(self, request: Request[E], staying: Sequence[E], resume_at: float) -> None:
-        """In place of `ended`, if a rate limit has refused the request. Those of its messages that are not `staying` are finished."""
+        """Finish a request that a rate limit has refused, and pause its lane until `resume_at`. Call this in place of `ended`.
+
+        The messages in `staying` return to their lane, in their order. The request's other messages are finished.
+        """
         topic = self._close(request)
         self._slowed[request.entries[0].message.topic, request.place] = _Slowed(resume_at)
         first = next(iter(topic.lanes[request.place].entries), None)
@@ -248,13 +274,17 @@ class SendBuffer(Generic[E]):
         self._admit_waiting()
 
     def _close(self, request: Request[E]) -> _Topic:
+        """Stop counting the request as running, so that its keys and its queue may be sent again. Returns its topic."""
         topic = self._topics[request.entries[0].message.topic]
         topic.lanes[request.place].requests -= 1
         topic.in_flight.difference_update([entry.order for entry in request.entries])
         return topic
 
     def stranded(self, request: Request[E]) -> list[E]:
-        """After a failed request: the entries that have waited for it to find their route, if it found none."""
+        """The entries that have waited for this failed request to find their route. Empty if a route is known.
+
+        Entries that were added after the request began are left out.
+        """
         name = request.entries[0].message.topic
         if request.place is not Unnamed.NO_ROUTE or self._queues(name):
             return []
@@ -262,7 +292,7 @@ class SendBuffer(Generic[E]):
         return [entry for entry in self.inside if entry.lane is lane and entry.number <= request.newest]
 
     def _fits(self, entry: E) -> bool:
-        """An empty buffer takes a message of any size."""
+        """Whether the buffer has room for the entry. An empty buffer takes a message of any size."""
         return not self.inside or (len(self.inside) < self.limits.buffer_messages and self.size + entry.size <= self.limits.buffer_bytes)
 
     def _admit(self, entry: E) -> _Lane:
@@ -284,9 +314,11 @@ class SendBuffer(Generic[E]):
         self.size -= entry.size
 
     def _sort_again(self, topic: _Topic, returned: Iterable[E] = ()) -> None:
+        """Sort the topic's waiting entries, and the `returned` ones, into lanes again, in the order of their numbers."""
         waiting: list[Entry] = [*returned]
         for lane in topic.lanes.values():
             waiting += lane.entries
+            # An entry that must not linger may move to another lane.
             self._hurry_to = max(self._hurry_to, lane.hurry_to)
             lane.entries = OrderedDict()
             lane.size = 0
@@ -297,12 +329,17 @@ class SendBuffer(Generic[E]):
         return lane.size >= self.limits.max_batch_size or len(lane.entries) >= BATCH_MESSAGES_MAX
 
     def _may_start(self, lane: _Lane, slowed: _Slowed | None, now: float) -> bool:
+        """Whether the lane is due and no rate limit holds it back. A slowed lane has one request at a time."""
         if slowed is not None and now < slowed.resume_at:
             self.next_at = min(self.next_at, slowed.resume_at)
             return False
         return (slowed is None or not lane.requests) and self._is_due(lane, now)
 
     def _is_due(self, lane: _Lane, now: float) -> bool:
+        """Whether the lane has to stop lingering: it is hurried, full or without a route, the buffer is full, or its time is over.
+
+        If not, `next_at` is lowered to the end of its linger time.
+        """
         first = next(iter(lane.entries))
         if first.number <= max(self._hurry_to, lane.hurry_to) or lane.place is Unnamed.NO_ROUTE or self._is_full(lane):
             return True
@@ -312,7 +349,10 @@ class SendBuffer(Generic[E]):
         return False
 
     def _cut(self, topic: _Topic, lane: _Lane, most: int) -> list[E]:
-        """Take the lane's next request out of it. [] if it has to wait for an earlier one."""
+        """Remove and return up to `most` entries from the head of the lane, for one request.
+
+        [] if they must wait for an earlier request.
+        """
         first = next(iter(lane.entries))
         unrouted = lane.place is Unnamed.NO_ROUTE
         if lane.requests and (unrouted or not (first.alone or lane.place is Unnamed.ANY_QUEUE)):
@@ -322,6 +362,8 @@ class SendBuffer(Generic[E]):
         found: list[E] = []
         for entry in lane.entries:
             room -= entry.size
+            # The batch ends before an entry whose key or queue is in a request, that must go alone, that does not fit, or that has another
+            # `wait` option than the first entry.
             if entry.order in topic.in_flight or (found and (entry.alone or room < 0 or waits == (NO_WAIT in entry.message.properties))):
                 break
             found.append(entry)  # type: ignore[arg-type]  # lanes hold only entries of this buffer
@@ -335,6 +377,7 @@ class SendBuffer(Generic[E]):
 
 
 def _join_lane(topic: _Topic, entry: Entry) -> _Lane:
+    """Append the entry to its lane, and return that lane. The named queue chooses the lane, or else the sharding key does."""
     place: Place | None = entry.queue
     if place is None:
         key = entry.message.sharding_key

@@ -64,12 +64,13 @@ STATUSES = {int(status): status for status in SendStatus}
 SEND_TIMEOUT = client_times.TIMEOUT_S
 CLOSED = "this producer is closed: send inside its `async with`"
 
-# The pause after a refusal by a rate limit doubles each time.
 LIMITED_FIRST_S = 0.02
+"""The first pause after a refusal by a rate limit. It doubles each time."""
 LIMITED_MAX_S = 0.5
+"""The longest such pause."""
 
 LAST_TRY_S = 0.2
-"""No such try begins with less time, because a timeout would leave its outcome unknown."""
+"""After a rate limit, no try begins with less time than this, because a timeout would leave its outcome unknown."""
 KEY_LOOK_S = 0.25
 """A send that waits for a master looks this often whether its sharding key has moved to another group."""
 NAME_SERVER_PAUSE_S = 0.2
@@ -87,18 +88,24 @@ class Send:
     queue: MessageQueue | None
     selector: Selector | None
     fixed_queue: bool
+    """A queue, a selector or a sharding key decides the queue, so the send must keep its order."""
     reconsume: Reconsumed | None
     tries: SendTries
     wait_for_rate: bool = True
+    """False if the caller handles a refusal by a rate limit itself, as `Outbox` does."""
     deadline: float = inf
+    """When the timeout ends. It moves later by the time that does not count, such as a wait for a window."""
     packed: tuple[Buffer, int] | None = None
     """The body as it is sent, and its sysFlag. A send compresses it only when its turn has come."""
     waited: bool = False
     """The send has waited for a window before."""
     pause_s: float = LIMITED_FIRST_S
+    """The upper limit of the next pause after a rate limit."""
     problem: TrmqError | None = None
+    """Why the last failed try has failed."""
     stored: SendResult | None = None
     number: int = attrs.Factory(next_number)
+    """Its place in the order of the calls, for a backlog."""
     carried: Carried | None = None
     """Its request in a backlog. A later try at that queue repeats it."""
     stays_until: float = inf
@@ -106,7 +113,10 @@ class Send:
 
     @property
     def waits_for_rate(self) -> bool:
-        """After a try with an unknown outcome it always does, because its caller would not send it again."""
+        """Whether the send itself tries again after a rate limit.
+
+        After a try with an unknown outcome it always does, because its caller would not send it again.
+        """
         return self.wait_for_rate or self.tries.unknown
 
 
@@ -137,17 +147,18 @@ class Sender:
         self.backlogs = self.instance.feature(Backlogs)
         self.chooser = QueueChooser(self.instance.host.random.getrandbits(16))
         self.on_stored: Callable[[Send, str, Command, float], None] | None = None
-        """Gets the send, the broker's address, its answer, and the time at which the try began."""
+        """Called when a message is stored, with the send, the broker's address, its answer, and the time at which the try began."""
         self.topic_groups: list[str] = []
         """The further groups that `Checkers` has registered for this producer."""
         self._active = 0
+        """The number of running calls, for which `drain` waits."""
         self._closed = False
         self._idle = trio.Event()
 
     def fields(
         self, message: Message, queue: MessageQueue, sys_flag: int, *, batch: bool = False, reconsume: Reconsumed | None = None
     ) -> dict[str, str]:
-        """The short-named header of code 310 (and 320)."""
+        """The header of SEND_MESSAGE_V2 (310) and SEND_BATCH_MESSAGE (320), whose field names are single letters."""
         found = {
             "a": self.group,
             "b": message.topic,
@@ -181,6 +192,10 @@ class Sender:
         tries: SendTries | None = None,
         wait_for_rate: bool = True,
     ) -> SendResult:
+        """Send the message with all its tries, and return the result. Raises `SendFailed` or `RouteNotFound`.
+
+        A cancellation gets a note with the unique key, because the message may be stored.
+        """
         key = message.unique_key
         if self._closed:
             raise SendFailed(CLOSED, key, unknown=False)
@@ -199,7 +214,10 @@ class Sender:
 
     @contextmanager
     def in_use(self, unique_key: str) -> Iterator[None]:
-        """Around a call that does more than one send: `drain` waits for the block. `send` does the same inline, for speed."""
+        """Count the block as a running call, so that `drain` waits for it. Raises `SendFailed` if the producer is closed.
+
+        This is for calls that do more than one plain send. `send` does the same inline, for speed.
+        """
         if self._closed:
             raise SendFailed(CLOSED, unique_key, unknown=False)
         self._active += 1
@@ -217,6 +235,7 @@ class Sender:
             await self._idle.wait()
 
     async def _send(self, send: Send, timeout: float | None) -> SendResult:
+        """Make tries until none is left or the time is over. Returns the result if a try has stored the message, or raises `SendFailed`."""
         now = trio.current_time()
         send.deadline = now + (self.timeout if timeout is None else timeout)
         while now < send.deadline:
@@ -260,14 +279,20 @@ class Sender:
         return is_able
 
     async def _avoid_silent_masters(self, send: Send) -> None:
-        """A try at a silent master would use up the timeout. If only lost masters are untried, the probes get half of the time first."""
+        """If a master is silent and no untried group is left, allow the tried groups again whose masters answer.
+
+        A try at a silent master would use up the timeout. If no master answers, this waits up to half of the remaining time for one.
+        """
         topic = send.message.topic
         if self.routes.has_silent_master(topic) and not self.routes.has_other_group(topic, send.tries.avoid):
             patience_s = (send.deadline - trio.current_time()) / 2
             send.tries.allow_again(await self.routes.answering_groups(topic, patience_s))
 
     async def _find_slot(self, send: Send, now: float) -> _Slot | None:
-        """Choose the queue and enter its broker's window. None: this try cannot be made."""
+        """Choose the queue and enter its broker's window. None: this try cannot be made.
+
+        The slot has no window and no address if the send must join its group's backlog.
+        """
         message = send.message
         left = send.deadline - now
         try:
@@ -290,7 +315,10 @@ class Sender:
         return slot
 
     def _must_wait(self, send: Send, route: TopicRoute, target: MessageQueue) -> bool:
-        """Whether a send to this fixed queue belongs into its group's backlog."""
+        """Whether a send to this fixed queue must join its group's backlog.
+
+        It must if the master is missing or lost, if the send is a repeat, or if it could overtake earlier sends.
+        """
         if self.instance.remoting.closed:
             return False
         if (address := route.address(target.broker_name)) is None:
@@ -303,9 +331,10 @@ class Sender:
         return is_repeat or has_left or self.backlogs[target.topic, name].holds_back(address)
 
     async def _wait_for_window(self, send: Send, target: MessageQueue, address: str) -> _Slot | None:
-        """Wait in line: at the broker of a fixed queue, otherwise at all good brokers.
+        """Wait for room in a window: at the broker of a fixed queue, and otherwise at any broker that is not lost, slow or tried.
 
-        None: the broker has gone bad meanwhile. After its second wait, a send tries a bad broker all the same.
+        None: the broker has become unusable meanwhile, so the caller chooses again. After its second wait, a send tries a lost or slow
+        broker all the same.
         """
         windows = self.instance.windows
         route = self.instance.known_route(target.topic)
@@ -313,6 +342,7 @@ class Sender:
         if send.fixed_queue or route is None:
             window = await windows.enter((target.broker_name,), size)
             route = self.instance.known_route(target.topic)
+            # During the wait, the master has changed, or earlier sends have joined the backlog. A direct try could overtake them.
             if route is not None and (route.address(target.broker_name) != address or self._must_wait(send, route, target)):
                 window.leave(size)
                 return (None, target, "") if send.fixed_queue and not (route.leaders or self.instance.remoting.closed) else None
@@ -331,7 +361,10 @@ class Sender:
         return window, queue, found
 
     async def _try(self, send: Send, window: Window | None, target: MessageQueue, address: str, left: float) -> None:
-        """Send the message once, and leave the window."""
+        """Make one try at `target` with `left` seconds, leave the window, and handle the outcome.
+
+        The try goes on in the group's backlog if it has no window, or if it must wait for the next master.
+        """
         message = send.message
         began = trio.current_time()
         batch = send.code == RequestCode.SEND_BATCH_MESSAGE
@@ -346,6 +379,7 @@ class Sender:
                 backlog.opened(send.number, address)
             plain = batch or self.compress_over is None or size <= self.compress_over
             body, sys_flag = send.packed = (message.body, 0) if plain else send.packed or await self.compress(message.body)
+            # This try goes to another queue than the earlier one, so it is no repeat of that request.
             if send.carried is not None and send.carried.queue != target:
                 send.carried = None
             # All tries at one queue have one born time, or a repeat would miss the first copy.
@@ -355,6 +389,7 @@ class Sender:
                 connection = await dial(address, timeout=dial_s)
                 if (now := trio.current_time()) >= send.deadline:  # only if the loop was busy, which is not the broker's fault
                     send.deadline = now + dial_s
+                # Other sends wait in the backlog or for this connection. This one must not overtake them, so it joins the backlog below.
                 if send.fixed_queue and backlog.has_unposted:
                     self.instance.health.probe_now(address)  # a backlog waits while this master counts as lost
                 else:
@@ -365,6 +400,8 @@ class Sender:
             if window is not None:
                 window.leave(size)
                 backlog.closed(send.number)
+        # An answer ends the try, unless a fixed queue's broker says that it is not the master. An error ends the try, unless the send waits
+        # for the next master. In all other cases the backlog takes over.
         if isinstance(outcome, Command) and not (outcome.code and send.fixed_queue and is_for_next_master(outcome)):
             await self._answered(send, target, address, outcome, began)
         elif isinstance(outcome, TrmqError) and not self._waits_for_next_master(send, target, outcome):
@@ -377,11 +414,17 @@ class Sender:
             await self._carry(send, send.carried, began)
 
     def _repeats_at(self, broker_name: str) -> bool:
-        """Apache's brokers would store a repeat again. A program that wants no retries gets no repeats either."""
+        """Whether a send with an unknown outcome may be repeated at this broker group.
+
+        Apache's brokers would store a repeat again. A program that wants no retries gets no repeats either.
+        """
         return self.retries > 0 and broker_name in self.instance.health.elects
 
     def _waits_for_next_master(self, send: Send, target: MessageQueue, error: TrmqError) -> bool:
-        """A send that may go anywhere waits only to avoid a second copy, and only if a master is likely to come."""
+        """Whether a try that has failed with `error` goes on in the group's backlog.
+
+        A send that may go to any queue waits only to avoid a second copy, and only if a master is likely to come.
+        """
         if not isinstance(error, ConnectionLost) or self.instance.remoting.closed:
             return False
         if error.definite:
@@ -389,7 +432,7 @@ class Sender:
         return self._repeat_until(send, target) > trio.current_time()
 
     def _repeat_until(self, send: Send, target: MessageQueue) -> float:
-        """How long a send with an unknown outcome waits for the next master of its group."""
+        """Until when a send with an unknown outcome waits for the next master of its group. `-inf`: it does not wait."""
         name = target.broker_name
         if not self._repeats_at(name):
             return -inf
@@ -397,14 +440,19 @@ class Sender:
             return send.deadline
         if not self.instance.health.elects[name]:
             return -inf
+        # Another group could take the message. Wait only as long as an election takes, and keep time for a retry there.
         return min(send.deadline - client_times.RETRY_MARGIN_S, trio.current_time() + ELECTION_S)
 
     async def _carry(self, send: Send, request: Carried, began: float) -> None:
-        """Go on with a try in its group's backlog. It does not count if it returns early, and has stored nothing."""
+        """Go on with a try in its group's backlog, and handle the outcome.
+
+        A try that returns before the deadline, and certainly stored nothing, does not count. `_send` then chooses the queue again.
+        """
         target = request.queue
         route = self.instance.known_route(request.queue.topic)
         has_other_group = route is not None and route.brokers.keys() != {target.broker_name}
         key_may_move = has_other_group and send.queue is None and not (self.keys_stay or send.message.lite)
+        # A sharding key or a static topic's queue may move to another group. Such a send leaves the backlog regularly to check that.
         leave_at = trio.current_time() + KEY_LOOK_S if key_may_move or self.routes.is_static(target.topic) else inf
         request.is_ordered = send.fixed_queue
         request.deadline = send.deadline
@@ -419,6 +467,7 @@ class Sender:
             send.tries.unanswered(target.broker_name, definite=not request.unknown)
 
     async def _answered(self, send: Send, target: MessageQueue, address: str, answer: Command, began: float) -> None:
+        """Handle a broker's answer: keep the result of a stored message, or prepare the next try after a refusal."""
         verdict = send.tries.answered(target.broker_name, answer.code, answer.remark)
         if verdict is Verdict.STORED:
             if self.avoid_slow:
@@ -434,6 +483,7 @@ class Sender:
             return
         send.problem = RemoteRefused(answer.code, answer.remark, definite=is_definite(answer.code, answer.remark))
         if verdict is Verdict.TRY_ANOTHER:
+            # Answers to earlier sends may still come on this connection. With this flag, `NewMasters` waits for them before it resets it.
             if master_is_changing(answer.code, answer.remark, answer.ext) and (conn := self.instance.remoting.connected(address)):
                 conn.state_of(BrokerSession).hands_over = True
             if await self.routes.was_replaced(answer.code, target, address) or await self._waited_for_successor(send, answer):
@@ -443,18 +493,25 @@ class Sender:
         elif answer.code == ResponseCode.NOT_LEADER_FOR_QUEUE:
             await self.routes.follow_leader(target)
             send.tries.queue_moved()
+        # The topic may have fewer queues than the cached route says. Then the send goes on with the new route.
         elif send.queue is None and answer.code == ResponseCode.INVALID_PARAMETER and await self.routes.queue_is_gone(target, self.timeout):
             send.tries.queue_removed()
 
     async def _wait_for_rate(self, send: Send) -> None:
-        """The pauses vary, so that sends that were refused together do not return together."""
+        """Pause after a rate limit, and grant another try. Does nothing if the send does not wait, or if too little time is left.
+
+        The pauses vary, so that sends that were refused together do not return together.
+        """
         if send.waits_for_rate and (left := send.deadline - LAST_TRY_S - trio.current_time()) > 0:
             await trio.sleep(min(left, send.pause_s * self.instance.host.random.uniform(0.5, 1.0)))
             send.pause_s = min(2 * send.pause_s, LIMITED_MAX_S)
             send.tries.limited()
 
     async def _waited_for_successor(self, send: Send, answer: Command) -> bool:
-        """A hand-over lasts longer than all tries of a send. So a send that can go nowhere else waits for its end."""
+        """Pause if the master is handing over and the send can go nowhere else. Returns whether it has paused.
+
+        A hand-over lasts longer than all tries of a send. So the caller does not count a try after which the send has paused.
+        """
         if not master_is_changing(answer.code, answer.remark, answer.ext):
             return False
         if send.tries.left and self.routes.has_other_group(send.message.topic, send.tries.avoid):
@@ -462,6 +519,10 @@ class Sender:
         return await self.routes.wait_for_successor(send.deadline)
 
     async def _unanswered(self, send: Send, target: MessageQueue | None, error: TrmqError) -> None:
+        """Count a try that got no answer, or found no broker (`target` is None).
+
+        If the send then has to wait for a name server or for a master, the try is given back.
+        """
         send.problem = error
         send.tries.unanswered(None if target is None else target.broker_name, definite=error.definite)
         self.instance.refresh_soon(send.message.topic)
@@ -474,7 +535,7 @@ class Sender:
             send.tries.master_changed()
 
     def _note_failure(self, broker_name: str, address: str, error: TrmqError) -> None:
-        """Sends avoid a lost master until it returns, and a master that timed out for a while."""
+        """Record a try without an answer. Later sends avoid a lost master until it returns, and a master that timed out for a while."""
         if isinstance(error, ConnectionLost):
             self.instance.health.lost(address)
         else:
@@ -482,9 +543,11 @@ class Sender:
             self.chooser.report_timeout(broker_name, trio.current_time() * 1000)
 
     def _bad_brokers(self, route: TopicRoute) -> set[str]:
+        """The broker groups whose master is missing, lost or slow."""
         return self.routes.lost(route) | self.chooser.slow(trio.current_time() * 1000)
 
     async def compress(self, body: bytes) -> tuple[Buffer, int]:
+        """The body as it is sent, and its sysFlag. A body above `OFF_LOOP` is compressed in a thread."""
         if len(body) <= OFF_LOOP:
             return compress(body, self.compress_over)
         return await self.instance.host.calculate(lambda: compress(body, self.compress_over))
@@ -506,6 +569,8 @@ class Sender:
             route = await self.routes.search(message.topic, timeout)
         if queue is None:
             lacks_homes = has_key and self.keys_stay and not self.key_queues(message.topic)
+            # A lite topic, or a key with `keys_stay`, must not move while a group is down. So its choice includes the queues of such
+            # groups.
             if route.publish and (lacks_homes or (message.lite and selector is None)):
                 route = await self.lite_homes.follow(route, timeout)
             if not (queues := self.key_queues(message.topic) or route.publish if has_key else route.publish):
@@ -525,7 +590,7 @@ class Sender:
         return route, route.located(queue) if route.leaders else queue
 
     def master_of(self, route: TopicRoute, queue: MessageQueue) -> str:
-        """Raises `ConnectionLost` (definite) if the queue's group has no master."""
+        """The address of the master of the queue's group. Raises `ConnectionLost` (definite) if the route has none."""
         address = route.address(queue.broker_name)
         if address is None:
             self.instance.refresh_soon(route.topic)
@@ -534,10 +599,12 @@ class Sender:
 
 
 def note_unknown(cancelled: BaseException, message: Message) -> None:
+    """Add a note to a cancellation: the message may be stored, and this unique key finds it."""
     cancelled.add_note(f"the outcome of a send to {message.topic!r} is unknown; its unique key is {message.unique_key}")
 
 
 def _result(answer: Command, queue: MessageQueue, key: str) -> SendResult:
+    """The result in the answer to a stored send. Raises `SendFailed` with an unknown outcome if the header cannot be read."""
     try:
         header = answer.header(SendMessageResponse)
     except RemoteProtocolError as error:

@@ -61,8 +61,12 @@ from .packing import decompress
 BODY_BYTES_MAX = 4 << 20
 """The default of `max_message_size`."""
 LARGER = "raise max_message_size of `connect`, and maxMessageSize of the brokers"
+"""The advice in the error for a body that is too large."""
 SENT_PROPERTIES_BYTES_MAX = 30_000
-"""Brokers store 32767 bytes, but they add properties: cluster and region, and many more for a delay or a retry."""
+"""The limit for a sent message's properties.
+
+Brokers store 32767 bytes, but they add properties: cluster and region, and many more for a delay or a retry.
+"""
 Body = bytes | bytearray | memoryview | str
 
 
@@ -182,6 +186,7 @@ def make_message(
         properties = {**(properties or {}), LITE_TOPIC: lite_topic}
     if tag or keys or properties or delay_level or sharding_key is not None:
         text += _encode_extra(tag, keys, properties, delay_level, sharding_key)
+        # A character has at most four bytes in UTF-8, so a short text need not be encoded for this check.
         if len(text) > SENT_PROPERTIES_BYTES_MAX // 4 and len(text.encode()) > SENT_PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the properties take {len(text.encode())} bytes; at most {SENT_PROPERTIES_BYTES_MAX} are allowed")
     return Message(
@@ -197,6 +202,7 @@ def make_message(
 
 
 def _utf8(what: str, text: str) -> bytes:
+    """Encode the text. Raises `MessageIllegal`, in which `what` names the text."""
     try:
         return text.encode()
     except UnicodeEncodeError as error:
@@ -206,6 +212,7 @@ def _utf8(what: str, text: str) -> bytes:
 def _encode_extra(
     tag: str | None, keys: Sequence[str] | str, properties: Mapping[str, str] | None, delay_level: int, sharding_key: str | None
 ) -> str:
+    """Check the application's properties and the options that become properties, and encode them. Raises `MessageIllegal`, `TypeError`."""
     extra: dict[str, str] = {}
     found = [keys] if isinstance(keys, (str, bytes, int)) else list(keys or ())
     for at, text in enumerate((tag, sharding_key, *found)):
@@ -395,6 +402,7 @@ class Received:
 
 
 def host_text(host: bytes) -> str:
+    """A record's encoded born host or store host as "ip:port"."""
     return address_text(*decode_host(host))
 
 
@@ -402,6 +410,7 @@ R = TypeVar("R", bound=Received)
 
 
 def set_namespace(messages: Iterable[Received], namespace: str) -> None:
+    """Tell the messages their client's namespace, which `Received.topic` then leaves out. Does nothing for an empty one."""
     for message in messages if namespace else ():
         message.namespace = namespace
 
@@ -426,11 +435,16 @@ def decode_intact(data: bytes, queue_of: MessageQueue | str, kind: type[R]) -> t
 
 
 def decode_pulled(data: bytes, queue: MessageQueue, kind: type[R], first: int, end: int) -> tuple[list[R], CorruptRecord | None]:
-    """Decode a pull answer like `decode_intact`, and check that its offsets rise from `first` to below `end`. A record with a wrong offset
-    is damaged too. If two offsets conflict, the record that follows a gap is the damaged one."""
+    """Decode a pull answer like `decode_intact`, and check that its offsets rise from `first` to below `end`.
+
+    A record with a wrong offset counts as damaged too. If two offsets conflict, the record that follows a gap is the damaged one. With the
+    offsets 5, 9, 7, only the first record is returned.
+    """
     messages, problem = decode_intact(data, queue, kind)
-    if messages and (messages[0].offset < first or messages[-1].offset >= end):  # an inner batch comes whole
+    # An inner batch is one record with several messages. The broker sends it whole, also if only some of them are in the range.
+    if messages and (messages[0].offset < first or messages[-1].offset >= end):
         messages = [message for message in messages if first <= message.offset < end or not message.sys_flag & INNER_BATCH]
+    # The index of the last record so far that follows a gap in the offsets.
     after_gap = len(messages)
     for number, message in enumerate(messages):
         if not first <= message.offset < end:
@@ -443,6 +457,10 @@ def decode_pulled(data: bytes, queue: MessageQueue, kind: type[R], first: int, e
 
 
 def _walk(data: bytes, queue_of: MessageQueue | str, kind: type[R]) -> Iterator[R]:
+    """Yield the messages of the records in `data`, as instances of `kind`. Raises `CorruptRecord` at the first bad record.
+
+    The common form of a record is decoded inline.
+    """
     at = 0
     end = len(data)
     while at < end:
@@ -501,7 +519,10 @@ def _walk(data: bytes, queue_of: MessageQueue | str, kind: type[R]) -> Iterator[
 
 
 def _from_stored(message: StoredMessage, queue_of: MessageQueue | str, kind: type[R]) -> Iterator[R]:
-    """The messages of a record. They share its size, because flow control adds the sizes up."""
+    """Yield the messages of a decoded record: one, or all messages of an inner batch.
+
+    Each gets an equal part of the record's size, because flow control adds the sizes up.
+    """
     queue = MessageQueue(message.topic, queue_of, message.queue_id) if isinstance(queue_of, str) else queue_of
     parts = [(message.flag, message.body, encode_properties(message.properties))]
     sys_flag = message.sys_flag & ~INNER_BATCH
@@ -529,7 +550,10 @@ def _from_stored(message: StoredMessage, queue_of: MessageQueue | str, kind: typ
 def with_timer(
     properties: Mapping[str, str], delay_level: int, delay: float | timedelta | None, deliver_at: datetime | float | None
 ) -> dict[str, str]:
-    """The timer properties of a received message are dropped: with them, a broker would deliver at once."""
+    """The properties with the timer for `delay` or `deliver_at`. Raises `MessageIllegal` if more than one time is given.
+
+    The timer properties of a received message are dropped: with them, a broker would deliver at once.
+    """
     if delay_level or (delay is not None and deliver_at is not None):
         raise MessageIllegal("a message has one time of delivery: give only one of delay, deliver_at and delay_level")
     kept = {name: value for name, value in properties.items() if not name.startswith("TIMER_")}
@@ -539,7 +563,7 @@ def with_timer(
 
 
 def _ms(option: str, seconds: object) -> str:
-    """Rounded up, so that the message is never early."""
+    """Check the seconds of a timer option, and return them as text in ms. They are rounded up, so that the message is never early."""
     if not isinstance(seconds, int | float) or isinstance(seconds, bool):
         raise TypeError(f"{option} must be seconds or a {'timedelta' if option == 'delay' else 'datetime'}, not {type(seconds).__name__}")
     if not abs(seconds) < 1e11:
@@ -548,6 +572,7 @@ def _ms(option: str, seconds: object) -> str:
 
 
 def priority_text(priority: int, has_own_queue: bool) -> str:
+    """Check a priority, and return it as text. `has_own_queue`: the message has a delay or a sharding key, which excludes a priority."""
     if not isinstance(priority, int) or not 0 <= priority < 1 << 31:
         raise MessageIllegal(f"priority {priority!r} must be a whole number, 0 or more")
     if has_own_queue:

@@ -39,6 +39,8 @@ class CacheLimits:
 
 
 class Link(Protocol):
+    """The part of a connection that shows whether it has ended."""
+
     reason: str
     """Why the connection ends. Empty while it can send requests."""
 
@@ -59,7 +61,11 @@ FOR_EVER = Lease(inf, inf)
 
 
 class ProcessQueue(Generic[D]):
-    """The cache of one queue. The next pull starts at `pull_offset`. `pending` holds the messages that are not delivered yet."""
+    """The cache of one queue. The next pull starts at `pull_offset`. `pending` holds the messages that are not delivered yet.
+
+    `_unfinished` holds the pending messages, and the delivered ones that are not finished. Both are in offset order, and below
+    `pull_offset`.
+    """
 
     def __init__(self, queue: MessageQueue, pull_offset: int, limits: CacheLimits, *, orderly: bool = False) -> None:
         self.queue = queue
@@ -73,9 +79,9 @@ class ProcessQueue(Generic[D]):
         self.last_finished: Mark | None = None
         """Orderly: the last finished message, even if the queue was dropped before."""
         self.stale_to = 0
-        """The highest offset that a seek has replaced. A broker that dies may come back with it, and so may its slave."""
+        """The highest offset that a seek has replaced. A broker that crashes may return with that offset, and its slave may have it."""
         self.sought: int | None = None
-        """The offset that a seek is storing. Every commit has it meanwhile, or one could undo the seek."""
+        """The offset that a seek is storing. Meanwhile every commit sends this offset, because another one could undo the seek."""
         self.trail = Trail()
         self.pending: deque[D] = deque()
         self.listed = False
@@ -98,12 +104,16 @@ class ProcessQueue(Generic[D]):
         self.newest_ms = 0
         """The store time of the last pulled message, by the broker's clock."""
         self.last_pull = 0.0
+        """When the last pull began, by Trio's clock."""
         self.last_taken = 0.0
+        """When the application last took a message, by Trio's clock."""
         self.max_offset = pull_offset
+        """The end of the queue, as a broker has last told it."""
         self.on_room: Callable[[], None] | None = None
         """Called once when pulling may continue."""
         self._unfinished: dict[int, D] = {}
         self._left_at = pull_offset
+        """For a dropped queue: the offset to commit."""
         self.size = 0
         """Bytes cached."""
 
@@ -116,6 +126,7 @@ class ProcessQueue(Generic[D]):
 
     @property
     def count(self) -> int:
+        """The number of unfinished messages."""
         return len(self._unfinished)
 
     def add(self, messages: Sequence[D], next_offset: int) -> None:
@@ -132,12 +143,15 @@ class ProcessQueue(Generic[D]):
         return list(self._unfinished.values())
 
     def inherit(self, messages: Sequence[D]) -> None:
-        """Before the first pull: take over delivered, unfinished messages that lie before it, in offset order."""
+        """Take over delivered, unfinished messages from an earlier cache. They must be in offset order, and below `pull_offset`.
+
+        Call this before the first pull.
+        """
         self._unfinished = {message.offset: message for message in messages}
         self.size = sum(message.size for message in messages)
 
     def renew(self, message: D) -> None:
-        """This copy of an unfinished message takes the place of the earlier one."""
+        """Replace an unfinished message by this copy of it."""
         if message.offset in self._unfinished:
             self._unfinished[message.offset] = message
 
@@ -167,7 +181,7 @@ class ProcessQueue(Generic[D]):
         return bisect_left(self.pending, message.offset, key=attrgetter("offset"))
 
     def free(self) -> None:
-        """The application no longer handles a message of this orderly queue."""
+        """End `busy`, and call `on_idle`: the application has stopped handling a message of this orderly queue."""
         self.busy = False
         wake = self.on_idle
         self.on_idle = []
@@ -178,6 +192,7 @@ class ProcessQueue(Generic[D]):
         """Mark the message as finished. Returns False if it was finished already, or if the queue is dropped."""
         if self.orderly:
             self.last_finished = Mark(message.offset, message.phy_offset, message.store_ms)
+            # The queue was dropped while the application handled this message. `commit_offset` still has to move past it.
             if self.dropped and message.offset == self._left_at:
                 self._left_at += 1
         if self.dropped or self._unfinished.pop(message.offset, None) is None:
@@ -190,7 +205,7 @@ class ProcessQueue(Generic[D]):
         return True
 
     def drop(self) -> None:
-        """The queue is no longer ours: empty the cache, and wake a paused puller so that it can end."""
+        """Mark the queue as given up: empty the cache, and wake a paused puller so that it can end."""
         self._left_at = self.commit_offset
         self.dropped = True
         self.pending.clear()
@@ -219,6 +234,7 @@ def by_broker(queues: Iterable[MessageQueue], home: Callable[[MessageQueue], str
 
 
 def caches_by_broker(caches: Iterable[ProcessQueue[D]], home: Callable[[MessageQueue], str]) -> dict[str, list[ProcessQueue[D]]]:
+    """Broker group -> the caches of its queues, as in `by_broker`."""
     found: dict[str, list[ProcessQueue[D]]] = {}
     for cache in caches:
         found.setdefault(home(cache.queue), []).append(cache)
