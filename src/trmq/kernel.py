@@ -1,7 +1,7 @@
 """The optional kernel: compiled code for the work that a broker does for each message (`kernel/` in the repository).
 
-The Python code is the meaning, and takes whatever the kernel does not know. Callers read `kernel.compiled` at each use, so that a test can
-run both paths in one process. The first read loads the library, so a program that only imports this module pays nothing.
+The Python code is the reference, and handles each case that the kernel does not. Callers read `kernel.compiled` at each use, so that a test
+can run both paths in one process. The first read loads the library, so a program that only imports this module pays nothing.
 
 `hatch_build.py` builds the library. It runs this file on its own, so the file imports nothing else of trmq at the top.
 """
@@ -21,13 +21,14 @@ if TYPE_CHECKING:
 compiled: bool
 """Whether `native` exists and is to be used."""
 _problem: str
+"""Why the library is not used, or "". The name exists only after `_load`."""
 
 BUILD_NOTE = "_kernel.txt"
 """The build leaves this file in the package: the digest of the library's sources or, without a library, the cause and the remedy."""
 
 
 def describe() -> str:
-    """Which path runs. For pure Python also why, and what to do."""
+    """Say whether the kernel or pure Python runs. For pure Python, also say why, and what to do."""
     _load()
     return "compiled kernel" if globals()["compiled"] else f"pure Python ({globals()['_problem'] or 'the kernel is switched off'})"
 
@@ -53,13 +54,14 @@ def _load() -> None:
 
 
 def _import_library() -> str:
-    """Returns why the library is not used, or nothing."""
+    """Import the library as `native`. Returns why it is not used, or "" after a success."""
     if os.environ.get("TRMQ_PURE_PYTHON", "").lower() not in ("", "0", "false"):
         return "TRMQ_PURE_PYTHON is set: unset it for the faster kernel"
     package = Path(__file__).parent
     crate = package.parent.parent / "kernel"
     if package.parent.name == "src" and (crate / "Cargo.toml").exists():  # a checkout, where the sources can change after the build
         note = _build_note(package)
+        # The note is no digest: it is missing, or it says why the build has made no library.
         if not note.isalnum():
             return note or "the kernel is not built: run `pip install -e .` with cargo on PATH"
         if note != sources_digest(crate):

@@ -1,4 +1,6 @@
-"""The requests that change offsets, topics, groups and masters. Each runs with a client of the visitor.
+"""The console's requests that change offsets, topics, consumer groups and masters.
+
+Each runs with a client of the visitor (the person at the browser), so the brokers check that person's rights.
 
 Without `confirm`, a request changes nothing and answers with what it would do.
 """
@@ -29,11 +31,13 @@ Rate = Annotated[int, Meta(ge=0, le=RATE_MAX)]
 
 
 class Action(Struct, kw_only=True, forbid_unknown_fields=True):
+    """The body of a request that changes something. Without `confirm`, it asks only for a preview."""
+
     confirm: bool = False
 
 
 class Move(Struct):
-    """A row of a preview."""
+    """A row of a reset's preview: the group's offset in one queue is to move from `current` to `target`."""
 
     broker: Text
     queue: QueueId
@@ -42,7 +46,10 @@ class Move(Struct):
 
 
 class Reset(Action):
-    """A preview needs `to`. Its confirmation brings the rows back as `moves`, so it skips no message that arrived in between."""
+    """Moves a consumer group's offsets in one topic.
+
+    A preview needs `to`. The confirmation sends the preview's rows back as `moves`, so it skips no message that arrived in between.
+    """
 
     group: Text
     topic: Text
@@ -54,7 +61,10 @@ class Reset(Action):
 
 
 class SetTopic(Action):
-    """A setting that is None keeps its value."""
+    """Creates or changes a topic.
+
+    A setting that is None keeps its value.
+    """
 
     topic: Text
     queues: Annotated[int, Meta(ge=1, le=QUEUES_MAX)] | None = None
@@ -64,7 +74,10 @@ class SetTopic(Action):
 
 
 class SetGroup(Action):
-    """A setting that is None keeps its value."""
+    """Creates or changes a consumer group.
+
+    A setting that is None keeps its value.
+    """
 
     group: Text
     retries: Annotated[int, Meta(ge=0, lt=1 << 31)] | None = None
@@ -74,14 +87,17 @@ class SetGroup(Action):
     broadcast: bool | None = None
     rate: Rate | None = None
     pause_s: Annotated[int, Meta(ge=UNTIL_RESUMED, le=365 * 86_400)] | None = None
-    """0 resumes the group."""
+    """Pause the group for this many seconds. 0 resumes the group, and `UNTIL_RESUMED` pauses it without a limit."""
 
 
 class Transfer(Action):
+    """Asks a master to hand over to its slave at `address`."""
+
     address: Text
 
 
 async def reset(picture: Picture, mq: Client, asked: Reset) -> View:
+    """Preview or carry out a reset. Returns a row for each queue, and the sums of those rows."""
     if await mq.admin.group(asked.group) is None:
         raise ConfigError(f"group {asked.group} does not exist")
     await _check_brokers(picture, mq, asked.topic)
@@ -94,7 +110,11 @@ async def reset(picture: Picture, mq: Client, asked: Reset) -> View:
 
 
 async def _check_brokers(picture: Picture, mq: Client, topic: str) -> None:
-    """The console's own user may not have seen a broker that is new or that refuses it. Then the visitor asks."""
+    """Raise `ConfigError` if a master of the topic cannot reset the offset of a single queue.
+
+    The picture may know nothing of a broker that is new, or that refuses the console's own user. The visitor's client then asks that
+    broker.
+    """
     for name, address in (await changes.masters_of(mq, topic)).items():
         is_known = address in picture.moving_single_queues
         if not is_known and not moves_single_queues(await mq.admin.broker_runtime(address), await mq.admin.broker_config(address)):
@@ -106,6 +126,7 @@ def _totals(moves: list[View]) -> View:
 
 
 async def _targets(mq: Client, asked: Reset) -> dict[MessageQueue, int]:
+    """Return the offset that `asked.to` means, for each queue that is to move."""
     if asked.to == "offset" and asked.place is not None:
         broker, queue_id, offset = asked.place
         return {MessageQueue(asked.topic, broker, queue_id): offset}
@@ -119,7 +140,10 @@ async def _targets(mq: Client, asked: Reset) -> dict[MessageQueue, int]:
 
 
 async def set_topic(mq: Client, asked: SetTopic) -> View:
-    """An existing topic stays on its broker groups. Queues that are taken away stay readable while they hold messages."""
+    """Preview the topic's new settings, and apply them if confirmed. Returns the preview in both cases.
+
+    An existing topic stays on its broker groups. Queues that are taken away stay readable while they hold messages.
+    """
     wanted = {"queues": asked.queues, "perm": asked.perm, "type": asked.type, "send_rate": asked.send_rate}
     preview = await changes.preview_topic(mq, asked.topic, wanted)
     if asked.confirm:
@@ -136,6 +160,7 @@ async def set_topic(mq: Client, asked: SetTopic) -> View:
 
 
 async def set_group(mq: Client, asked: SetGroup) -> View:
+    """Preview the consumer group's new settings, and apply them if confirmed. Returns the preview in both cases."""
     given = {name: value for name in changes.GROUP_SETTINGS if (value := getattr(asked, name)) is not None}
     seconds = None if asked.pause_s == UNTIL_RESUMED else asked.pause_s
     until_ms = asked.pause_s and pause_end_ms(mq._instance.host.wall_ms(), seconds)
@@ -152,7 +177,10 @@ async def set_group(mq: Client, asked: SetGroup) -> View:
 
 
 async def transfer(mq: Client, asked: Transfer) -> View:
-    """Only an address that the name servers list is dialled."""
+    """Check that the slave can be asked to take over, and have its master hand over if confirmed.
+
+    The address comes from the browser. So the console uses it only if the name servers list it.
+    """
     brokers = await mq.admin.cluster(with_standbys=True)
     slave = next((info for info in brokers if info.address == asked.address), None)
     if slave is None:

@@ -1,4 +1,6 @@
-"""Pages of a topic's messages, merged from its queues by store time. A live tail is the first page of what came after the last one.
+"""The console's message browser: pages of a topic's messages, merged from its queues by store time.
+
+To follow a topic live, the browser repeatedly asks for the first page of the messages that came after its last answer (`Browse.after`).
 
 The console applies the filter itself. So SQL92 works without enablePropertyFilter, and a page can be read backwards.
 """
@@ -24,17 +26,18 @@ from trmq.message import MessageQueue
 
 from .fields import END_MS, PAGE, Moment, Offset, QueueId, Text, message_row
 
-# A filter that matches little ends its page after this many messages or seconds. The next page goes on from there.
+# If a filter matches little, a page ends after `SCAN_MAX` messages or `SCAN_S` seconds. The next page goes on from there.
 SCAN_MAX = 20_000
 SCAN_S = 5.0
 
 READ_MAX = 128
+"""The most offsets that are read from one queue at once."""
 READ_S = 3.0
 Row = dict[str, Any]
 
 
 class Browse(Struct):
-    """Newest first; with `since_ms`, oldest first."""
+    """A request for one page. The newest messages come first; with `since_ms`, the oldest."""
 
     topic: Annotated[str, Meta(min_length=1, max_length=255)]
     since_ms: Moment | None = None
@@ -49,16 +52,21 @@ class Browse(Struct):
 
 @attrs.define
 class Part:
-    """The offsets of one queue that no page has passed yet. `read` has the next few: store time, offset, and the row if it matches."""
+    """The state of one queue in the merge."""
 
     queue: MessageQueue
     left: range
+    """The offsets that no page has passed yet."""
     newest_ms: int
+    """When reading backwards, no message of `left` is newer than this. 0 if unknown."""
     step: int
+    """How many offsets the next read takes. It doubles with each read, up to `READ_MAX`."""
     read: deque[tuple[int, int, Row | None]] = attrs.field(factory=deque)
+    """The next messages of `left`, in the order of the page: store time, offset, and the row if the filter matches."""
 
 
 async def browse(mq: Client, asked: Browse) -> dict[str, Any]:
+    """Return one page of messages, with the values for `Browse.page` (`next`) and `Browse.after` (`ends`) of a later request."""
     matches = matcher(Sql(asked.filter) if asked.sql and asked.filter.strip() else asked.filter)
     stats = await mq.admin.topic_stats(asked.topic)
     ends = [(one.queue.broker_name, one.queue.queue_id, one.max_offset) for one in stats]
@@ -91,6 +99,8 @@ def _wanted(stats: list[QueueStats], asked: Browse) -> dict[QueueStats, range]:
 
 
 async def _in_time(reader: Reader, stats: QueueStats, offsets: range, asked: Browse) -> range:
+    """Narrow `offsets` to the messages that were stored between `since_ms` and `until_ms`."""
+    # The first page has narrowed these offsets already.
     if asked.page is not None:
         return offsets
     start = offsets.start
@@ -103,7 +113,8 @@ async def _in_time(reader: Reader, stats: QueueStats, offsets: range, asked: Bro
 
 
 async def offset_since(reader: Reader, stats: QueueStats, ms: int) -> int:
-    """The first message stored at or after `ms`. For a time after the newest message, some of Apache's brokers would name that one."""
+    """Return the offset of the first message stored at or after `ms`, or the queue's end if there is none."""
+    # For a time after the newest message, some of Apache's brokers would answer with that message's offset.
     if 0 < stats.last_update_ms < ms:
         return stats.max_offset
     return min(max(await reader.offset_at(stats.queue, ms), stats.min_offset), stats.max_offset)
@@ -111,12 +122,14 @@ async def offset_since(reader: Reader, stats: QueueStats, ms: int) -> int:
 
 @attrs.frozen
 class Merge:
+    """Merges queues by store time, and reads each queue only when its next message could be the next of the page."""
+
     reader: Reader
     matches: Callable[[Received], bool]
     forward: bool
 
     async def page(self, parts: list[Part]) -> tuple[list[Row], int]:
-        """The rows, and the number of messages that it has passed. These are taken out of the parts."""
+        """Fill one page. Returns its rows, and the number of messages that were examined. Those messages are removed from `parts`."""
         rows = list[Row]()
         scanned = 0
         end = trio.current_time() + SCAN_S
@@ -137,12 +150,16 @@ class Merge:
         return rows, scanned
 
     def _rank(self, part: Part) -> int:
-        """The lowest comes next. A part that must be read first has the lowest rank that its next message can have."""
+        """Return the part's key in the heap, where the lowest comes first.
+
+        A part whose next message is not read yet gets the lowest rank that this message can have.
+        """
         if part.read:
             return part.read[0][0] if self.forward else -part.read[0][0]
         return 0 if self.forward else -(part.newest_ms or END_MS)
 
     async def _read(self, part: Part) -> None:
+        """Read the next `part.step` offsets of the queue into `part.read`, which is empty."""
         offsets = part.left[: part.step] if self.forward else part.left[-part.step :]
         self.reader.seek(part.queue, offsets.start)
         while (count := offsets.stop - self.reader.position(part.queue)) > 0:
@@ -154,6 +171,7 @@ class Merge:
             ]
         if not self.forward:
             part.read.reverse()
-        if not part.read:  # retention or compaction has removed them
+        # Retention or compaction has removed these messages. Skip their offsets, or the merge would read them again and again.
+        if not part.read:
             part.left = part.left[part.step :] if self.forward else part.left[: -part.step]
         part.step = min(2 * part.step, READ_MAX)

@@ -1,6 +1,6 @@
 """`Logins`: lets users log in, slows down guesses, and keeps the logins in memory.
 
-A page sends its token in a header. A cookie would also go to every other port of the same host.
+The browser sends the login's token in a header. A cookie would also go to every other port of the same host.
 """
 
 from __future__ import annotations
@@ -22,40 +22,46 @@ logger = logging.getLogger("trmq.console")
 
 LOGIN_S = 8 * 3600
 LOGINS_MAX = 1000
+"""A further login ends the oldest one."""
 RECHECK_S = 30.0
 """Pages come from the console's memory, where no broker sees the visitor. So a login is checked again after this time."""
 ATTEMPTS_MAX = 192
 """Attempts to log in that run at once, including those that wait for their refusal. Each holds up to two file descriptors."""
 ADDRESS_ATTEMPTS_MAX = 128
-"""So a flood from one address leaves places for the others."""
+"""The same limit for one IP address. It is lower, so a flood from one address leaves room for the others."""
 RECHECKS_MAX = 16
-"""Checks of existing logins that run at once. Attempts cannot take these places."""
+"""Checks of existing logins that run at once. They have their own limit, so a flood of attempts cannot use it up."""
 
 
 @attrs.define
 class _Login:
+    """One login. It keeps the password, which signs the visitor's requests and the later checks. Times are of Trio's clock."""
+
     user: Credentials
     ends_at: float
     recheck_at: float
     accepted_by: str | None
-    """The address of the broker that has accepted it last."""
+    """The address of the broker that has accepted the password last."""
     checking: trio.Lock = attrs.Factory(trio.Lock)
 
 
 class Logins:
+    """The logins of one console. All last equally long, so the oldest one always expires first."""
+
     def __init__(self, check: PasswordCheck) -> None:
         self._check = check
         self._logins: dict[str, _Login] = {}
         """By token, the oldest first."""
         self._guesses = Guesses()
         self._attempts = Counter[str]()
-        """Those that run, by IP address."""
+        """The number of running attempts, by IP address."""
         self._rechecks = trio.CapacityLimiter(RECHECKS_MAX)
 
     async def log_in(self, user: Credentials, ip: str) -> str:
         """Check the password of a browser at `ip`, and return the token of its new login.
 
-        Raises `HTTPException`. Anybody can read that, so it names no broker."""
+        Raises `HTTPException`. Anybody can read that error, so it names no broker.
+        """
         if self._attempts[ip] >= ADDRESS_ATTEMPTS_MAX or self._attempts.total() >= ATTEMPTS_MAX:
             raise HTTPException(429, "too many logins are being checked: try again in a moment")
         self._attempts[ip] += 1
@@ -67,6 +73,7 @@ class Logins:
                 del self._attempts[ip]
 
     async def _attempt(self, user: Credentials, ip: str) -> str:
+        """Check the password and begin the login. `Guesses` decides how long the check and a refusal are delayed."""
         await trio.sleep(self._guesses.delay_of_check(ip, trio.current_time()))
         result = await self._check.run(user)
         if result.verdict is Verdict.REFUSED:
@@ -94,7 +101,7 @@ class Logins:
         self._logins.pop(token, None)
 
     def user(self, token: str) -> Credentials | None:
-        """The user of a login that has not ended."""
+        """Return the user of this login, or None if it is unknown or has ended. Also removes the expired logins."""
         while (oldest := next(iter(self._logins), None)) and self._logins[oldest].ends_at <= trio.current_time():
             self.end(oldest)
         return self._logins[token].user if token in self._logins else None

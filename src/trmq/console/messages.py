@@ -1,4 +1,7 @@
-"""The requests that read or send messages. Each runs with a client of the visitor."""
+"""The console's requests that search, send and resend messages, and list dead letters.
+
+Each runs with a client of the visitor (the person at the browser), so the brokers check that person's rights.
+"""
 
 from __future__ import annotations
 
@@ -18,10 +21,12 @@ from .fields import END_MS, PAGE, Moment, Offset, QueueId, Text, message_row
 from .whereabouts import queue_named
 
 ANSWER_S = 3.0
-"""A resend stops this long before its request would, to tell what it has done."""
+"""A resend stops this long before the deadline of its request, so that it can still report what it has done."""
 
 
 class Search(Struct):
+    """A search for messages. `text` is the key or the message id. A search by "time" gives the newest messages up to `until_ms`."""
+
     by: Literal["time", "key", "id", "offset"]
     topic: Text = ""
     text: Text = ""
@@ -31,17 +36,23 @@ class Search(Struct):
 
 
 class Trace(Struct):
+    """A request for a message's trace. `topic` is the topic that holds the trace records."""
+
     key: Text
     topic: Text = TRACE_TOPIC
 
 
 class Letters(Struct):
+    """A request for one page of a consumer group's dead letters."""
+
     group: Text
     before: list[tuple[Text, int, Offset]] | None = None
     """Broker group, queue id and offset: where the page ends in each queue. None: at the newest."""
 
 
 class Letter(Struct):
+    """Identifies one dead letter, and says where it is in the dead-letter topic."""
+
     offset_message_id: Text
     broker_name: Text
     queue_id: int
@@ -90,10 +101,12 @@ def _newest_first(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 async def _by_id(mq: Client, topic: str, message_id: str) -> list[Received]:
+    """Find the messages with this id. With a topic, it is first tried as a unique key. Then it is tried as an offset message id."""
     if topic and (found := await _by_unique_key(mq, topic, message_id)):
         return found
     try:
-        return [await mq.admin.message_by_id(message_id, listed_only=True)]  # an id can name any address
+        # An offset message id contains a broker's address, and the visitor can write any address there. So only listed brokers are asked.
+        return [await mq.admin.message_by_id(message_id, listed_only=True)]
     except MessageIllegal as error:
         if topic:
             return []
@@ -101,6 +114,7 @@ async def _by_id(mq: Client, topic: str, message_id: str) -> list[Received]:
 
 
 async def _by_unique_key(mq: Client, topic: str, key: str) -> list[Received]:
+    """Search by unique key. If the visitor lacks a right for that, search again without the delayed messages."""
     try:
         return await mq.admin.message_by_unique_key(topic, key, waiting=True)
     except RemoteRefused as error:
@@ -110,6 +124,7 @@ async def _by_unique_key(mq: Client, topic: str, key: str) -> list[Received]:
 
 
 async def trace(mq: Client, asked: Trace) -> object:
+    """Return the trace of a message. It is empty if the trace topic does not exist."""
     try:
         return await mq.admin.message_trace(asked.key, trace_topic=asked.topic)
     except RouteNotFound:
@@ -117,7 +132,10 @@ async def trace(mq: Client, asked: Trace) -> object:
 
 
 async def dead_letters(mq: Client, asked: Letters) -> object:
-    """The queues share a page. `next` is the `before` of the page with older ones."""
+    """Return one page of a group's dead letters, newest first. Each queue gets an equal share of the page.
+
+    `next` in the answer is the `before` of the page with older ones. A damaged record ends the page early, and is reported as `error`.
+    """
     left = await _unlisted(mq, asked)
     page = {queue: left[queue][-max(1, PAGE // len(left)) :] for queue in list(left)[:PAGE]}
     left |= {queue: left[queue][: -len(part)] for queue, part in page.items()}
@@ -133,7 +151,7 @@ async def dead_letters(mq: Client, asked: Letters) -> object:
 
 
 async def _unlisted(mq: Client, asked: Letters) -> dict[MessageQueue, range]:
-    """The offsets of this page and of all later ones."""
+    """Return the offsets that no earlier page has listed, for each dead-letter queue that has some."""
     topic = DLQ_PREFIX + asked.group
     try:
         stored = {one.queue: range(one.min_offset, one.max_offset) for one in await mq.admin.topic_stats(topic)}
@@ -146,14 +164,19 @@ async def _unlisted(mq: Client, asked: Letters) -> dict[MessageQueue, range]:
 
 
 async def resend(mq: Client, asked: Resend, dry_run: bool = False) -> object:
-    """The outcome for each dead-letter id, also after an error."""
+    """Send the chosen dead letters again, and return the outcome for each id.
+
+    An error is raised only if no letter has an outcome yet. Otherwise the error becomes the outcome of the remaining letters.
+    """
     ids = [one.offset_message_id for one in asked.letters]
+    # In each queue, only the range from the first to the last chosen letter is read.
     offsets = dict[MessageQueue, range]()
     for one in sorted(asked.letters, key=lambda one: one.queue_offset):
         queue = MessageQueue(DLQ_PREFIX + asked.group, one.broker_name, one.queue_id)
         offsets[queue] = range(offsets[queue].start if queue in offsets else one.queue_offset, one.queue_offset + 1)
     letters = mq.admin.dead_letters_of(asked.group, ids=ids, offsets=offsets)
     done = dict[str, object]()
+    # The outcome of each letter that the loop does not reach.
     others = {"outcome": "unknown", "detail": "the time ran out: resend it again"}
     with trio.move_on_at(trio.current_effective_deadline() - ANSWER_S):
         try:
@@ -168,7 +191,7 @@ async def resend(mq: Client, asked: Resend, dry_run: bool = False) -> object:
 
 
 async def send(mq: Client, asked: Send) -> object:
-    """A typing error must not create a topic."""
+    """Send one message. No topic is created, because its name may have a typing error."""
     async with mq.producer(group="trmq-console", create_topics=False) as producer:
         sent = await producer.send(asked.topic, asked.body.encode(), tag=asked.tag or None, keys=asked.keys.split())
     where = {"broker_name": sent.queue.broker_name, "queue_id": sent.queue.queue_id, "queue_offset": sent.offset}

@@ -37,6 +37,8 @@ Connect = Callable[..., AbstractAsyncContextManager[Client]]
 
 
 class Verdict(Enum):
+    """What a check has found out about a password."""
+
     ACCEPTED = auto()
     REFUSED = auto()
     UNCHECKED = auto()
@@ -45,13 +47,15 @@ class Verdict(Enum):
 
 
 class Result(NamedTuple):
+    """The result of a check at all brokers."""
+
     verdict: Verdict
     accepted_by: str | None = None
     """The broker's address."""
 
 
 class PasswordCheck:
-    """`connect(credentials=...)` opens a client."""
+    """Checks passwords at the brokers that `watcher` has found. `connect(credentials=...)` opens a client."""
 
     def __init__(self, watcher: Watcher, connect: Connect) -> None:
         self._watcher = watcher
@@ -68,14 +72,18 @@ class PasswordCheck:
                 if verdict is Verdict.ACCEPTED:
                     return Result(verdict, report.info.address)
                 verdicts.add(verdict)
-                if verdict is Verdict.REFUSED:  # a slave that lags could still accept a former password
+                # Ask no other broker of this group: a slave that lags could still accept a former password.
+                if verdict is Verdict.REFUSED:
                     break
         if Verdict.REFUSED in verdicts:
             return Result(Verdict.REFUSED)
         return Result(Verdict.UNCHECKED if Verdict.UNCHECKED in verdicts else Verdict.NO_ANSWER)
 
     def _groups(self, accepted_by: str | None) -> list[list[BrokerReport]]:
-        """The brokers to ask, by broker group. A new group that awaits its users is left out, because it would refuse them."""
+        """Return the brokers with access control, by broker group, in the order in which to ask them.
+
+        A new group that still waits for its table of users is left out, because it would refuse every user.
+        """
         groups = [
             [report for report in members if has_access_control(report)]
             for members in self._watcher.picture.answering
@@ -84,6 +92,7 @@ class PasswordCheck:
 
         def rank(members: list[BrokerReport]) -> tuple[bool, bool, bool]:
             has_accepted = any(report.info.address == accepted_by for report in members)
+            # A trmq broker needs no probe with a wrong password, so a correct login causes no warning there.
             is_quiet = any(_is_known_as_trmq(report) for report in members)
             has_master = any(report.info.broker_id == 0 for report in members)  # only a master tells that its group awaits users
             return has_accepted, is_quiet, has_master
@@ -91,6 +100,7 @@ class PasswordCheck:
         return sorted(groups, key=rank, reverse=True)
 
     async def _ask(self, report: BrokerReport, user: Credentials, *, is_proved: bool) -> Verdict:
+        """Check the password at one broker. With `is_proved`, that broker has accepted the same login before."""
         address = report.info.address
         try:
             if _is_known_as_trmq(report):
@@ -101,6 +111,7 @@ class PasswordCheck:
             return Verdict.NO_ANSWER
 
     async def _ask_by_config(self, address: str, config: Mapping[str, str], user: Credentials) -> Verdict:
+        """Check the password at a trmq broker, with a request whose signature it checks according to `config`."""
         code = _checked_request(config)
         if code is None:
             return Verdict.UNCHECKED
@@ -153,5 +164,8 @@ def _checked_request(config: Mapping[str, str]) -> RequestCode | None:
 
 
 def _is_of_access_control(error: Exception) -> bool:
-    """Apache's older access control refuses with the code of any other error. A busy broker's refusal says nothing about a password."""
+    """Whether access control has refused the request. Another refusal, such as a busy broker's, says nothing about a password.
+
+    Apache's older access control has no response code of its own, so only the text shows it.
+    """
     return is_denial(error) or "AclException" in str(error)

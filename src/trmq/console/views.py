@@ -1,4 +1,7 @@
-"""The data of the pages about brokers, topics and groups. None of it has the content of a message."""
+"""Builds the data of the console's pages about brokers, topics and consumer groups. None of it has the content of a message.
+
+The lists come from the memory of `Watcher`. The page of one topic or one group also asks the brokers, with the console's own client.
+"""
 
 from __future__ import annotations
 
@@ -49,11 +52,16 @@ def timeline(watcher: Watcher) -> View:
 
 
 def topic_names(watcher: Watcher) -> list[str]:
+    """The names of all topics but the system topics."""
     return [name for name, row in watcher.topics.items() if not row["system"]]
 
 
 def topics(watcher: Watcher) -> View:
-    """`unknown` has what holds for several topics. The page of a topic has the rest."""
+    """Return the list of topics.
+
+    Each row's `unknown` has notes on missing numbers. The list's `unknown` has the most common notes that several topics share. The page of
+    a topic shows the rest.
+    """
     readers = _readers(watcher)
     rows = [row | {"groups": _groups_of(row, readers)} for row in watcher.topics.values()]
     told = Counter(text for row in rows for text in set(row["unknown"]))
@@ -61,7 +69,7 @@ def topics(watcher: Watcher) -> View:
 
 
 def _groups_of(topic: View, readers: dict[str, list[str]]) -> list[str]:
-    """Where the brokers do not list a topic's groups, the groups' offsets tell."""
+    """Return the consumer groups of a topic. `readers` adds those that the brokers do not list for it, but that have offsets in it."""
     return sorted({*(topic["groups"] or ()), *readers.get(topic["topic"], ())})
 
 
@@ -70,6 +78,7 @@ def groups(watcher: Watcher) -> View:
 
 
 async def topic(watcher: Watcher, name: str) -> View:
+    """Return the page of one topic. Its `settings` are None if they cannot be read."""
     queues = [queue_row(one) | {"last_ms": one.last_update_ms} for one in await watcher.mq.admin.topic_stats(name)]
     numbers = await topic_row(watcher.mq, name)
     settings = None
@@ -79,7 +88,7 @@ async def topic(watcher: Watcher, name: str) -> View:
 
 
 async def group(watcher: Watcher, name: str) -> View:
-    """The history is shown also while the brokers are down."""
+    """Return the page of one consumer group. If the brokers are down, it still has the history of the lag, and an `error`."""
     history = watcher.lags.get(name)
     found: View = {"history": history.points() if history else [], "queues": [], "members": []}
     try:
@@ -93,11 +102,13 @@ async def group(watcher: Watcher, name: str) -> View:
 
 
 def _with_trend(watcher: Watcher, row: View) -> View:
+    """Return a consumer group's row with a short history of its lag."""
     history = watcher.lags.get(row["group"])
     return row | {"trend": history.points(TREND_POINTS) if history else []}
 
 
 def _readers(watcher: Watcher) -> dict[str, list[str]]:
+    """Return the consumer groups of each topic, according to the last sample of the groups."""
     found: dict[str, list[str]] = {}
     for row in sorted(watcher.groups, key=lambda row: row["group"]):
         for name in (row["topics"] or "").split(", "):

@@ -1,4 +1,7 @@
-"""`Watcher`: samples the cluster, because servers announce no changes. The lists of the pages come from its memory, and never wait."""
+"""`Watcher`: samples the cluster for the console at intervals, because servers announce no changes.
+
+The lists on the console's pages come from its memory, so they never wait for a server.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,9 @@ from .timeline import Timeline
 logger = logging.getLogger("trmq.console")
 
 BROKERS_S = 2.0
+"""The pause between two samples of the brokers."""
 TABLES_S = 5.0
+"""The shortest pause between two samples of the topics, or of the consumer groups."""
 PAUSE_MAX_S = 60.0
 REST = 10
 """After reading a table, the watcher rests this many times as long. So a large cluster is asked less often."""
@@ -42,13 +47,15 @@ HISTORIES_MAX = 2000
 
 @attrs.define
 class Sampled:
-    """The time of the last sample. `error`: what it lacks, or why a later one failed."""
+    """The state of one kind of sample. `ms` is the time of the last one. `error` says what it lacks, or why a later one failed."""
 
     ms: int = 0
     error: str = ""
 
 
 class Watcher:
+    """Keeps the latest samples of brokers, topics and consumer groups, and their history. `mq` has the console's own user."""
+
     def __init__(self, mq: Client, wall_ms: Callable[[], int]) -> None:
         self.mq = mq
         self._wall_ms = wall_ms
@@ -59,17 +66,24 @@ class Watcher:
         self.topics: dict[str, dict[str, Any]] = {}
         self.groups: list[dict[str, Any]] = []
         self.lags: dict[str, Series] = {}
+        """The history of the lag, by consumer group."""
         self.totals = {name: Series() for name in ("in_per_s", "out_per_s", "lag")}
         self.sampled = {name: Sampled() for name in ("brokers", "topics", "groups")}
         self.requires_login = False
-        """A broker has had consoleLoginRequired. It never lapses, so no outage opens the pages."""
+        """Whether any broker has ever reported consoleLoginRequired. It stays true, so that an outage cannot open the pages to all."""
         self.broker_answered = trio.Event()
-        """Until then it is unknown whether the pages need a login. So no topic and no consumer group is read."""
+        """Set at the first answer of a broker.
+
+        Until then it is unknown whether the pages need a login, so no topic and no consumer group is read.
+        """
         self._brokers: list[BrokerInfo] = []
+        """The brokers that the next sample asks even if no name server lists them."""
         self._down: set[str] = set()
+        """The broker groups that the name servers have listed without any broker."""
         self._tried = {name: trio.Event() for name in self.sampled}
 
     async def run(self) -> None:
+        """Take samples until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._repeat, "brokers", self._sample_brokers, BROKERS_S, 0)
             await self._tried["brokers"].wait()
@@ -81,6 +95,10 @@ class Watcher:
             nursery.start_soon(self._repeat, "groups", self._sample_groups, TABLES_S, REST)
 
     async def _repeat(self, name: str, sample: Callable[[], Awaitable[str | None]], pause: float, rest: int) -> None:
+        """Call `sample` for ever, and record each outcome in `sampled[name]`.
+
+        Between two calls it sleeps `rest` times as long as the last call took, but at least `pause` seconds and at most `PAUSE_MAX_S`.
+        """
         state = self.sampled[name]
         while True:
             began = trio.current_time()
@@ -97,6 +115,7 @@ class Watcher:
             await trio.sleep(min(max(pause, (trio.current_time() - began) * rest), PAUSE_MAX_S))
 
     async def _sample_brokers(self) -> None:
+        """Ask the name servers, brokers and controllers. Then update the picture, the timeline and the total rates."""
         servers = self.mq.admin.name_servers
         known, errors = await servers.groups()
         name_servers = {f"{ip}:{port}": "" for ip, port in servers.addresses} | errors
@@ -115,6 +134,7 @@ class Watcher:
             main = {member["address"] for member in group["members"] if "standby" not in member}
             if missing := [info.address for info in unlisted if info.address in main]:
                 group["problems"].append(f"no name server lists {', '.join(missing)} now")
+        # A group that was down, and that no name server knows any more, was removed. That is certain only if all name servers answer.
         if not errors:
             self.picture.forget(self._down - known.keys())
             self._down = {name for name, group in known.items() if not group.broker_addrs}
@@ -127,7 +147,10 @@ class Watcher:
             self.totals["out_per_s"].add(now, sum(member["out_per_s"] for member in members))
 
     async def _any_requires_login(self, reports: list[BrokerReport]) -> bool:
-        """A broker that does not show its configuration to the console's user tells that key together with a nonce."""
+        """Whether any broker has consoleLoginRequired. Raises the error of a broker that cannot be asked for it.
+
+        A broker may refuse to show its configuration to the console's user. It still reports this setting in its answer to TRMQ_NONCE.
+        """
         if any(report.config.get(CONSOLE_LOGIN) == "true" for report in reports):
             return True
         remoting = self.mq._instance.remoting
@@ -135,17 +158,23 @@ class Watcher:
         answers, failures = await ask_each(refusing, lambda address: remoting.request(address, RequestCode.TRMQ_NONCE))
         if any(CONSOLE_LOGIN in answer.ext for answer in answers.values()):
             return True
-        for error in failures.values():  # the sample must not count before that is known
+        # This broker may require a login. The sample must fail, or the pages would open without one.
+        for error in failures.values():
             raise error
         return False
 
     async def _standbys(self, listed: set[str]) -> list[BrokerInfo]:
+        """Return the standbys whose addresses are not in `listed`. The list is empty if the name servers cannot be asked."""
         with suppress(TrmqError):
             return [info for info in await self.mq.admin.cluster(with_standbys=True) if info.standby and info.address not in listed]
         return []
 
     async def _ask_brokers(self, listed: list[BrokerInfo], may_forget: bool) -> tuple[list[BrokerReport], list[BrokerInfo]]:
-        """A name server that is down or has restarted lacks brokers that still run. They are asked too, and are the second result."""
+        """Ask the `listed` brokers and those of earlier samples. Returns the reports, and the brokers that answer but are not listed.
+
+        A name server that is down or has restarted lacks brokers that still run. With `may_forget`, a broker that is neither listed nor
+        answers is not asked again.
+        """
         addresses = {info.address for info in listed}
         asked = listed + [info for info in self._brokers if info.address not in addresses]
         answers = await ask_all(self.mq, asked)
@@ -158,7 +187,7 @@ class Watcher:
         self.topics = {row["topic"]: row for row in await topic_rows(self.mq, system=True)}
 
     async def _sample_groups(self) -> str | None:
-        """Returns what the sample lacks. A partial one leaves the histories as they are."""
+        """Read the consumer groups. Returns what the sample lacks, or None. A partial sample leaves the histories as they are."""
         brokers = await self.mq.admin.cluster()
         rows = await group_rows(self.mq, lambda _: suppress(RemoteRefused), brokers=brokers)
         self.groups = sorted(rows, key=lambda row: (not row["stuck"], -(row["lag"] or 0)))
@@ -168,6 +197,7 @@ class Watcher:
         return None
 
     def _record_lags(self) -> None:
+        """Add the present lags to the histories. Only the first `HISTORIES_MAX` groups keep theirs."""
         now = self._wall_ms()
         kept = self.groups[:HISTORIES_MAX]
         self.lags = {row["group"]: self.lags.get(row["group"]) or Series() for row in kept}
@@ -179,5 +209,5 @@ class Watcher:
 
 
 def _with_own_id(report: BrokerReport) -> BrokerReport:
-    """An election may have changed the id that the name server knew."""
+    """Return the report with the id from the broker's configuration. An election may have changed the id that the name server knew."""
     return attrs.evolve(report, info=attrs.evolve(report.info, broker_id=int(report.config.get("brokerId", report.info.broker_id))))

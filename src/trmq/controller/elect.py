@@ -1,4 +1,7 @@
-"""The choice of a master.
+"""`Elector`: the rules by which a controller chooses the master of a broker group. No I/O.
+
+`decide` applies them to requests, and `watch` when a master fails. "The set" is the group's SyncStateSet. A *rebooted* broker may have lost
+acknowledged records in a power cut.
 
 Source: ref:ha#5.4.
 """
@@ -22,7 +25,10 @@ EPOCH_MAX = 1 << 30
 
 @attrs.frozen
 class Elector:
-    """The rules for one group at one moment. `unclean` allows a master from outside the SyncStateSet."""
+    """The rules for one group at one moment. It changes nothing. `unclean` allows a master from outside the SyncStateSet.
+
+    A broker may be neither `alive` nor `dead`: see `liveness`.
+    """
 
     group: BrokerGroup
     liveness: Liveness
@@ -41,8 +47,11 @@ class Elector:
 
     @property
     def present(self) -> dict[int, Member]:
-        """The members without those that were wiped: dead, outside the set, and with a later id at their address. Such an id stays
-        valid while the group has room for it, because its store may only have been out of reach."""
+        """The members, without the old ids of brokers whose store was wiped.
+
+        Such an id is dead, is outside the set, and has a later id at its address. It stays valid while the group has room for it, because
+        its store may only have been out of reach.
+        """
         members = self.group.members
         latest = {member.address: id for id, member in sorted(members.items())}
         return {id: one for id, one in members.items() if latest[one.address] == id or id in self.group.in_sync or not self.dead(id)}
@@ -53,23 +62,34 @@ class Elector:
         return [id for id in self.group.in_sync if not self.alive(id) and self.now < self.liveness.missed_until(self.group, id, self.now)]
 
     def keeps_set(self, id: int) -> bool:
-        """Whether this member is a trmq broker. Apache's broker must be alone in its set when it becomes the master. Otherwise it does not
-        dispatch the end of its log before it serves, and uses queue offsets twice (`AutoSwitchHAService#changeToMaster`)."""
+        """Whether the set can stay as it is if this broker becomes the master: true for a trmq broker in the set.
+
+        Apache's broker must be alone in its set when it becomes the master. Otherwise it does not dispatch the end of its log before it
+        serves, and uses queue offsets twice (`AutoSwitchHAService#changeToMaster`).
+        """
         heard = self.liveness.last(self.group, id)
         return id in self.group.in_sync and heard is not None and heard.keeps_set
 
     def _heard(self, ids: Iterable[int]) -> dict[int, Heard]:
+        """The last heartbeats of those of these brokers that are alive."""
         return {id: last for id in ids if self.alive(id) and (last := self.liveness.last(self.group, id))}
 
     def _candidates(self, ids: Iterable[int]) -> dict[int, Heard]:
-        """A rebooted broker counts only if all have rebooted. The offsets in the others' heartbeats are too old for a comparison."""
+        """The last heartbeats of those of these brokers that may be elected: the live ones that have not rebooted.
+
+        A rebooted broker counts only if all have rebooted. The offsets in the others' heartbeats are too old for a comparison.
+        """
         heard = self._heard(ids)
         return {id: one for id, one in heard.items() if not one.rebooted} or heard
 
     def compares_until(self, ids: Iterable[int]) -> float:
-        """If these members have all rebooted, an election waits until then for the final log of each member of the set.
+        """Return the time until which an election among `ids` waits to compare logs. -inf if it need not wait.
 
-        A heartbeat shows that only if its sender knew that the group has no master. After an earlier one, it may have caught up.
+        If all live brokers of `ids` have rebooted, each may have lost records. The election then waits up to `COMPARE_S` for each member of
+        the set to report its final log.
+
+        A heartbeat shows the final log only if its sender knew that the group has no master. After an earlier heartbeat, the sender may
+        have copied more. The result is inf while a live broker has not sent such a heartbeat.
         """
         heard = self._heard(ids)
         group = self.group
@@ -83,7 +103,11 @@ class Elector:
         return self.alive(id) and (id in self._candidates(self.group.in_sync) or self.unclean or not self.group.in_sync)
 
     def has_joined(self, id: int) -> bool:
-        """Whether the master's word about this slave is about its present store. The connection of a wiped one may still seem open."""
+        """Whether the master may add this slave to the set. That is in question only if the slave has replaced its store.
+
+        The master may still see the connection of the wiped store as open, and take its progress for that of the new store. So the slave's
+        own heartbeat must show a record, unless the master's log is empty too.
+        """
         if not self.group.members[id].replaced:
             return True
         slave = self._heard([id]).get(id)
@@ -91,19 +115,25 @@ class Elector:
         return slave is not None and (slave.max_offset > 0 or (master is not None and not master.max_offset))
 
     def is_old_copy(self, id: int, end: int, rebooted: bool) -> bool:
-        """Whether a log at a new address must not replace this member of the set. A live master may still get the member's
-        acknowledgements. Without one, only a power cut explains a log that is shorter than the member has shown."""
+        """Whether a store that registers at a new address may be an old copy, which must not replace this member of the set.
+
+        `end` is the end of that store's log. A live master may still get the real member's acknowledgements, so then the answer is always
+        yes. Without a master, only a power cut explains a log that is shorter than the member has reported.
+        """
         last = self.liveness.last(self.group, id)
         return self.has_master or (last is not None and end < last.confirm_offset and not rebooted)
 
     def _is_complete(self, id: int, heard: Heard) -> bool:
-        """Whether it has every committed record, whatever its last heartbeat says."""
+        """Whether this broker surely has every committed record, whatever offset its last heartbeat names."""
         return id in self.group.in_sync and heard.all_ack and not heard.rebooted
 
     def best(self, ids: Iterable[int]) -> int | None:
-        """The live broker with the newest epoch, then the latest end of its log (ref:ha#H22), then the earliest start, then the lowest
-        priority number. If all have every committed record, the start comes first. A broker that names no start, such as Apache's, makes
-        the starts of all count as equal."""
+        """Return the best master among `ids`, or None if none is alive.
+
+        The newest epoch wins, then the latest end of the log (ref:ha#H22), then the earliest start of the log, then the lowest priority
+        number. If all candidates have every committed record, the start comes first. If one names no start, as Apache's broker, all starts
+        count as equal.
+        """
         heard = self._candidates(ids)
         known = all(one.min_offset is not None for one in heard.values())
         start = {id: ((one.min_offset or 0) if one.max_offset else math.inf) if known else 0 for id, one in heard.items()}
@@ -112,16 +142,23 @@ class Elector:
         return min(heard, key=lambda id: (-heard[id].epoch, -heard[id].max_offset, start[id], heard[id].priority, id), default=None)
 
     def missing(self, awaits: int | None) -> int:
-        """How many stores of a group that is older than this controller have not reported. Any of them may be the last master's."""
+        """Return for how many stores the first election must still wait.
+
+        The group may have run before this controller knew it. Then any store that has not reported may be the last master's. `awaits` is
+        the number of stores according to the broker that asks. If it is 0, the election waits for none.
+        """
         heard = self._heard(self.group.members).values()
         stores = 0 if awaits == 0 else max([awaits or 0, *(one.awaits for one in heard)])
         return max(0, stores - sum(one.was_member for one in heard))
 
     def founder(self, asker: int) -> int | None:
-        """The first master: the broker that asks, unless a trmq broker reports a better log.
+        """Choose the group's first master: the broker that asks, unless another reports a better log. None if nobody is elected yet.
 
-        That one wins only if the asker has reported records too. A log that beats an empty one may still lack the last master's records.
-        A better log of Apache's broker counts only if a trmq broker knows that the group is old. It wins when it asks itself.
+        A trmq broker with a better log wins only if the asker has reported records too. A log that beats an empty one may still lack the
+        last master's records.
+
+        A better log of Apache's broker counts only if a trmq broker knows that the group is older than the controller. Apache's broker then
+        wins when it asks itself.
         """
         heard = self._heard(self.group.members)
         is_old = any(one.awaits for one in heard.values())
@@ -132,12 +169,17 @@ class Elector:
         return best if logs.get(asker, (0, 0))[1] and heard[best].keeps_set else None
 
     def successor(self) -> int | None:
+        """Choose the next master. None if the election must wait, or if no broker qualifies."""
         if self.awaited or self.now < self.compares_until(self.group.in_sync):
             return None
         return self.best(self.group.in_sync) or (self.best(self.group.members) if self.unclean else None)
 
     def relief(self) -> int | None:
-        """A member with room that replaces a live master: one whose disk is too full for sends, or that won without the older records."""
+        """Choose a member of the set that should replace the live master, or None. It must have disk space, and not have rebooted.
+
+        There are two reasons. If the master's disk is too full for sends, a member with the newest log replaces it. If the master has won
+        without the older records, a member that has them replaces it, unless an operator chose that master.
+        """
         heard = self._heard(self.group.in_sync)
         if (master := heard.get(self.group.master or 0)) is None:
             return None
@@ -151,8 +193,10 @@ class Elector:
         )
 
     def led_by(self, master: int | None) -> BrokerGroup:
-        """The group in its next epoch. The set stays, with its dead members: each has every committed record, and the winner may never
-        serve. The winner removes them when it serves. An Apache broker, and a winner from outside the set, begin alone.
+        """Return the group in its next epoch, with this master or with none.
+
+        The set stays, with its dead members: each has every committed record, and the winner may fail before it serves. The winner removes
+        them when it serves. An Apache broker, and a winner from outside the set, begin alone in the set.
 
         The epoch is also above every epoch that a broker has reported. Their logs may be older than this controller's state.
         """
@@ -165,7 +209,11 @@ class Elector:
         return replace(group, master=master, master_epoch=epoch, in_sync=in_sync, set_epoch=group.set_epoch + 1, designated=False)
 
     def repaired(self) -> BrokerGroup | None:
-        """The group after the election that it needs now, if any. The first election waits for a broker's request."""
+        """Return the group after the election that it needs now, or None if it needs none or must wait.
+
+        A dead master without a successor gives a group without a master. The first election is not made here: it waits for a broker's
+        request.
+        """
         if self.has_master:
             return None if (relief := self.relief()) is None else self.led_by(relief)
         if not self.group.master_epoch or self.awaited:

@@ -15,15 +15,17 @@ from .state import BrokerGroup, Member
 TIMEOUT_SECONDS = 10.0
 """Apache's default, for a broker that has named no timeout."""
 LAST_PRIORITY = (1 << 31) - 1
+"""The election priority of a broker that names none. A lower number wins."""
 NEVER = float("-inf")
 
 
 @attrs.define
 class Heard:
-    """The last heartbeat of a broker. `link` stands for its connection."""
+    """The last heartbeat of a broker. `BrokerHeartbeat` explains the fields that come from it. Times are in seconds."""
 
     member: Member
     link: object
+    """Identifies the connection on which the heartbeat came. None after it has closed."""
     timeout: float
     expires: float
     epoch: int
@@ -44,7 +46,7 @@ class Heard:
 
 
 class Liveness:
-    """Only registered brokers get an entry, so the limits of the state are the limits of this table."""
+    """The last heartbeat of each broker. Only registered brokers get an entry, so the limits of `State` also limit this table."""
 
     def __init__(self) -> None:
         self._heard: dict[str, dict[int, Heard]] = {}
@@ -52,15 +54,15 @@ class Liveness:
         self._expected: dict[str, float] = {}
 
     def begin(self, now: float) -> None:
-        """This controller has become leader, or has not listened for a while."""
+        """Give each silent broker a new timeout from `now`. For a controller that has become leader, or has not listened for a while."""
         self._since = now
 
     def expect(self, name: str, now: float) -> None:
-        """The same for one group: its first master may be elected before its first heartbeat."""
+        """As `begin`, for one broker group. Its first master may be elected before its first heartbeat."""
         self._expected[name] = now
 
     def heartbeat(self, group: BrokerGroup, beat: BrokerHeartbeat, link: object, now: float) -> bool:
-        """Returns whether the heartbeat counts. It does not if it comes from another broker that claims the id (ref:ha#H21)."""
+        """Record a heartbeat, and return whether it counts. It does not if it comes from another broker that claims the id (ref:ha#H21)."""
         member = group.members.get(beat.broker_id or 0)
         if member is None or (member.address, group.cluster) != (beat.broker_addr, beat.cluster_name):
             return False
@@ -84,7 +86,7 @@ class Liveness:
         return True
 
     def closed(self, name: str, link: object) -> None:
-        """A connection with heartbeats of this group has closed."""
+        """Note that a connection has closed. The brokers of this group whose last heartbeat came on it are not alive any more."""
         for heard in self._heard.get(name, {}).values():
             if heard.link is link:
                 heard.link = None
@@ -103,6 +105,7 @@ class Liveness:
         return self._heard.get(group.name, {}).get(id)
 
     def alive(self, group: BrokerGroup, id: int, now: float) -> bool:
+        """Whether the broker's last heartbeat has not expired, and its connection is open. This is not the opposite of `dead`."""
         heard = self.last(group, id)
         return heard is not None and not heard.closed and now < heard.expires
 
@@ -110,9 +113,10 @@ class Liveness:
         return now >= self.deadline(group, id)
 
     def missed_until(self, group: BrokerGroup, id: int, now: float) -> float:
-        """Until when an election waits for this member of the set.
+        """Return the time until which an election waits for this silent member of the set. Usually that is its `deadline`.
 
-        A closed connection may only have been reset. That matters if every live member may have restarted since, and lost records.
+        A closed connection may only have been reset, while the broker still runs. That matters if all live members have connected after its
+        last heartbeat: they may have restarted, and lost records. The election then waits until that heartbeat expires.
         """
         heard = self.last(group, id)
         if heard is not None and heard.closed:
@@ -127,6 +131,8 @@ class Liveness:
         since = max(self._since, self._expected.get(group.name, NEVER))
         if heard is None:
             return since + max((other.timeout for other in self._heard.get(group.name, {}).values()), default=TIMEOUT_SECONDS)
-        if heard.closed and heard.expires > since:  # recent enough for a new leader too: the old one may have died with the broker
+        # A closed connection means that the broker is dead at once. A new leader trusts a recent close too, and gives no further timeout:
+        # the old leader may have died together with the broker.
+        if heard.closed and heard.expires > since:
             return NEVER
         return max(heard.expires, since + heard.timeout)

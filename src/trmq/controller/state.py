@@ -9,10 +9,14 @@ import msgspec
 
 
 class Member(msgspec.Struct, frozen=True):
-    """`store` is the id of a trmq broker's store. With `replaced`, another store had this broker id before."""
+    """A broker that has an id in its group.
+
+    `store` is the id of a trmq broker's store. With `replaced`, another store had this broker id before.
+    """
 
     address: str
     check_code: str
+    """The text with which the broker has applied for its id. It begins with the broker's address."""
     store: str = ""
     replaced: bool = False
 
@@ -27,7 +31,9 @@ class BrokerGroup(msgspec.Struct, frozen=True):
     master: int | None = None
     master_epoch: int = 0
     in_sync: tuple[int, ...] = ()
+    """The ids of the SyncStateSet."""
     set_epoch: int = 0
+    """The version of the SyncStateSet. The controller refuses a change that names another version."""
     designated: bool = False
 
     @property
@@ -50,18 +56,20 @@ _decode_groups = msgspec.msgpack.Decoder(dict[str, BrokerGroup]).decode
 
 
 class State:
-    """Raft's state machine."""
+    """Raft's state machine: all broker groups, by name."""
 
     def __init__(self) -> None:
         self.groups: dict[str, BrokerGroup] = {}
         self._before: dict[str, BrokerGroup | None] = {}
+        """For `take_changes`: the former value of each group that has changed. None for a new group."""
 
     @property
     def brokers(self) -> int:
-        """An empty group counts as one broker."""
+        """The number of brokers in all groups. An empty group counts as one broker."""
         return sum(len(group.members) or 1 for group in self.groups.values())
 
     def check(self, data: bytes, *, is_snapshot: bool) -> None:
+        """Raise an error if a log entry or a snapshot cannot be decoded, or names a master that is no member. It changes nothing."""
         groups = _decode_groups(data).values() if is_snapshot else [_decode_event(data).group]
         for group in groups:
             if group is not None and group.master is not None and group.master not in group.members:
@@ -79,6 +87,7 @@ class State:
         return msgspec.msgpack.encode(self.groups)
 
     def restore(self, data: bytes) -> None:
+        """Replace the state with a snapshot from `dump`. All groups of the former state count as changed."""
         self._before = dict(self.groups) | self._before
         self.groups = _decode_groups(data)
 

@@ -1,7 +1,9 @@
-"""`MasterWatch`: the leader's own work. It replaces a dead master, and tells the brokers about each new one.
+"""`MasterWatch`: the work that the leading controller does without a request.
+
+It replaces a dead master, and tells the brokers about each new one.
 
 It sleeps until a master's heartbeat expires, a connection closes or a broker returns. A master that dies between its election and the
-commit is replaced in the next round (ref:ha#H25).
+commit is replaced at the next check (ref:ha#H25).
 """
 
 from __future__ import annotations
@@ -28,26 +30,31 @@ log = logging.getLogger("trmq.controller")
 
 NOTICE_SECONDS = 3.0
 NOTICE_LIMITS = Limits(frame_bytes_max=4096, outbox_bytes_max=64 * 1024)
-"""Any peer may register an address, and no budget counts the connections to it."""
+"""Small limits, because any peer may register an address, and no budget counts the connections to it."""
 LATE_SECONDS = 0.25
 """A timer that is later than this shows that the process was paused. The heartbeats of that time are still unread."""
 
 
 class MasterWatch:
+    """Runs on each controller, and acts only while that one leads. Without `notify`, it sends no notices to the brokers."""
+
     def __init__(self, host: Host, nursery: trio.Nursery, node: Node, rules: Rules, *, notify: bool) -> None:
         self.wake = Signal()
+        """Set this to have the groups checked before `due`."""
         self.elections = {False: 0, True: 0}
         """How many elections this controller has led, by whether they gave a master."""
         self._nursery = nursery
         self._node = node
         self._rules = rules
         self._client = RemotingClient(host, nursery, limits=NOTICE_LIMITS) if notify else None
-        self._term: int | None = None  # in which this controller leads
+        self._term: int | None = None
+        """The term in which this controller leads. None while it does not lead."""
         self._could_propose = False
         self.due = math.inf
+        """The time of the next check, unless `wake` is set before."""
 
     def now(self) -> float:
-        """The time for a decision. After a pause of this process, every broker gets a new timeout."""
+        """Return the time for a decision. If this process was paused, every broker first gets a new timeout."""
         now = trio.current_time()
         if now > self.due + LATE_SECONDS:
             self.due = math.inf
@@ -55,7 +62,7 @@ class MasterWatch:
         return now
 
     def on_change(self) -> None:
-        """Raft has done a round of work."""
+        """React to what Raft has just done: a change of the leader, or newly applied entries."""
         raft = self._node.raft
         state = self._rules.state
         liveness = self._rules.liveness
@@ -75,6 +82,7 @@ class MasterWatch:
         self._could_propose = can_propose
 
     async def run(self) -> None:
+        """Check all groups whenever a check is due or `wake` is set, until cancelled."""
         while True:
             self.due = math.inf
             with suppress(NotLeader):
@@ -82,6 +90,7 @@ class MasterWatch:
                 self.due = self._check(self.now())
             with trio.move_on_at(self.due):
                 await self.wake.wait()
+            # Notice a pause of the process now, before the loop resets `due`.
             self.now()
 
     def _check(self, now: float) -> float:
@@ -96,6 +105,7 @@ class MasterWatch:
         return due
 
     def _changed(self, before: BrokerGroup | None, group: BrokerGroup) -> None:
+        """Log a committed change of a group. If it has a new master, notify its live brokers."""
         before = before or BrokerGroup(group.name, group.cluster)
         if group.master_epoch != before.master_epoch:
             self.elections[group.master is not None] += 1
@@ -116,7 +126,7 @@ class MasterWatch:
 
 
 async def _notify(client: RemotingClient, address: str, group: BrokerGroup) -> None:
-    """A notice may be lost: each broker also asks."""
+    """Tell one broker about its group's new master. The notice may be lost, because each broker also asks the controller."""
     header = NotifyBrokerRoleChanged(group.master_address, group.master_epoch, group.set_epoch, group.master)
     with trio.move_on_after(NOTICE_SECONDS):
         try:

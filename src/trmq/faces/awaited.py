@@ -1,7 +1,7 @@
-"""The proxies of `trmq.aio`.
+"""The proxies of `trmq.aio`: objects that an asyncio program uses in place of those of the Trio client. `proxies` has the rules.
 
-Crossing the border costs several times as much as consuming a cached message. So cached messages are taken on asyncio's side, and the
-workers of `serve` are asyncio tasks.
+A call from asyncio into Trio costs several times as much as consuming a cached message. So cached messages are taken on asyncio's side, and
+the workers of `serve` are asyncio tasks.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ STATELESS = ("encode", "decode")
 
 
 class Awaited(Proxy):
+    """The base of the proxies. `_wrapper` makes a subclass with the methods of each class of the Trio client."""
+
     def __init__(self, guest: Guest, target: Any) -> None:
         self._guest = guest
         self._target = target
@@ -41,16 +43,17 @@ class Awaited(Proxy):
 
 
 class Iterated(Awaited):
-    """An iterator with a method `take_nowait` is asked that way first."""
+    """The proxy of an async iterator, such as a consumer. It calls into Trio only if the target's `take_nowait` gives no message."""
 
     def __init__(self, guest: Guest, target: Any) -> None:
         super().__init__(guest, target)
         kind = type(target)
         self._take_nowait: Callable[[], Any] = target.take_nowait if kind is Consumer or hasattr(kind, "take_nowait") else lambda: None
         self._asking = asyncio.Lock()
-        """Block while Trio is asked. No other task may overtake the message that is on its way."""
+        """Held while a task waits for Trio's next message. No other task may take a cached one then, and overtake that message."""
         self._turn = asyncio.Lock()
         self._left = 0
+        """How many more messages may be taken before `_pass_turn` is due. It is also due at the time `_yield_at`."""
         self._yield_at = 0.0
         self._decisions = Decisions(target, guest.soon)
 
@@ -71,13 +74,14 @@ class Iterated(Awaited):
         return message
 
     async def _pass_turn(self) -> None:
-        """As `ReadyQueues.yield_sometimes`: handlers that never wait must not block the loop."""
+        """Let the other asyncio tasks run, as `ReadyQueues.yield_sometimes` does. Handlers that never wait must not block the loop."""
         self._left = YIELD_EVERY
         async with self._turn:
             await asyncio.sleep(0)
             self._yield_at = self._guest.now() + YIELD_S
 
     async def _ask(self) -> Any:
+        """Wait for the next message in Trio, one task at a time. A closed client ends the iteration."""
         async with self._asking:
             try:
                 return self._take_nowait() or await self._guest.run(self._target.__anext__, self._target)
@@ -86,10 +90,10 @@ class Iterated(Awaited):
 
 
 class _Served(Iterated):
-    """A consumer as the workers of `serve` see it in asyncio. It stands for its `ready` too."""
+    """The consumer that the workers of `serve` get in asyncio. It also serves as its own `ready` (see `ReadyQueues`)."""
 
     cancelled = False
-    """asyncio cancels a task once, and a handler may ignore that. Its worker must end all the same."""
+    """Set when `serve` is cancelled. asyncio cancels a task only once, and a handler may ignore that. Its worker must still end."""
 
     @property
     def raise_errors(self) -> bool:
@@ -108,7 +112,7 @@ class _Served(Iterated):
         return (None if self._asking.locked() else self._take_nowait()) or await self._ask()
 
     def take_over(self, message: Delivery) -> None:
-        """From now on, any thread may decide the message."""
+        """Give the message an owner that passes its ack or nack to the loop's thread. Then any thread may decide the message."""
         if message.owner is self._target:
             message.owner = self._decisions
         else:  # a message from an admin tool
@@ -136,16 +140,19 @@ class _Serving:
         self._served: dict[Consumer, _Served] = {}
 
     async def around(self, begin: Callable[[], Awaitable[object]]) -> object:
+        """Run `serve`, which `begin` calls, so that it starts its workers through `_run_worker`."""
         RUN_WORKER.set(self._run_worker)
         return await begin()
 
     async def _run_worker(self, work: Callable[..., Coroutine[Any, Any, None]], consumer: Consumer, handler: Method, *args: Any) -> None:
+        """Run `work`, the loop of one worker, as an asyncio task. This Trio task waits for it, and passes a cancellation on."""
         if consumer not in self._served:
             self._served[consumer] = _Served(self._guest, consumer)
         served = self._served[consumer]
         ended = trio.Event()
 
         async def finish(answer: Awaitable[object]) -> object:
+            """Await a handler. If it raises `CancelledError` although the worker was not cancelled, that is an ordinary failure."""
             cancelled_before = task.cancelling()  # a `TaskGroup` that failed in an earlier handler may have left its count
             try:
                 return await answer
@@ -159,7 +166,7 @@ class _Serving:
             answer = handler(message)
             return finish(answer) if isawaitable(answer) else answer
 
-        # avoid the task factory: an eager one would start the handler here, and its libraries would detect Trio
+        # Avoid the loop's task factory. An eager one would start the handler in this Trio task, and its libraries would detect Trio.
         task: asyncio.Task[Outcome[None]] = asyncio.Task(acapture(work, served, handle, *args), loop=self._guest.loop)
         task.add_done_callback(lambda _: ended.set())
         try:
@@ -177,6 +184,7 @@ class _Serving:
 
 
 def _method(name: str, method: Method) -> Method:
+    """Make the proxy's version of a method of the Trio client. A coroutine method runs in Trio, and any other is called directly."""
     takes_handler = "handler" in signature(method).parameters
 
     def plain(self: Awaited, *args: Any, **options: Any) -> Any:
@@ -198,6 +206,7 @@ def _method(name: str, method: Method) -> Method:
         except Closed:
             if not is_settled(self._target):
                 raise
+        # The client has closed, but this `PendingSend` has its outcome. It can answer without Trio.
         return at_once(begin())
 
     return call if iscoroutinefunction(method) else plain
@@ -205,6 +214,7 @@ def _method(name: str, method: Method) -> Method:
 
 @cache
 def _wrapper(kind: Any) -> Callable[[Guest, Any], Any] | None:
+    """Return the function that adapts a value of this class for asyncio, or None if such values pass unchanged."""
     if issubclass(kind, Delivery):
         return _delivery
     if is_manager(kind):
@@ -213,6 +223,7 @@ def _wrapper(kind: Any) -> Callable[[Guest, Any], Any] | None:
 
 
 def wrap(guest: Guest, value: Any) -> Any:
+    """Return a value of the Trio client as the asyncio program gets it: as a proxy if it needs one, else unchanged."""
     kind: Any = type(value)
     if kind is list and value and isinstance(value[0], Delivery):
         return [_delivery(guest, each) for each in value]
@@ -227,5 +238,6 @@ def _delivery(guest: Guest, message: Delivery) -> Delivery:
 
 @asynccontextmanager
 async def opened(guest: Guest, manager: AbstractAsyncContextManager[Any]) -> AsyncIterator[Any]:
+    """Enter a context manager of the Trio client from asyncio, and yield its wrapped value."""
     async with guest.hold(manager) as value:
         yield wrap(guest, value)

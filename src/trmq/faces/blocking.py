@@ -1,4 +1,7 @@
-"""The proxies of `trmq.sync`: each method blocks until Trio's thread has done it."""
+"""The proxies of `trmq.sync`: objects that ordinary threads use in place of those of the Trio client. `proxies` has the rules.
+
+Each method blocks until Trio's thread has run it.
+"""
 
 from __future__ import annotations
 
@@ -21,11 +24,14 @@ from .trio_thread import FORKED, TrioThread
 
 
 class Blocking(Proxy):
+    """The base of the proxies. `block` holds the context manager that gave `target`, if one did."""
+
     def __init__(self, thread: TrioThread, target: Any, block: Block | None = None) -> None:
         self._thread = thread
         self._target = target
         self._block = block
         self._in_use = thread.in_use()
+        """Keeps the client open while this proxy exists (see `InUse`)."""
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_") or not (hasattr(type(self._target), name) or hasattr(self._target, name)):
@@ -35,12 +41,13 @@ class Blocking(Proxy):
             return partial(_method(name, value), self)
         found = wrap(self._thread, value)
         if isinstance(found, Blocking) and not hasattr(type(self._target), name):
-            setattr(self, name, found)  # a part, such as `admin`
+            # A fixed part of the target, such as `admin`. Keep its proxy, so that the next access needs no call into Trio's thread.
+            setattr(self, name, found)
         return found
 
 
 class Opened(Blocking):
-    """What a context manager gave. It is open already, like a file: `with` only closes it."""
+    """The proxy of a value that a context manager gave. It is open already, like a file: `with` only closes it."""
 
     def __enter__(self) -> Self:
         if self._block is not None:
@@ -60,20 +67,25 @@ class Opened(Blocking):
 
 
 class Iterated(Opened):
+    """The proxy of an async iterator, such as a consumer. It takes lent messages (see `loans`) before it asks Trio's thread."""
+
     @cached_property
     def _loan(self) -> Loan | None:
         return self._thread.loans.of(self._target)
 
     def _borrow(self) -> Any:
-        """The next message, if it is lent. Otherwise None."""
+        """Take the next message without a call into Trio's thread, if it is lent. Otherwise return None."""
         message = None
         try:
             if self._loan is not None and self._thread.may_borrow:
-                for message in self._loan.messages:  # unlike a call, this lets no signal in before the message has its name
+                # After a call of `next`, a signal handler could raise before `message` is assigned, and the message would be lost. `for`
+                # leaves no such gap.
+                for message in self._loan.messages:
                     return wrap(self._thread, message)
         except IndexError:
             pass
         except BaseException:
+            # A signal handler has raised after the message was taken. Return it, so that the next call gets it.
             if message is not None:
                 self._thread.soon(give_back, self._target, message)
             raise
@@ -91,7 +103,7 @@ class Iterated(Opened):
 
 
 class BlockingDelivery(Proxy, Received):
-    """A delivery. Its methods run in the caller's thread and do not wait for Trio's."""
+    """The proxy of a `Delivery`. Its methods run in the caller's thread, and do not wait for Trio's thread."""
 
     def __init__(self, thread: TrioThread, target: Delivery) -> None:
         self._thread = thread
@@ -114,6 +126,7 @@ class BlockingDelivery(Proxy, Received):
         return not self._thread.inherited and bool(self._decide(partial(self._target.__aexit__, *error)))
 
     def _decide(self, decision: Method) -> Any:
+        """Make a decision about the message, such as an ack, in this thread. If a signal interrupts it, Trio's thread completes it."""
         if self._thread.inherited:
             raise ConfigError(FORKED)
         try:
@@ -126,7 +139,7 @@ class BlockingDelivery(Proxy, Received):
 
 
 def _decide_again(message: Delivery, decision: Method) -> None:
-    """A signal came while a decision was made. If that has not arrived in Trio's thread, make it here."""
+    """Repeat in Trio's thread a decision that a signal has interrupted, unless that decision has arrived here."""
     if isinstance(message.owner, Decisions):
         message.state = OPEN
         with suppress(Exception):  # such as a wrong argument; the caller got the signal's error in place of this one
@@ -134,6 +147,8 @@ def _decide_again(message: Delivery, decision: Method) -> None:
 
 
 def _decision(name: str, method: Method) -> Method:
+    """Make the `BlockingDelivery` version of a method of `Delivery`."""
+
     def decide(self: BlockingDelivery, *args: Any, **options: Any) -> Any:
         call = partial(getattr(self._target, name), *args, **options)
         return self._decide(call) if inspect.iscoroutinefunction(method) else call()
@@ -142,6 +157,10 @@ def _decision(name: str, method: Method) -> Method:
 
 
 def _method(name: str, method: Method) -> Method:
+    """Make the blocking version of a method of the Trio client.
+
+    It reads lazy iterables in the caller's thread (see `feed`), and has handlers and transaction checkers run in threads.
+    """
     waits = inspect.iscoroutinefunction(method)
     signature = inspect.signature(method)
     takes_handler = "handler" in signature.parameters
@@ -175,6 +194,7 @@ def _method(name: str, method: Method) -> Method:
         except Closed:
             if not is_settled(target):
                 raise
+        # The client has closed, but this `PendingSend` has its outcome. It can answer without Trio.
         return at_once(begin())
 
     return call
@@ -201,6 +221,7 @@ def class_for(kind: type) -> type:
 
 
 def wrap(thread: TrioThread, value: Any) -> Any:
+    """Return a value of the Trio client as the caller gets it: as a proxy if it needs one. A context manager is entered at once."""
     kind: type = type(value)
     if kind is list and value and isinstance(value[0], Delivery):
         return [wrap(thread, each) for each in value]
@@ -210,5 +231,6 @@ def wrap(thread: TrioThread, value: Any) -> Any:
 
 
 def opened(thread: TrioThread, block: Block) -> Any:
+    """Return the proxy of the value of an entered context manager."""
     kind: type = type(block.value)
     return class_for(kind)(thread, block.value, block)

@@ -1,4 +1,4 @@
-"""The Trio side of both faces. It runs calls and holds context managers for callers that are not Trio tasks.
+"""The Trio side of both faces, `trmq.aio` and `trmq.sync`. It runs calls and holds context managers for callers that are not Trio tasks.
 
 Everything here is used in Trio's thread only, but a caller reads its `Call` after the end.
 """
@@ -33,11 +33,15 @@ class Closed(ConnectionLost):
 
 @contextmanager
 def until_closed() -> Iterator[None]:
-    """Around `serve`, which returns when its client closes. The end of Trio's run may cancel its last steps."""
+    """Let a call of `serve` return normally if its client closes while it runs.
+
+    `serve` does that by itself, but the end of Trio's run may cancel its last steps, which gives `Closed`.
+    """
     try:
         yield
     except Closed as error:
-        if error.definite:  # it has never begun
+        # The client was closed before `serve` began.
+        if error.definite:
             raise
 
 
@@ -56,6 +60,7 @@ class Call:
         self.error: BaseException | None = None
 
     def cancel(self) -> None:
+        """Cancel the call. If it has not begun yet, it begins in a cancelled scope."""
         self.cancelled = True
         if self.scope is not None and not self.done:
             self.scope.cancel()
@@ -67,6 +72,7 @@ class Call:
         self.wake()
 
     def unwrap(self) -> Any:
+        """Return the call's result, or raise its error. Failed sends that the error reports then count as seen (see `Receipt`)."""
         if self.error is None:
             return self.result
         try:
@@ -74,10 +80,11 @@ class Call:
                 self.receipt.sign()
             raise self.error
         finally:
-            self.error = self.receipt = None  # the traceback refers to this call
+            # The traceback refers to this call, so keeping the error would make a reference cycle.
+            self.error = self.receipt = None
 
     def explain(self, interruption: BaseException) -> None:
-        """Tell a caller that was interrupted what became of its send."""
+        """Add notes to the exception that has interrupted the caller, which say what became of its send."""
         for note in getattr(self.error, "__notes__", ()):
             interruption.add_note(note)
         if isinstance(self.result, SendResult):
@@ -87,13 +94,14 @@ class Call:
 
 
 class Workers:
-    """Tasks that run one call after the other, because a new task would cost a third of a send."""
+    """A pool of Trio tasks that run calls. A task is used again, because a new one would cost a third of a send."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.nursery = nursery
         self._idle: dict[trio.lowlevel.Task, None] = {}
 
     def start(self, call: Call) -> None:
+        """Run the call in an idle task or a new one, in the caller's context. If the nursery is cancelled, the call ends with `Closed`."""
         call.started = True
         if self.nursery.cancel_scope.cancel_called:
             call.end(Closed())
@@ -105,6 +113,7 @@ class Workers:
             call.context.run(self.nursery.start_soon, self._work, [call])
 
     async def _work(self, first: list[Call]) -> None:
+        """Run one call after the other. The first comes in a list, so that the task's arguments do not keep it alive."""
         task = trio.lowlevel.current_task()
         call = first.pop()
 
@@ -124,6 +133,7 @@ class Workers:
                     RELAYS[task] = None
                 else:
                     call.end()
+                # A cancelled scope stays cancelled, so this task could run no other call.
                 if scope.cancel_called or len(self._idle) >= IDLE_MAX:
                     return
                 del call  # an idle task keeps no message alive
@@ -133,6 +143,7 @@ class Workers:
 
 @contextmanager
 def _relaying(task: trio.lowlevel.Task) -> Iterator[None]:
+    """Register the task as one that works for callers outside Trio. The client then leaves each `Receipt` in `RELAYS`, unsigned."""
     RELAYS[task] = None
     try:
         yield
@@ -141,7 +152,11 @@ def _relaying(task: trio.lowlevel.Task) -> Iterator[None]:
 
 
 def _for_caller(error: BaseException) -> BaseException:
-    """`trio.Cancelled` must not leave Trio. A caller that did not cancel the call sees it because the client has closed."""
+    """Return the error as the caller gets it. `trio.Cancelled` must not leave Trio.
+
+    A cancellation is removed from a group with other errors. Alone it becomes `Closed`: if the caller did not cancel the call, the client
+    has closed.
+    """
     if isinstance(error, BaseExceptionGroup):
         cancelled, rest = error.split(trio.Cancelled)
         if rest is not None:
@@ -155,26 +170,32 @@ def _for_caller(error: BaseException) -> BaseException:
 
 
 class Block:
-    """A context manager that one task enters and leaves, as Trio requires. Call `close` also if `open` fails or is cancelled."""
+    """Keeps an async context manager open for a caller outside Trio. One task enters and leaves it, as Trio requires.
+
+    Call `close` also if `open` fails or is cancelled.
+    """
 
     def __init__(self, manager: AbstractAsyncContextManager[Any], workers: Workers) -> None:
         self.value: Any = None
         self.error: BaseException | None = None
-        """Why the manager failed, until `raise_error` has told it."""
+        """Why the manager failed, until `raise_error` has raised it."""
         self.on_end: Callable[[], object] = lambda: None
         self.leave = trio.Event()
+        """Set this to have the task leave the manager."""
         self.body_failed = False
-        """The caller's block ends with an error. An error of closing must not replace that one, so it is logged."""
+        """Whether the caller's `with` block ends with an error. An error of closing must not replace that one, so it is logged."""
         self.finished = False
-        """The caller's block has run to its end. Only then may leaving commit a transaction."""
+        """Whether the caller's `with` block has run to its end. Only then may leaving commit a transaction."""
         self._manager = manager
         self._workers = workers
         self._call: Call | None = None
         self._entered = self._logged = False
         self._settled = trio.Event()
+        """Set when entering has succeeded or failed."""
         self.ended = trio.Event()
 
     async def open(self) -> Any:
+        """Enter the manager in a task of its own, and return its value. Raises the manager's error, or `Closed`."""
         self._call = Call(self._hold, self._end)
         self._workers.start(self._call)
         await self._settled.wait()
@@ -215,11 +236,12 @@ class Block:
             logger.error("closing %r failed%s: %s", self.value, " too" if self.body_failed else "", self.error, exc_info=self.error)
 
     def interrupted(self) -> None:
-        """The caller of `close` raises its interruption. So the error of closing is logged, now or when it comes."""
+        """Note that the caller of `close` was interrupted. It raises that interruption, so an error of closing is logged, now or later."""
         self.body_failed = True
         self.log_error()
 
     def raise_error(self) -> None:
+        """Raise the manager's error once, unless it was logged in favour of the caller's own error."""
         error = self.error
         self.error = None
         if error is not None and not (self.body_failed and self._logged):
@@ -237,7 +259,7 @@ def at_once(coroutine: Coroutine[Any, Any, Any]) -> Any:
 
 
 def is_settled(target: object) -> bool:
-    """Whether the calls of `target` need no running client. The handle of a send keeps its outcome."""
+    """Whether the calls of `target` need no running client. That holds for a `PendingSend` that has its outcome."""
     return isinstance(target, PendingSend) and target.done
 
 

@@ -11,16 +11,19 @@ from collections.abc import Callable
 
 
 def at_exit(function: Callable[[], object]) -> Callable[[], None]:
-    """Call `function` when the process ends, after its threads. Keep the result: a call of it takes this back."""
+    """Call `function` when the process ends, after its threads. Returns a function that cancels this; the caller must keep it."""
     return _AtExit(function).cancel
 
 
 class _AtExit:
+    """One function that is registered with `atexit` and, in a child of `multiprocessing`, as a finalizer too."""
+
     def __init__(self, function: Callable[[], object]) -> None:
         self._function = function
         self._pid = os.getpid()
         self._cancel_finalizer: Callable[[], None] = lambda: None
         atexit.register(function)
+        # If the main thread has ended, `atexit` may be running already.
         self._late = None if threading.main_thread().is_alive() else _after_atexit(function)
         if "multiprocessing.util" in sys.modules:  # each child has imported it
             from multiprocessing import parent_process, util
@@ -30,6 +33,7 @@ class _AtExit:
                 self._add_finalizer()
 
     def _add_finalizer(self) -> None:
+        """Register with `multiprocessing`. A process that has only inherited this object by a fork registers nothing."""
         from multiprocessing.util import Finalize
 
         if os.getpid() == self._pid:
@@ -45,7 +49,11 @@ class _AtExit:
 
 
 def _after_atexit(function: Callable[[], object]) -> weakref.ref[Callable[[], None]]:
-    """`atexit` does not call what is registered while it runs. But it drops that at its end, and threads still run then."""
+    """Have `function` called when `atexit` has finished. The caller must keep the returned weak reference.
+
+    `atexit` does not call a function that is registered while it runs. But it drops that function at its end, while threads still run. So a
+    marker is registered, and its destruction calls `function`.
+    """
 
     def marker() -> None:
         pass
@@ -59,7 +67,10 @@ class _Last(threading.Thread):
 
 
 def _after_threads(function: Callable[[], object]) -> None:
-    """`multiprocessing` calls this before it waits for the threads, and they may still use the client."""
+    """Call `function` when the other non-daemon threads have ended, if need be in a new thread.
+
+    `multiprocessing` runs its finalizers before it waits for the threads, and those may still use the client.
+    """
     here = threading.current_thread()
 
     def others() -> list[threading.Thread]:

@@ -1,4 +1,4 @@
-"""Iterables that are given to `trmq.sync` are drawn in the caller's thread.
+"""Reads the iterables that a caller gives to `trmq.sync` in that caller's thread, and not in Trio's. To *draw* an item is to read it so.
 
 A generator may block, and a database cursor belongs to the transaction of its thread.
 """
@@ -26,33 +26,40 @@ AHEAD = 64
 
 
 def is_lazy(value: object) -> bool:
+    """Whether `value` is an iterable that may run the caller's code, such as a generator."""
     return not isinstance(value, (str, list, tuple, Body, Mapping)) and isinstance(value, Iterable)
 
 
 def drawn(value: Any) -> Any:
+    """Return a lazy iterable as a list, and any other value unchanged."""
     return [_own(each) for each in value] if is_lazy(value) else value
 
 
 def _own(item: object) -> object:
-    """A generator may fill the same buffer again."""
+    """Copy a mutable buffer, because a generator may fill the same buffer again."""
     return bytes(item) if isinstance(item, bytearray | memoryview) else item
 
 
 class Feed:
-    """Passes the bodies of one `send_many` to Trio's thread, each as soon as it is drawn. Only `send` runs in the caller's thread."""
+    """Passes the bodies of one `send_many` from the caller's thread to Trio's thread, each as soon as it is drawn."""
 
     def __init__(self, thread: TrioThread) -> None:
         self._thread = thread
         self._bodies: deque[object] = deque()
         self._senders = trio.lowlevel.ParkingLot()
+        """Trio tasks that wait for the next body."""
         self._caller = trio.lowlevel.ParkingLot()
+        """The call by which the caller's thread waits until the bodies are taken."""
+        # `_complete`: the caller has drawn the last body. `_over`: `send_many` has ended.
         self._complete = self._over = False
         self._error: Exception | None = None
 
     def send(self, send_many: Callable[[Iterable[Any]], Awaitable[Any]], bodies: Iterable[object]) -> Any:
+        """Run `send_many` in Trio's thread while this thread draws its bodies. Returns its result."""
         return self._thread.run(partial(self._run, send_many), meanwhile=partial(self._draw, bodies))
 
     def _draw(self, bodies: Iterable[object]) -> None:
+        """Pass each body to Trio's thread, and then the end of the iterable or its error."""
         failures: list[Exception] = []
 
         def guarded() -> Iterator[object]:
@@ -68,6 +75,7 @@ class Feed:
         self._thread.soon(self._end, *failures)
 
     def _wait_for_room(self) -> bool:
+        """Wait until the drawn bodies are taken. False if `send_many` has ended, so that no more are needed."""
         with suppress(Closed):
             self._thread.run(self._taken)
             return not self._over
@@ -83,6 +91,7 @@ class Feed:
             self._caller.unpark()
 
     def _take(self) -> Iterator[object]:
+        """Yield the bodies to `send_many`, and `NotYet` while the next is not drawn. At the end, raise the iterable's error, if any."""
         not_yet = NotYet(self._senders.park)
         while self._bodies or not self._complete:
             if len(self._bodies) == 1:

@@ -35,13 +35,14 @@ FORKED = (
 
 
 class Guest:
-    """Belongs to the loop that made it."""
+    """One Trio run in guest mode. It belongs to the asyncio loop that made it, and all clients of that loop share it."""
 
     def __init__(self) -> None:
         if trio.lowlevel.in_trio_run():
             raise ConfigError(FORKED if any(each.pid != os.getpid() for each in _guests.values()) else TAKEN)
         self.pid: int = os.getpid()
         self.users = 0
+        """The number of open `running_guest` blocks. When it falls to 0, the guest ends."""
         self.loop = asyncio.get_running_loop()
         self.ended: asyncio.Future[Outcome[None]] = self.loop.create_future()
         self._ident = get_ident()
@@ -67,6 +68,7 @@ class Guest:
         await _settled(self._ready)
 
     async def end(self) -> None:
+        """Cancel Trio's run, and wait for its end even if the caller is cancelled. Raises the run's error."""
         self._workers.nursery.cancel_scope.cancel()
         (await _settled(self.ended)).unwrap()
 
@@ -94,7 +96,10 @@ class Guest:
                 self.loop.call_soon_threadsafe(self.soon, function, *args)
 
     async def run(self, begin: Callable[[], Awaitable[Any]], source: object = None) -> Any:
-        """Await a Trio function. A cancelled caller cancels the function, and gets `CancelledError` after the function has ended."""
+        """Await a Trio function. A cancelled caller cancels the function, and gets `CancelledError` after the function has ended.
+
+        Messages that the function returns to a cancelled caller are given back to `source` (see `give_back`).
+        """
         self.check_loop()
         woken = self.loop.create_future()
         call = Call(begin, partial(_wake, woken))
@@ -116,7 +121,10 @@ class Guest:
 
     @asynccontextmanager
     async def hold(self, manager: AbstractAsyncContextManager[Any]) -> AsyncIterator[Any]:
-        """If the manager fails while the body runs, the body is cancelled and the error is raised, as in `asyncio.TaskGroup`."""
+        """Keep a context manager of the Trio client open while the body of an asyncio `async with` runs.
+
+        If the manager fails while the body runs, the body is cancelled and the error is raised, as in `asyncio.TaskGroup`.
+        """
         self.check_loop()
         block = Block(manager, self._workers)
         body = asyncio.current_task()
@@ -138,6 +146,7 @@ class Guest:
             block.finished = True
         except BaseException as error:
             block.body_failed = block.value is not None
+            # Swallow only the cancellation that `interrupt` has caused, and only if nobody else has cancelled the task too.
             if not isinstance(error, asyncio.CancelledError) or not failed or body.uncancel() > cancelled_before:
                 raise
         finally:

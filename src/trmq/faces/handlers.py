@@ -22,14 +22,14 @@ from .trio_thread import TrioThread
 
 
 class InThreads:
-    """One `serve`. `wrap(message)` makes the proxy that the handler gets."""
+    """Runs the handler of one `serve` in threads. `wrap(message)` makes the proxy that the handler gets."""
 
     def __init__(self, thread: TrioThread, handler: Callable[..., object], wrap: Callable[[Delivery], object]) -> None:
         self._thread = thread
         self._handler = handler
         self._wrap = wrap
         self._drain_timeout = 0.0
-        """The consumer's. It is known when the first worker starts."""
+        """The consumer's option of this name. It is known when the first worker starts."""
         if not callable(handler) or inspect.iscoroutinefunction(handler):
             raise self._not_plain()
         refuse_generator(handler)
@@ -39,6 +39,7 @@ class InThreads:
         return ConfigError(f"handler {name} must be a plain function: write 'def', or serve an 'async def' with trmq.aio")
 
     def _call(self, proxy: object) -> NotRun | None:
+        """Call the handler. Returns `NotRun` if it has only made a coroutine or a generator, so that the message was not handled."""
         result = self._handler(proxy)
         if inspect.iscoroutine(result):
             result.close()
@@ -46,7 +47,8 @@ class InThreads:
         return NotRun(has_yield(self._handler)) if inspect.isgenerator(result) or inspect.isasyncgen(result) else None
 
     async def handle(self, message: Delivery) -> object:
-        """The handler for a worker that is a Trio task. Its last handler may have outlasted a cancellation."""
+        """Run the handler for one message in a thread, for a worker that is a Trio task."""
+        # The worker may have been cancelled during its last handler, which then ended normally (see `in_thread`). Begin no other.
         try:
             await trio.lowlevel.checkpoint_if_cancelled()
         except trio.Cancelled:
@@ -55,9 +57,11 @@ class InThreads:
         return await self._thread.in_thread(partial(self._call, self._wrap(message)), self._drain_timeout)
 
     async def _handle_here(self, message: Delivery) -> object:
+        """Run the handler at once, for a worker whose loop is in the handler's thread already. It never waits."""
         return copy_context().run(self._call, self._wrap(message))
 
     async def around(self, begin: Callable[[], Awaitable[object]]) -> object:
+        """Run `serve`, which `begin` calls, so that it starts its workers through `_run_worker`."""
         RUN_WORKER.set(self._run_worker)
         return await begin()
 
@@ -79,13 +83,17 @@ class InThreads:
             try:
                 await self._thread.in_thread(partial(run.work, work, self._handle_here), self._drain_timeout, run.end)
             finally:
-                run.current.state = DECIDED  # if the handler is left behind, its message goes back to the group
+                # The handler may still run after the drain timeout. Its message goes back to the group, so a late ack must not count.
+                run.current.state = DECIDED
             await trio.lowlevel.checkpoint_if_cancelled()
         return None
 
 
 class _Run:
-    """A consumer as a worker sees it in a thread: one message, and then the lent ones. It never waits."""
+    """Stands for the consumer while a worker's loop runs in a handler's thread.
+
+    It yields one given message, and then lent ones until there is none. It never waits.
+    """
 
     def __init__(self, thread: TrioThread, consumer: Consumer, loan: Loan, first: Delivery) -> None:
         self.current = first
@@ -97,9 +105,11 @@ class _Run:
         self._begun = self._ended = False
 
     def work(self, work: Callable[..., Coroutine[Any, Any, None]], handler: object) -> None:
+        """Run the worker's loop over these messages in this thread. It needs no event loop, because nothing in it waits."""
         at_once(work(self, handler))
 
     def end(self) -> None:
+        """Let the loop end after its present message."""
         self._ended = True
 
     def stop(self) -> None:

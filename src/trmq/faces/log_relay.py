@@ -43,6 +43,8 @@ _here = threading.local()
 
 
 class LogRelay:
+    """A queue of log records, and the thread that passes them to the log handlers."""
+
     def __init__(self) -> None:
         self._jobs: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
         self._dropped = 0
@@ -61,6 +63,7 @@ class LogRelay:
             self._jobs.put(None)
 
     def put(self, source: logging.Logger, record: logging.LogRecord) -> None:
+        """Queue a record for the logger `source`, with the present context variables. Drops it if the queue is full."""
         if self._jobs.qsize() >= RECORDS_MAX:
             self._dropped += 1
         else:
@@ -81,7 +84,10 @@ class LogRelay:
             del job
 
     def wait(self) -> int:
-        """After `relaying`: wait for as long as records are being written. Returns the number of those that are left."""
+        """After `relaying`: wait for the queued records. Returns the number of those that are left.
+
+        It gives up if the queue does not shrink for `STUCK_S`.
+        """
         left = None
         while self._thread.is_alive() and self._thread is not threading.current_thread() and left != (left := self._jobs.qsize()):
             self._thread.join(STUCK_S)
@@ -89,6 +95,10 @@ class LogRelay:
 
 
 def _stays_here(source: logging.Logger, record: logging.LogRecord) -> bool:
+    """The filter of trmq's loggers. In a thread that has a relay, it gives the record to the relay and returns False.
+
+    The relay's thread handles the record again, and there the filter lets it pass.
+    """
     relay = getattr(_here, "relay", None)
     if relay is not None:
         relay.put(source, record)

@@ -1,4 +1,4 @@
-"""The rules by which an object of the client appears in a face.
+"""The rules by which an object of the Trio client appears in a face, that is in `trmq.aio` or `trmq.sync`.
 
 * An object is *live* if its class is trmq's and has a public coroutine method, or if it is an async iterator. A live object gets a proxy,
   wherever it comes from: a result, an attribute, an iteration. Other values pass unchanged.
@@ -6,7 +6,8 @@
 * Other methods, and properties, run in Trio's thread. `trmq.aio` refuses such a method in any other thread.
 * `trmq.sync` draws an iterable argument in the caller's thread, if `feed.SEVERAL` names its parameter.
 * An async context manager that a method returns is held by a Trio task.
-* A `Delivery` (or a subclass) is decided where its user is, because its methods never wait. `Decisions` takes that to Trio's thread.
+* A `Delivery` (or a subclass) is acked or nacked in the caller's thread, because its methods never wait. `Decisions` passes that decision
+  to Trio's thread.
 """
 
 from __future__ import annotations
@@ -26,18 +27,21 @@ Method = Callable[..., Any]
 
 
 def methods_of(kind: type) -> dict[str, Method]:
+    """The public methods of a class, by name. Properties are left out."""
     members = {name: inspect.getattr_static(kind, name) for name in dir(kind) if not name.startswith("_")}
     return {name: member for name, member in members.items() if inspect.isfunction(member)}
 
 
 @cache
 def is_live(kind: type) -> bool:
+    """Whether objects of this class need a proxy. The module's docstring has the rule."""
     ours = kind.__module__.startswith("trmq.")
     return hasattr(kind, "__anext__") or (ours and any(map(inspect.iscoroutinefunction, methods_of(kind).values())))
 
 
 @cache
 def is_manager(kind: type) -> bool:
+    """Whether objects of this class are async context managers that a Trio task must hold. A `Delivery` needs no task."""
     return hasattr(kind, "__aenter__") and not issubclass(kind, Delivery)
 
 
@@ -74,9 +78,10 @@ def arguments_of(model: Callable[P, object]) -> Callable[[Callable[..., R]], Cal
 
 
 class Decisions:
-    """The owner of a delivery that has left Trio, until its decision arrives. `soon(function, *args)` calls in Trio's thread.
+    """Replaces the owner of a `Delivery` that has left Trio, and passes its decision (ack, nack, ...) to the real owner.
 
-    `for_acks` may take its place for acks.
+    `soon(function, *args)` calls in Trio's thread. `for_acks` may take its place for acks. When the decision arrives there, the message
+    gets its real owner back.
     """
 
     __slots__ = ("_for_acks", "_owner", "_soon")
@@ -88,6 +93,7 @@ class Decisions:
 
     @classmethod
     def take_over(cls, message: Delivery, soon: Callable[..., object]) -> Decisions:
+        """Put a `Decisions` in place of the message's owner, unless it has one already."""
         if not isinstance(message.owner, Decisions):
             message.owner = cls(message.owner, soon)
         return message.owner

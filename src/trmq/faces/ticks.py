@@ -24,9 +24,18 @@ TIMER_S = 0.001
 
 
 class Ticks:
+    """Runs Trio's scheduler from callbacks of the asyncio loop. One such turn is a *tick*.
+
+    A tick comes when Trio's descriptor has events, when Trio's next deadline is due, or after `soon`.
+    """
+
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.watched: int | None = None
-        """The descriptor that asyncio watches. A copy, because Trio closes its own while asyncio still knows it."""
+        """The descriptor that asyncio watches.
+
+        None if Trio's own way is used, and after the run's end. It is a copy, because Trio closes its own descriptor while asyncio still
+        knows it.
+        """
         self._loop = loop
         self._context = Context()
         self._tried = self._due = False
@@ -34,7 +43,10 @@ class Ticks:
         self._timer_at = inf
 
     def schedule(self, guest_tick: Any) -> None:
-        """Trio's `run_sync_soon_not_threadsafe`. The first call takes over, if it can."""
+        """Trio's `run_sync_soon_not_threadsafe`.
+
+        The first call takes the scheduling over from Trio, if the private names exist. Otherwise each call just schedules Trio's own tick.
+        """
         if not self._tried:
             self._tried = True
             try:
@@ -43,6 +55,7 @@ class Ticks:
                 self._send: Callable[[object], float] = state.unrolled_run_gen.send
                 self._poll = self._runner.io_manager.get_events
                 descriptor = self._runner.io_manager._epoll.fileno()
+                # Only tests that these attributes exist.
                 self._runner.guest_tick_scheduled, self._runner.main_task_outcome, state.done_callback  # noqa: B018
             except AttributeError:
                 pass
@@ -54,7 +67,7 @@ class Ticks:
         self._loop.call_soon(guest_tick)
 
     def soon(self) -> None:
-        """Call this before waking a Trio task. Otherwise Trio asks for its turn through a socket, which costs more."""
+        """Schedule a tick. Call this before waking a Trio task: otherwise Trio asks for its turn through a socket, which costs more."""
         if not self._due and self.watched is not None:
             self._due = self._runner.guest_tick_scheduled = True
             self._loop.call_soon(self._due_tick, context=self._context)
@@ -68,6 +81,10 @@ class Ticks:
         self._tick()
 
     def _tick(self, polls: bool = True) -> None:
+        """Run Trio's scheduler until it would wait, for at most `ROUNDS` rounds, and arrange the next tick.
+
+        With `polls`, the first round gets the I/O events that are ready.
+        """
         if self.watched is None:
             return None
         self._runner.guest_tick_scheduled = True
@@ -96,6 +113,7 @@ class Ticks:
         return None
 
     def _end(self, outcome: object) -> None:
+        """Stop watching after Trio's run has ended, and report its outcome."""
         assert self.watched is not None
         self._loop.remove_reader(self.watched)
         os.close(self.watched)

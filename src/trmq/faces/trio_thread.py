@@ -36,7 +36,7 @@ FORKED = "this client was opened before the process forked, and its connections 
 DROPPED = "a client of trmq.sync was dropped while it was open, and is closed now: keep one client for the process, or use `with`"
 THREAD_WAIT_S = 0.1
 _handling: ContextVar[TrioThread | None] = ContextVar("handling", default=None)
-"""In a handler's thread: whose handler it is."""
+"""In a thread that runs a handler: the `TrioThread` of that handler's client."""
 
 
 class Gate:
@@ -88,7 +88,10 @@ def start_trio(main: Callable[[Gate], Awaitable[None]]) -> Callable[[], int]:
 
 
 def _interrupts_a_post() -> bool:
-    """Whether this is a signal handler that runs inside `run_sync_soon`. That holds a lock, without which Trio's thread cannot end."""
+    """Whether the caller is a signal handler that has interrupted Trio's `run_sync_soon` in this thread.
+
+    That function holds a lock, without which Trio's thread cannot end.
+    """
     frame = inspect.currentframe()
     while frame is not None and frame.f_code is not trio.lowlevel.TrioToken.run_sync_soon.__code__:
         frame = frame.f_back
@@ -96,17 +99,23 @@ def _interrupts_a_post() -> bool:
 
 
 class InUse:
-    """Each proxy refers to its client's one instance, and Trio's thread does not. When it is collected, nobody can use the client."""
+    """A marker by which a client notices that the program has dropped it.
+
+    Each proxy refers to its client's one instance, and Trio's thread does not. So when it is collected, nobody can use the client.
+    """
 
 
 class TrioThread:
-    """Any thread may call the public methods. The thread ends with its client."""
+    """Runs one client in a thread with Trio. Any thread may call the public methods. The thread ends with its client.
+
+    To *post* a function is to queue it for Trio's thread. `root` is the `Block` that holds the client itself.
+    """
 
     def __init__(self, opening: AbstractAsyncContextManager[Client], in_use: InUse) -> None:
         self.loose: dict[Block, None] = {}
-        """What is open but not in a `with` block. The client closes it."""
+        """The open producers, consumers and the like that are in no `with` block, as an ordered set. The client closes them."""
         self._held: dict[Block, None] = {}
-        """All that is open, also in a `with` block."""
+        """All that are open, also those in a `with` block."""
         self.loans = Loans(self.soon, self._tell_or_call, lambda loans: self._tell(partial(trio.lowlevel.add_instrument, loans)))
         self._posted: set[object] = set()
         """A ticket for each function that Trio's thread has not called yet."""
@@ -132,7 +141,10 @@ class TrioThread:
 
     @asynccontextmanager
     async def _client(self) -> AsyncIterator[Client]:
-        """Consumers close first and producers last, because handlers send. The failures of the producers are raised at the very end."""
+        """Hold the client open, and at its end close all that the program has left open.
+
+        Consumers close first and producers last, because handlers send. The failures of the producers are raised at the very end.
+        """
         failures: list[BaseException] = []
         try:
             async with self._opening as client:
@@ -148,7 +160,7 @@ class TrioThread:
                 raise failures[0] if len(failures) == 1 else BaseExceptionGroup(f"{len(failures)} producers failed", failures)
 
     async def _close_loose(self, some: list[Block]) -> list[BaseException]:
-        """Returns their errors. A later `close` of one of them does not raise its error again."""
+        """Close these blocks concurrently, and return their errors. A later `close` of one of them does not raise its error again."""
         errors = []
         for block in some:
             block.leave.set()
@@ -169,8 +181,14 @@ class TrioThread:
         return os.getpid() != self._pid
 
     def _post(self, function: Callable[..., object], *args: object) -> None:
+        """Queue a call for Trio's thread. No thread borrows messages until the call is made (see `may_borrow`).
+
+        Raises `Closed` after the thread's end, and `ConfigError` in a forked child.
+        """
         if self.inherited:
             raise ConfigError(FORKED)
+        # The client has closed, and the interrupted post may hold the lock that Trio's thread needs to end. A wait for this call could
+        # hang.
         if self.root.ended.is_set() and _interrupts_a_post():
             raise Closed
         ticket = object()
@@ -185,7 +203,7 @@ class TrioThread:
             raise
 
     def _tell(self, function: Callable[[], object]) -> bool:
-        """Post what leaves the lent messages valid. Returns False after the thread's end, and in a forked child."""
+        """Queue a call that leaves the lent messages valid, so borrowing goes on. False after the thread's end, and in a forked child."""
         if not self.inherited:
             with suppress(trio.RunFinishedError):
                 self._token.run_sync_soon(function)
@@ -242,6 +260,8 @@ class TrioThread:
         return call.unwrap()
 
     def _abandon(self, call: Call, source: object, gate: Gate) -> None:
+        """Cancel a call whose caller was interrupted. When it has ended, give its messages back to `source` and open `gate`."""
+
         def end() -> None:
             try:
                 give_back(source, call.result)
@@ -255,7 +275,10 @@ class TrioThread:
             call.cancel()
 
     def plain(self, function: Callable[[], Any]) -> Any:
-        """Call a function that does not wait, in Trio's thread. After the client's end no other thread can disturb it."""
+        """Call a function that does not wait in Trio's thread, and return its result.
+
+        After the client's end it is called in this thread, because Trio's thread cannot disturb it any more.
+        """
 
         async def begin() -> Any:
             return function()
@@ -268,6 +291,7 @@ class TrioThread:
     # --- context managers
 
     def hold(self, manager: AbstractAsyncContextManager[Any]) -> Block:
+        """Enter a context manager of the client. It stays open until `release`, or until the client closes."""
         block = Block(manager, self._workers)
         self.loose[block] = self._held[block] = None
         return self.open(block)
@@ -284,8 +308,9 @@ class TrioThread:
         """Close `block`, and raise its error once. A forked child leaves it to the parent."""
         if self.inherited:
             return
+        # A handler closes its own client. Closing waits for that handler, so the handler must not wait for the closing.
         if block is self.root and _handling.get() is self:
-            self.soon(block.leave.set)  # closing waits for this handler
+            self.soon(block.leave.set)
             return
         try:
             with suppress(Closed), self._letting_others_post():
@@ -297,7 +322,9 @@ class TrioThread:
         finally:
             self.loose.pop(block, None)
             self._held.pop(block, None)
-        if block is self.root and (_interrupts_a_post() or not self._join()):  # else the exit waits for the log once more
+        # Wait for Trio's thread and its log records, unless this interrupts a post. If records are left, the exit hook stays registered,
+        # and waits for them once more.
+        if block is self.root and (_interrupts_a_post() or not self._join()):
             self._not_at_exit()
         block.raise_error()
 
@@ -335,13 +362,15 @@ class TrioThread:
             logger.error("closing a client at the program's end failed: %s", error, exc_info=error)
 
     def _dropped(self, _: object) -> None:
-        """The garbage collector calls this at any line of any thread, so it must not wait."""
+        """Close a client that the program has dropped. The garbage collector calls this at any line of any thread, so it must not wait."""
         if not self.root.leave.is_set():
             with suppress(Closed, ConfigError):
                 self._post(self._close_alone)
                 warnings.warn(DROPPED, ResourceWarning, stacklevel=2)
 
     def _close_alone(self) -> None:
+        """Begin to close the client, in Trio's thread, with no caller that waits for the end."""
+
         def end() -> None:
             self._workers.nursery.cancel_scope.cancel()
             self._not_at_exit()
@@ -356,7 +385,11 @@ class TrioThread:
     async def in_thread(
         self, function: Callable[[], object], drain_timeout: float, on_cancel: Callable[[], object] = lambda: None
     ) -> object:
-        """Run a handler in a thread. Nothing can stop a thread, so after a cancellation it has `drain_timeout` seconds to finish."""
+        """Run a handler in a thread, and return its result.
+
+        Nothing can stop a thread. So a cancellation calls `on_cancel`, and gives the handler `drain_timeout` seconds to finish. If it does,
+        its result is returned. Otherwise the cancellation is raised, and the thread runs on.
+        """
         outcomes: list[Outcome[object]] = []
         ended = trio.Event()
         context = copy_context()
@@ -381,7 +414,10 @@ class TrioThread:
 
 
 async def _close_held(held: list[Block]) -> None:
-    """Close the producers in `with` blocks, which then raise the failures. Those are logged too, because a block may never end."""
+    """Close the producers that are still in `with` blocks.
+
+    Each block raises its producer's failure when it ends. The failure is logged too, because a block may never end.
+    """
     producers = [block for block in held if block.value is not None and not hasattr(block.value, "__anext__")]
     unasked = [block for block in producers if not block.leave.is_set()]
     for block in unasked:
@@ -393,7 +429,10 @@ async def _close_held(held: list[Block]) -> None:
 
 
 async def _start_when_possible(work: Callable[[], object], then: Callable[[], object]) -> None:
-    """Wait while the process gets no thread. That is no failure of the handler, so it must not cost the message a try."""
+    """Start `work` in a thread, and retry while the process can get no thread. `then` is called after `work`.
+
+    A lack of threads is no failure of the handler, so it must not cost the message an attempt.
+    """
     for tries in count():
         try:
             return start_thread(work, then)

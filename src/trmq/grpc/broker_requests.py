@@ -1,6 +1,9 @@
-"""What a broker asks of a gRPC client. The session answers, or passes the request on over the client's Telemetry stream.
+"""Answers the requests that a broker sends to a gRPC client, such as transaction checks.
 
-Behind a balancer a client has a session at several endpoints, and only one has that stream. The others tell the broker to ask on.
+The client's session at the proxy answers, or passes the request on over the client's Telemetry stream.
+
+Behind a balancer a client has a session at several endpoints, and only one has that stream. The others tell the broker to ask another
+connection of the same client (`ASK_ANOTHER`).
 
 Source: ref:grpc#3.
 """
@@ -42,17 +45,19 @@ from .receipts import TransactionId
 from .schema import Code
 from .status import OK
 
-# How long a client may take for its stack, and for a message. A broker waits 10 s for either.
+# How long a client may take to send its stack trace, and to consume a directly delivered message. A broker waits 10 s for either.
 STACK_S = 3.0
 DIRECT_S = 9.0
 
 QUESTIONS_MAX = 16
-"""Those that wait for one client."""
+"""The most requests that wait for one client's answer."""
 NO_STREAM = "the gRPC client has no Telemetry stream now: try again later"
 _RESULTS: dict[int, str] = {Code.OK: "CR_SUCCESS", Code.FAILED_TO_CONSUME_MESSAGE: "CR_LATER", Code.MESSAGE_CORRUPTED: "CR_RETURN_NULL"}
 
 
 class Shared(Protocol):
+    """The parts of `session.Shared` that the answers need."""
+
     instance: Instance
     tasks: Tasks
     access: Access
@@ -73,14 +78,18 @@ class AskedClient(Protocol):
 
 @attrs.define
 class Question:
+    """A request on the Telemetry stream that waits for the client's answer."""
+
     answered: trio.Event = attrs.Factory(trio.Event)
     answer: pb.TelemetryCommand | None = None
 
 
 class BrokerRequests:
+    """Serves the brokers' requests for one client session."""
+
     def __init__(self, session: AskedClient) -> None:
         self.pushes = self.orderly = False
-        """As in the client's settings."""
+        """Whether the client is a push consumer, and whether it consumes in order, according to its settings."""
         self.lite_parent = ""
         """The parent topic of the client's lite topics."""
         self._session = session
@@ -89,12 +98,15 @@ class BrokerRequests:
         self._nonces = map(str, count())
 
     def answer(self, conn: Connection, command: Command) -> Answer:
+        """Handle one request of a broker. Returns None if it needs no answer, or if a flow posts the answer later."""
         session = self._session
         telemetry = session.telemetry if session.telemetry is not None and session.telemetry.open else None
         if command.code == RequestCode.CHECK_TRANSACTION_STATE and telemetry is not None:
             run(self._check(telemetry, conn.states[LinkState].broker, command))
         elif command.code == RequestCode.NOTIFY_UNSUBSCRIBE_LITE:
             name = command.header(NotifyUnsubscribeLite).lite_topic
+            # Another consumer has taken this lite topic over. Brokers may disagree on the winner, so only the notice of one broker group
+            # counts (see `referee`).
             if referee(session.shared.instance, self.lite_parent, name) not in (conn.states[LinkState].broker, None):
                 return None
             (session.lite_topics or {}).pop(name, None)
@@ -110,18 +122,23 @@ class BrokerRequests:
         return None
 
     def take_answer(self, command: pb.TelemetryCommand) -> None:
-        """Node's client answers a `verify_message_command` with one."""
+        """Give a message from the Telemetry stream to the question with the same nonce, if that still waits.
+
+        The Node.js client answers a `verify_message_command` with a command of the same type.
+        """
         nonce = command.thread_stack_trace.nonce or command.verify_message_result.nonce or command.verify_message_command.nonce
         if (question := self._questions.get(nonce)) is not None:
             question.answer = command
             question.answered.set()
 
     def _check(self, telemetry: Call, broker: str, command: Command) -> Flow[None]:
-        """The producer group of a gRPC client is its topic. A remoting producer of another topic may have chosen the same name."""
+        """Ask the producer for the outcome of an open transaction. It answers later with an EndTransaction call."""
         try:
             header = command.header(CheckTransactionState)
             for half in decode_received(command.body, broker, Received):
                 topic = half.properties.get(REAL_TOPIC, half.queue.topic)
+                # The producer group of a gRPC client is its topic. A remoting producer of another topic may have chosen the same group
+                # name, and its half messages are not for this client.
                 if topic == half.properties.get(PRODUCER_GROUP):
                     told = pb.TelemetryCommand(status=OK)
                     check = told.recover_orphaned_transaction_command
@@ -132,14 +149,17 @@ class BrokerRequests:
             self._session.shared.meter.log_error("The check of a transaction", error, telemetry)
 
     def _fill(self, message: pb.Message, stored: Received, topic: str, telemetry: Call, action: str) -> Flow[None]:
-        """Only for a client whose user has this right on the topic."""
+        """Translate a stored message into `message`, if the client's user has the right `action` on the topic. Otherwise it raises."""
         shared = self._session.shared
         shared.access.require(telemetry, (yield from shared.access.user_of(telemetry)), on_topic((action,), topic))
         yield from shared.tasks.wait(partial(shared.instance.host.calculate, partial(fill, message, stored, pb.Resource(name=topic))))
 
     def _running_info(self, telemetry: Call | None, command: Command) -> Flow[bytes]:
-        """`mqadmin` needs the time of the start, and delivers directly only to the type CONSUME_PASSIVELY. It takes subscriptions with
-        different versions for different ones."""
+        """Return the answer to GET_CONSUMER_RUNNING_INFO. Only a stack trace needs a request to the client.
+
+        The values suit `mqadmin`. It needs the start time, and delivers directly only to the type CONSUME_PASSIVELY. It treats
+        subscriptions with different versions as different, so all get version 0.
+        """
         session = self._session
         facts = {
             "PROP_CONSUME_TYPE": "CONSUME_PASSIVELY" if self.pushes else "CONSUME_POP",
@@ -154,6 +174,7 @@ class BrokerRequests:
         return encode_response(command, ResponseCode.SUCCESS, None if telemetry else {ASK_ANOTHER: "true"}, body=encode_body(info))
 
     def _stack(self, telemetry: Call) -> Flow[str]:
+        """Return the client's stack trace, or a sentence that says why there is none."""
         asked = pb.TelemetryCommand(status=OK)
         asked.print_thread_stack_trace_command.nonce = nonce = next(self._nonces)
         if (answer := (yield from self._ask(telemetry, asked, nonce, STACK_S))) is None:
@@ -161,6 +182,7 @@ class BrokerRequests:
         return answer.thread_stack_trace.thread_stack_trace
 
     def _consume_directly(self, telemetry: Call | None, broker: str, command: Command) -> Flow[bytes]:
+        """Have the client consume the request's message at once, and return the answer for the broker."""
         if telemetry is None:
             return encode_response(command, ResponseCode.SYSTEM_ERROR, {ASK_ANOTHER: "true"}, remark=NO_STREAM)
         if not (found := decode_received(command.body, broker, Received)):
@@ -180,6 +202,7 @@ class BrokerRequests:
         return encode_response(command, ResponseCode.SUCCESS, body=body)
 
     def _ask(self, telemetry: Call, asked: pb.TelemetryCommand, nonce: str, patience_s: float) -> Flow[pb.TelemetryCommand | None]:
+        """Send a request on the Telemetry stream. Returns the client's answer, or None after `patience_s` seconds."""
         if len(self._questions) >= QUESTIONS_MAX:
             raise RemoteProtocolError(f"{QUESTIONS_MAX} requests wait for this client: try again later", ResponseCode.SYSTEM_BUSY)
         question = self._questions[nonce] = Question()
@@ -194,6 +217,7 @@ class BrokerRequests:
 
 
 def _post(conn: Connection, command: Command, answer: Flow[bytes]) -> Flow[None]:
+    """Run the flow `answer`, and send its frame or its error to the broker, unless the request is one-way."""
     frame: bytes | None
     try:
         frame = yield from answer

@@ -38,13 +38,16 @@ class HealthCheckResponse(Proto):
 
 
 class Health:
+    """The readiness of one proxy. `stop` is set when the proxy begins to stop."""
+
     def __init__(self, instance: Instance, stop: trio.Event) -> None:
         self.methods = {CHECK: Method(self._check, REQUEST_BYTES_MAX)}
         self._instance = instance
         self._stop = stop
         self._no_name_server = "no name server has answered yet"
+        """Why no name server answers, or "" if one does."""
         self.refusal = ""
-        """Why the brokers have not accepted the proxy's user since its start."""
+        """Why the brokers have not accepted the proxy's user since its start, or "". `Proxy.check_own_user` sets it."""
 
     def problem(self) -> str:
         """Why the proxy is not ready, or "".
@@ -56,19 +59,21 @@ class Health:
         return self.refusal or ("" if self._instance.table.routes else self._no_name_server)
 
     async def watch_name_servers(self) -> None:
+        """Test at intervals whether a name server answers, whenever the proxy knows no route. Runs until cancelled."""
         while True:
             if not self._instance.table.routes:
                 try:
                     await self._instance.name_servers.ask(RequestCode.GET_BROKER_CLUSTER_INFO)
                     self._no_name_server = ""
-                except RemoteRefused:  # it is there, and this request may need more rights than a route
+                # A refusal shows that the name server is up. This request may need more rights than the request for a route.
+                except RemoteRefused:
                     self._no_name_server = ""
                 except TrmqError as error:
                     self._no_name_server = str(error)
             await trio.sleep(ASK_AGAIN_S)
 
     def _check(self, requests: Requests) -> None:
-        """It needs no client id and no user: a balancer has neither."""
+        """Answer health checks. They need no client id and no user, because a balancer has neither."""
         for call, data in requests:
             try:
                 service = HealthCheckRequest.FromString(data).service

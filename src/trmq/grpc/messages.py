@@ -38,12 +38,17 @@ TIME_MS_MAX = 253_402_300_799_000
 NORMAL, FIFO, DELAY, TRANSACTION, LITE, PRIORITY = MessageType
 _DELAYS = (names.DELAY, *names.TIMERS)
 _TYPED = frozenset({names.TRAN_MSG, names.SHARDING_KEY, names.LITE_TOPIC, names.PRIORITY, *_DELAYS})
+"""The properties that give a message another type than NORMAL."""
 _TOLERATED = frozenset(
     {names.SHARDING_KEY, TRACE_CONTEXT, CHECK_IMMUNITY, CHECK_TIMES, TRANSACTION_ID, names.CHECKER, *RELEASED}
     | {names.INNER_NUM, names.INNER_BASE, names.LITE_QUEUE, names.LITE_SINCE, names.DEAD_LETTER_ID, names.DEAD_LETTER_AGAIN}
     | OF_APACHES_BROKER
 )
-"""Apache's proxy takes these as user properties, and shows them to consumers, which pass them on. The first three stand in for a field."""
+"""System properties that are dropped from a producer's user properties, and not refused.
+
+Apache's proxy takes them as user properties, and shows them to consumers, which may send them on. `properties_of` uses the first three if
+the message lacks the corresponding field.
+"""
 _has_control = re.compile(r"[\x00-\x1f\x7f-\x9f]").search
 _host_text = lru_cache(1024)(host_text)
 
@@ -57,6 +62,7 @@ def translator() -> GrpcTranslator:
 
 
 def type_of(properties: Mapping[str, str]) -> MessageType:
+    """Return the gRPC message type that a record's properties imply."""
     if _TYPED.isdisjoint(properties):
         return NORMAL
     if names.TRAN_MSG in properties:
@@ -70,6 +76,7 @@ def type_of(properties: Mapping[str, str]) -> MessageType:
 
 
 def _check_text(text: str, code: Code, what: str, bytes_max: int = PROPERTY_BYTES_MAX) -> str:
+    """Return `text`. Raises `Refused` with `code` if it is too long, is blank or has a control character."""
     if len(text.encode()) > bytes_max:
         raise Refused(code, f"{what} is too long: give at most {bytes_max} bytes")
     if not text.strip() or _has_control(text):
@@ -82,6 +89,7 @@ def checked_id(message_id: str) -> str:
 
 
 def _user_properties(given: Mapping[str, str], tag: str, keys: Sequence[str]) -> dict[str, str]:
+    """Check a message's user properties, tag and keys, and return them as properties of a record. Raises `Refused`."""
     if len(given) > PROPERTIES_MAX or len(keys) > KEYS_MAX:
         raise Refused(Code.MESSAGE_PROPERTIES_TOO_LARGE, f"a message may have {PROPERTIES_MAX} properties and {KEYS_MAX} keys: give fewer")
     found = {name: given[name] for name in sorted(given)}
@@ -105,7 +113,7 @@ def _user_properties(given: Mapping[str, str], tag: str, keys: Sequence[str]) ->
 
 
 def properties_of(message: pb.Message, system: pb.SystemProperties) -> dict[str, str]:
-    """Raises `Refused`."""
+    """Return the properties of the record for a producer's message. Raises `Refused`."""
     given = message.user_properties
     found = _user_properties(given, system.tag, system.keys)
     found[names.UNIQ_KEY] = checked_id(system.message_id)
@@ -136,7 +144,10 @@ def checked_lite_topic(name: str) -> str:
 
 
 def unzipped(body: bytes, size_max: int) -> bytes:
-    """A body in gzip's or zlib's format, or its first `size_max + 1` bytes. Remoting clients cannot read gzip."""
+    """Decompress a body in gzip's or zlib's format, because remoting clients cannot read gzip. Raises `Refused` if it is damaged.
+
+    Of a body that is too large, only `size_max + 1` bytes are returned, so that the caller can refuse it.
+    """
     unpacker = zlib.decompressobj(32 + zlib.MAX_WBITS)
     try:
         plain = unpacker.decompress(body, size_max + 1)
@@ -151,6 +162,7 @@ def unzipped(body: bytes, size_max: int) -> bytes:
 
 
 def _set_time(time: pb.Time, ms: int) -> None:
+    """Set a protobuf timestamp. A time outside its range becomes 0."""
     if 0 <= ms <= TIME_MS_MAX:
         time.seconds = ms // 1000
         time.nanos = ms % 1000 * 1_000_000
@@ -159,11 +171,15 @@ def _set_time(time: pb.Time, ms: int) -> None:
 
 
 def _number(text: str, most: int) -> int:
+    """Parse a property as a number of at most `most`. 0 if it is no plain decimal number."""
     return min(int(text), most) if text.isdecimal() and len(text) < 20 else 0
 
 
 def fill(message: pb.Message, stored: Received, topic: pb.Resource) -> pb.SystemProperties:
-    """The body is unpacked and has an MD5: the clients agree on no other encoding and digest. Raises `MessageIllegal`."""
+    """Fill the gRPC `message` from a stored one, and return its system properties. Raises `MessageIllegal`.
+
+    The body is sent uncompressed and with an MD5, because the clients agree on no other encoding and digest.
+    """
     properties = stored.properties
     body = stored.body
     system = message.system_properties
@@ -201,6 +217,7 @@ def fill(message: pb.Message, stored: Received, topic: pb.Resource) -> pb.System
 
 
 def _fill_typed(system: pb.SystemProperties, properties: Mapping[str, str]) -> None:
+    """Set the fields that only messages of a type other than NORMAL have."""
     if names.SHARDING_KEY in properties:
         system.message_group = properties[names.SHARDING_KEY]
     if names.LITE_TOPIC in properties:

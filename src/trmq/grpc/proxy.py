@@ -1,4 +1,7 @@
-"""`Proxy`: the server of the gRPC port."""
+"""`Proxy`: the server of the gRPC port. It builds the endpoint's parts, accepts connections, and drains them at a stop.
+
+It runs in a broker's process or in one of its own. `service` serves the calls.
+"""
 
 from __future__ import annotations
 
@@ -35,15 +38,19 @@ from .topics import Topics
 
 log = logging.getLogger("trmq.grpc")
 
-# At a stop: how long a peer may take to confirm the first GOAWAY, all begun calls to end, and the least time that is left for the brokers
-# to take the last leases.
 NOTICE_S = 1.0
+"""At a stop: how long a peer may take to confirm the first GOAWAY."""
 DRAIN_S = 8.0
+"""At a stop: how long the begun calls may take to end."""
 HAND_OVER_S = 1.0
+"""At a stop: the least time that is left for passing the last leases to the brokers."""
 
 
 class Port(trio.abc.Listener[trio.abc.Stream]):
-    """At its end, `serve` gets the connections that wait to be accepted. nginx opens one for each call, so a reset would fail a call."""
+    """A listener that, when it closes, gives `serve` the connections that still wait to be accepted.
+
+    Closing would otherwise reset them. nginx opens a connection for each call, so a reset would fail a call.
+    """
 
     def __init__(self, below: trio.abc.Listener[trio.abc.Stream], serve: Callable[[trio.abc.Stream], None]) -> None:
         self._below = below
@@ -59,7 +66,11 @@ class Port(trio.abc.Listener[trio.abc.Stream]):
 
 
 class Proxy:
-    """`host` dials the other servers. The broker of the same process is at `local`, and shares its `budget`. Raises `ConfigError`."""
+    """One gRPC endpoint. Raises `ConfigError` for a configuration that it cannot serve.
+
+    `host` connects to the other servers. If a broker runs in the same process, it is reached through `local`, and shares its `budget`.
+    `service` and `health` exist after `run` has started.
+    """
 
     service: Service
     health: Health
@@ -110,7 +121,10 @@ class Proxy:
                 shared.forget_old_groups()
 
     async def check_own_user(self) -> None:
-        """Returns when a broker has accepted the proxy. It does not give up: the cluster may start later, or get the user later."""
+        """Ask until a broker accepts the proxy's own user. While the brokers refuse it, the proxy is not ready.
+
+        It does not give up: the cluster may start later, or get the user later.
+        """
         while True:
             with suppress(TrmqError):
                 before = self.health.refusal
@@ -122,7 +136,7 @@ class Proxy:
             await trio.sleep(ASK_AGAIN_S)
 
     async def change_password(self, password: str) -> None:
-        """Of the proxy's own user. No connection ends."""
+        """Use a new password for the proxy's own user. No connection ends."""
         self._shared.instance.remoting.change_password(password)
         async for session in paced(list(self.service.sessions.values())):
             session.links.change_password(password)
@@ -132,7 +146,11 @@ class Proxy:
         return self.health.problem()
 
     async def drain(self) -> None:
-        """Call this before `run` is cancelled. New calls go elsewhere, held ones end, and begun ones get their responses."""
+        """Stop in order. Call this before `run` is cancelled.
+
+        The port closes, and clients are told to send new calls elsewhere. Calls that only wait are ended, and begun ones get their
+        responses. Then each session passes its leases to the brokers.
+        """
         self._accepting.cancel()
         self._stop.set()
         deadline = trio.current_time() + DRAIN_S
@@ -149,14 +167,17 @@ class Proxy:
                     nursery.start_soon(session.hand_over)
 
     def _host_for(self, client: Address) -> Host:
+        """Return the host through which the connections to brokers are opened for this client."""
         return self._host if self._local is None else self._local.host(self._host, client)
 
     async def _accept(self, listeners: list[trio.abc.Listener[Any]], admission: Admission, nursery: trio.Nursery) -> None:
+        """Accept connections until `drain`. They run in `nursery`, so they outlive this task."""
         serve = partial(self._serve, admission, self.service.methods | self.health.methods)
         ports = [Port(listener, partial(nursery.start_soon, serve)) for listener in listeners]
         with self._accepting:
             await trio.serve_listeners(serve, ports, handler_nursery=nursery)
-        await trio.lowlevel.checkpoint()  # the last connections get their channels
+        # Let the tasks of the last connections add their channels. Otherwise `drain` would not wait for them.
+        await trio.lowlevel.checkpoint()
         self._port_closed.set()
 
     async def _serve(self, admission: Admission, methods: dict[bytes, Method], stream: trio.abc.Stream) -> None:
@@ -179,6 +200,7 @@ class Proxy:
             self._channel_ended.notify_all()
 
     async def _drain_at_stop(self, channel: Channel) -> None:
+        """When the proxy stops, announce that on this connection. Then refuse its new calls, and end those that only wait."""
         await self._stop.wait()
         confirmed = trio.Event()
         channel.announce_stop(confirmed.set)

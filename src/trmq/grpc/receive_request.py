@@ -13,9 +13,10 @@ from google.protobuf.message import DecodeError
 
 from . import schema as pb
 
-# How many requests are remembered, and the size of each.
 REMEMBERED_MAX = 4096
+"""How many decoded requests are remembered."""
 REMEMBERED_BYTES_MAX = 1024
+"""A larger request is decoded each time."""
 
 UUID_BYTES = 36
 ATTEMPT_ID_HEAD = bytes([8 << 3 | 2, UUID_BYTES])
@@ -24,7 +25,10 @@ _HEAD_AT = -UUID_BYTES - len(ATTEMPT_ID_HEAD)
 
 
 class ReceiveRequest(msgspec.Struct, frozen=True, gc=False):
-    """It has no protobuf member. That would keep the whole decoded request in memory, which can take thirty times its size."""
+    """The fields of a request that the proxy uses.
+
+    It has no protobuf member. That would keep the whole decoded request in memory, which can take thirty times its size.
+    """
 
     group: str
     topic: str
@@ -43,13 +47,16 @@ class ReceiveRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 def read_receive_request(data: bytes) -> ReceiveRequest:
-    """Raises `DecodeError`."""
+    """Decode a request with its attempt id, using the remembered ones. Raises `DecodeError`."""
     request, attempt_id = split_receive_request(data)
     return msgspec.structs.replace(request, attempt_id=attempt_id)
 
 
 def split_receive_request(data: bytes) -> tuple[ReceiveRequest, str]:
-    """The request, which may lack its attempt id, and that id. A repeated request is usually the same object. Raises `DecodeError`."""
+    """Return the decoded request, which may lack its attempt id, and that id. Raises `DecodeError`.
+
+    For a repeated request, the result is usually the same object, so callers can compare by identity.
+    """
     attempt_id = data[-UUID_BYTES:]
     if len(data) > REMEMBERED_BYTES_MAX:
         request = decode_receive_request(data)

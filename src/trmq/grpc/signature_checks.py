@@ -1,8 +1,8 @@
 """`SignatureChecks`: limits the checks of new signatures, and slows down a client that guesses passwords.
 
-The delays are those of `common/guesses.py`. A remoting connection waits with each refusal. That is not possible here, because a balancer
-may carry the calls of several clients on one connection. So a client whose latest signature was valid waits for nobody. Any other client
-has one check at a time, and takes one of the connection's few places for it.
+The delays are those of `common/guesses.py`. On a remoting port, the whole connection waits with each refusal. That is not possible here,
+because a balancer may carry the calls of several clients on one connection. So a client whose latest signature was valid is checked at
+once. Any other client has one check at a time, and needs one of the connection's `PLACES` for it.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from .status import Refused
 User = TypeVar("User")
 
 PLACES = 16
-"""Clients of one connection whose first signature is being checked, or whose refusal is being delayed."""
+"""The most clients of one connection whose first signature is being checked, or whose refusal is being delayed."""
 WAITING_MAX = 256
-"""Further signatures that wait for their client's turn, and further clients that wait for a place."""
+"""The most signatures that wait for their client's turn, and the most clients that wait for a place."""
 ACCEPTED_MAX = 1024
 """So many accepted clients of one connection are remembered."""
 AT_BROKER_MAX = 256
-"""Signatures from one address that wait for the broker. More would delay all users."""
+"""The most signatures from one address that wait for the broker. More would delay all users."""
 TOO_MANY_WAIT = "too many signatures of this connection wait for their check: check the password, and try again"
 
 
@@ -47,11 +47,15 @@ class _Attempts:
     """The checks of one connection."""
 
     accepted: dict[Claimant, None] = attrs.Factory(dict)
-    """Those whose latest signature was valid, in the order of their latest check."""
+    """The claimants whose latest signature was valid, in the order of their latest check."""
     turns: WeakValueDictionary[Claimant, trio.CapacityLimiter] = attrs.Factory(WeakValueDictionary)
+    """A lock for each claimant that has a check under way."""
     places: trio.CapacityLimiter = attrs.Factory(lambda: trio.CapacityLimiter(PLACES))
     has_awaited_refusal: bool = False
-    """Until then each failure counts like one of a new connection. A guesser may fill all places, and hang up."""
+    """Whether a refusal was delayed to its end on this connection.
+
+    Until then each failure counts like the first of a new connection, because a guesser may fill all places and disconnect without waiting.
+    """
 
     def accept(self, claimant: Claimant) -> None:
         self.accepted.pop(claimant, None)
@@ -61,14 +65,19 @@ class _Attempts:
 
 
 class SignatureChecks:
+    """Decides when a signature is checked, and delays the refusals."""
+
     def __init__(self) -> None:
         self._guesses = Guesses()
         self._attempts: WeakKeyDictionary[Channel, _Attempts] = WeakKeyDictionary()
         self._at_broker = Counter[str]()
-        """By IP address."""
+        """The number of running checks, by IP address."""
 
     async def run(self, channel: Channel, claimant: Claimant, check: Callable[[], Awaitable[User | None]]) -> User | None:
-        """The result of `check`, which is None for a wrong password. Raises `Refused` if too many checks wait."""
+        """Run `check` when the limits allow it.
+
+        Returns its user, or None for a wrong password. Raises `Refused` if too many checks wait.
+        """
         attempts = self._attempts.setdefault(channel, _Attempts())
         ip = channel.peer[0]
         if claimant not in attempts.accepted:
@@ -81,7 +90,7 @@ class SignatureChecks:
         return await self._judge(ip, attempts, claimant, check)
 
     async def _judge(self, ip: str, attempts: _Attempts, claimant: Claimant, check: Callable[[], Awaitable[User | None]]) -> User | None:
-        """Remember an acceptance, or delay a refusal."""
+        """Run the check. Then remember the claimant as accepted, or delay the refusal."""
         user = await self._ask_broker(ip, check)
         if user is not None:
             attempts.accept(claimant)
@@ -105,7 +114,10 @@ class SignatureChecks:
 
 @asynccontextmanager
 async def _held(limiter: trio.CapacityLimiter, deadline: float) -> AsyncIterator[None]:
-    """Hold one token. Raises `Refused` if none is free in time, so that no backlog outlasts its connection or a corrected password."""
+    """Hold one token of `limiter`. Raises `Refused` if too many tasks wait, or if none is free by `deadline`.
+
+    So no backlog of checks outlasts its connection, or delays a client whose password was corrected.
+    """
     if limiter.statistics().tasks_waiting >= WAITING_MAX:
         raise Refused(Code.TOO_MANY_REQUESTS, TOO_MANY_WAIT)
     with trio.move_on_at(deadline) as waiting:

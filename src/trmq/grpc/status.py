@@ -1,4 +1,6 @@
-"""The status in a response. A refused call has the gRPC status 0: any other tells a client that the connection is ill.
+"""Translates errors into the `Status` inside a response of RocketMQ's gRPC protocol.
+
+A refused call still has the status 0 of gRPC itself, because any other tells a client that the connection has a fault.
 
 Source: ref:grpc#1.
 """
@@ -16,7 +18,7 @@ from .schema import Code, Status
 
 OK = Status(code=Code.OK, message="OK")
 ITEMS_MAX = 1024
-"""Of a list in a request."""
+"""The most items of a list in a request."""
 _CODES: dict[int, Code] = {
     ResponseCode.SYSTEM_BUSY: Code.TOO_MANY_REQUESTS,
     ResponseCode.POLLING_FULL: Code.TOO_MANY_REQUESTS,
@@ -46,6 +48,7 @@ class Refused(TrmqError):
 
 
 def code_of(error: Exception) -> Code:
+    """Return the status code for an error. An error without a code of its own is INTERNAL_SERVER_ERROR."""
     if isinstance(error, Refused):
         return error.code
     if isinstance(error, NotTheMaster):  # a slave says NO_PERMISSION, but the client lacks no right
@@ -65,6 +68,7 @@ def is_unknown_queue(error: Exception) -> bool:
 
 
 def cause_of(error: Exception) -> str:
+    """Return the text for the client. A broker's refusal of the proxy's own user is replaced by `NOT_ACCEPTED`."""
     return NOT_ACCEPTED if is_not_accepted(error) else str(error)
 
 
@@ -73,12 +77,13 @@ def status_of(error: Exception) -> Status:
 
 
 def summary(statuses: Sequence[Status]) -> Status:
-    """The status of a response with several entries."""
+    """Return the status of a response with several entries: the first one if all have the same code, else MULTIPLE_RESULTS."""
     if len(statuses) == 1 or len({status.code for status in statuses}) == 1:
         return statuses[0]
     return Status(code=Code.MULTIPLE_RESULTS, message="the entries have different results: see their statuses")
 
 
 def check_count(count: int, what: str, *, least: int = 1, most: int = ITEMS_MAX) -> None:
+    """Raise `Refused` if a request has too few or too many of `what`."""
     if not least <= count <= most:
         raise Refused(Code.BAD_REQUEST, f"the request has {count} {what}: give {least} to {most}")

@@ -30,7 +30,7 @@ _HEADS = {size: struct.Struct(f">IIIiiqq{size}si") for size in (48, 60, 72)}
 
 
 class Batch:
-    """Filled by `add`, then given to `Store.append_prepared`."""
+    """The records of one batch, without the fields that depend on their position. `add` fills it for `Store.append_prepared`."""
 
     def __init__(
         self, config: StoreConfig, topic: str, queue_id: int, sys_flag: int, born_ms: int, born_host: bytes, reconsume_times: int
@@ -39,6 +39,7 @@ class Batch:
         self.topic = topic
         self.queue_id = queue_id
         self.queued = sys_flag & TRANSACTION_MASK not in UNQUEUED
+        """Whether the records get queue units. Those of a prepared or rolled back transaction do not."""
         self.offsets: list[int] = []
         """After `place`: where each record begins in the log."""
         self._config = config
@@ -47,6 +48,8 @@ class Batch:
         self._magic, length_size = (MAGIC_V2, 2) if len(name) > V1_TOPIC_BYTES_MAX else (MAGIC_V1, 1)
         self._topic_field = len(name).to_bytes(length_size) + name
         self._fixed = record_size(0, len(name), 0, len(born_host), len(config.store_host))
+        """The size of a record without its body and properties."""
+        # The fields that all records share, before and after the store time.
         self._before_time = struct.pack(">iq", with_host_bits(sys_flag, born_host, config.store_host), born_ms) + born_host
         self._after_time = config.store_host + struct.pack(">iq", reconsume_times, 0)
         self._sizes: list[int] = []
@@ -54,6 +57,7 @@ class Batch:
         self._flags: list[int] = []
         self._bodies: list[Buffer] = []
         self._tails: list[bytes] = []
+        """For each record, the bytes behind its body: topic and properties."""
         self._tags: list[int] = []
         self._keys: list[Sequence[str]] = []
 
@@ -80,13 +84,19 @@ class Batch:
         return self
 
     def continue_in(self, queue_id: int, stored: int) -> None:
-        """Leave out the first messages, which are `stored` in this queue already."""
+        """Drop the first `stored` messages, which an earlier attempt has stored in the queue `queue_id`.
+
+        The rest goes to that queue too.
+        """
         self.queue_id = queue_id
         for column in (self._sizes, self._crcs, self._flags, self._bodies, self._tails, self._tags, self._keys):
             del column[:stored]
 
     def place(self, log: CommitLog, queue_offset: int, store_ms: int) -> tuple[bytes, list[Indexed]]:
-        """Gather the records in one segment of `log`. Returns their queue units and keys. Raises the errors of `Store.append`."""
+        """Add the records to the next write of `log`, all in one segment. Returns their queue units and keys.
+
+        `queue_offset` is that of the first message. Raises the errors of `Store.append`.
+        """
         sizes = self._sizes
         total = sum(self._sizes)
         if total > self._config.batch_bytes_max:
@@ -107,6 +117,7 @@ class Batch:
                 map(len, self._bodies),
             )
         )
+        # Interleave head, body and tail of each record. The product only makes a list of the right length.
         pieces = self._bodies * 3
         pieces[0::3] = heads
         pieces[1::3] = self._bodies

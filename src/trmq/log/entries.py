@@ -1,4 +1,7 @@
-"""The entries that an append prepares for dispatch, and their queues."""
+"""The entries that an append prepares for dispatch, and the queues to which they belong.
+
+An entry waits in the store until its records may become visible. `take_ready` takes the entries that may.
+"""
 
 from __future__ import annotations
 
@@ -24,12 +27,15 @@ class Queue:
         self.queue_id = queue_id
         self.index = index
         self.timed = topic in TIMED_TOPICS
+        """Whether the queue's units hold the time of delivery in place of a tags code."""
         self.number = number
         """Unique among all queues that this store has opened. A topic that is deleted and created again gets new numbers."""
         self.next_offset = index.max_offset
         self.committed_next = self.next_offset
+        """`next_offset` as of the last commit. A failed write sets `next_offset` back to it."""
         self.topic_bytes = topic.encode()
         self.topic_field = bytes((len(self.topic_bytes) & 0xFF,)) + self.topic_bytes
+        """The topic as a record has it, with a length of one byte. It is not valid for a topic that needs two."""
 
 
 DISPATCHED_AT_ONCE = 1_000
@@ -41,6 +47,7 @@ DispatchEntry: TypeAlias = tuple[int, int, Sequence[QueueUnits], Sequence[Indexe
 
 
 def weight(entries: Iterable[DispatchEntry]) -> int:
+    """Return the cost of dispatching these entries: the number of their `QueueUnits`, and at least 1 for each entry."""
     return sum([len(entry[2]) or 1 for entry in entries])
 
 
@@ -50,7 +57,10 @@ def without(queues: set[Queue], entries: Iterable[DispatchEntry]) -> list[Dispat
 
 
 def take_ready(waiting: deque[DispatchEntry], offset: int, weight_max: int) -> tuple[list[DispatchEntry], int]:
-    """Take about `weight_max` of what ends at or below `offset`. Also returns the offset below which nothing is left."""
+    """Remove and return the first entries of `waiting` that end at or below `offset`, up to a `weight` of about `weight_max`.
+
+    A run of sends is split if only its first sends qualify. The second result is the log offset up to which nothing is left to dispatch.
+    """
     ready: list[DispatchEntry] = []
     while waiting:
         _, end, units, _, ends = waiting[0]
@@ -68,7 +78,7 @@ def take_ready(waiting: deque[DispatchEntry], offset: int, weight_max: int) -> t
 
 
 def _split(run: DispatchEntry, count: int) -> tuple[DispatchEntry, DispatchEntry]:
-    """The first `count` sends of a run, and the others. A slave may have reported only some."""
+    """Split a run into its first `count` sends and the others. A slave may have reported only a part of a run."""
     start, end, all_units, packed, ends = run
     border = ends[count - 1]
     early = list[QueueUnits]()

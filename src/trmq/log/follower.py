@@ -1,6 +1,6 @@
-"""`Follower`: a store whose log is copied from another broker's, byte for byte.
+"""`Follower`: writes a store whose log is copied from another broker's, byte for byte. It has two steps:
 
-    append    whole records as they came, written at once; the log's end moves
+    append    writes whole records as they came, at once, and moves the log's end
     dispatch  reads the log from `confirm` on, checks each record, and builds queues and key index, some 100 KiB at a time
 
 The steps are separate because an acknowledgement waits only for the first, and because a slave that catches up receives bytes much faster
@@ -25,6 +25,7 @@ from trmq.log.store import Queue, Store
 from trmq.log.unit_gatherer import UnitGatherer, UnitRun
 
 CHECKS_MAX = 200
+"""Checksums of records are collected, and written when there are more than this."""
 WINDOW_SLACK = 64 * 1024
 """Dispatch reads this many extra bytes, so that its last record is usually complete."""
 
@@ -44,9 +45,9 @@ class Follower:
         store.follower = self
         self.released = False
         self.committed: int | None = None
-        """Under an elected master, dispatch stops at this end of a record."""
+        """Under an elected master: the end of the committed records, where dispatch stops. None means no such limit."""
         self.damage: CorruptRecord | None = None
-        """The last such error of `dispatch`."""
+        """The last `CorruptRecord` that `dispatch` has raised."""
         self._checks: list[int] = []  # unwritten checksums of the dispatched records in [_checks_from, _checks_end)
         self._checks_from = self._checks_end = store.confirm
         self._gatherer = UnitGatherer(store, former)
@@ -74,6 +75,7 @@ class Follower:
 
     @property
     def _limit(self) -> int:
+        """The log offset up to which records may be dispatched now."""
         end = self.store.flushed if self.store.config.sync_flush else self.store.log.max_phy
         return end if self.committed is None else max(self.store.confirm, min(end, self.committed))
 
@@ -81,6 +83,7 @@ class Follower:
         """Write whole records that continue the log, and return its new end. `SlaveEnd` has checked their body CRCs. Raises `DiskFull`
         (nothing was added), `DiskFailed`, or `WouldBlock`: `StoreService.settle` then waits for the write."""
         log = self.store.log
+        # An empty log begins where the master's first bytes are.
         if log.max_phy != offset and self.end is None:
             log.begin_at(offset)
             self.store.flushed = self.store.confirm = offset
@@ -108,6 +111,7 @@ class Follower:
         store = self.store
         log = self.store.log
         limit = self._limit
+        # Keys of earlier records still wait for the key index. Work on those first.
         if store.index is not None and store.index.waiting and store.index.put_more():
             return True
         at = store.confirm
@@ -115,6 +119,7 @@ class Follower:
             return False
         segment = log.segment_at(at)
         assert segment is not None
+        # The waiting checksums must be of consecutive records of one segment. So they are also written before a gap or a new segment.
         if self._checks and (len(self._checks) > CHECKS_MAX or self._checks_end != at or at == segment.base):
             with suppress(DiskFull):
                 self._write_checks()
@@ -124,6 +129,7 @@ class Follower:
         return store.confirm < limit or (store.index is not None and bool(store.index.waiting))
 
     def _dispatch_part(self, segment: Segment, limit: int, bytes_max: int) -> None:
+        """Dispatch about `bytes_max` bytes of one segment, not beyond `limit`, and advance `store.confirm`."""
         keyed: list[Indexed] = []
         checks: list[int] = []
         start = self.store.confirm
@@ -132,7 +138,8 @@ class Follower:
         except CorruptRecord as error:
             self.damage = error
             raise
-        finally:  # after an error, the same records come again and find the units that are there
+        # After an error, the gathered units are dropped. The next call gathers the same records again.
+        finally:
             runs = self._gatherer.take_runs()
         touched = self._extend(runs)
         if checks:
@@ -183,6 +190,7 @@ class Follower:
             queue = run.queue
             if queue is None:
                 continue
+            # The queue has a unit at this offset already: the topic was deleted and created again, or the master has used an offset twice.
             if run.first < queue.index.max_offset:
                 if not run.first and run.phy >= queue.index.end_phy:
                     self.restarted_at = max(self.restarted_at, run.phy)
@@ -196,6 +204,7 @@ class Follower:
         return touched
 
     def _hand_over(self, touched: dict[Queue, None], keyed: list[Indexed]) -> None:
+        """Give the keys to the key index, and announce the new end of each queue that has got messages."""
         store = self.store
         if keyed and store.index is not None:
             store.index.put_all(keyed)

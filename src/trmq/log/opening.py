@@ -74,7 +74,8 @@ async def begin_use(recovered: Recovered, process_id: int, scheduling: Schedulin
     checkpoints = recovered.checkpoints
     marks = recovered.checkpoints.marks
     await store.disk.sync_all(recovered.files, recovered.folders)
-    if recovered.void is not None:  # a crash half way must not leave queues that look whole
+    # Indexes are being rebuilt. Save the lowered marks first, or a crash half way would leave queues that look complete.
+    if recovered.void is not None:
         await checkpoints.save(recovered.void, checkpoints.apache)
     if recovered.building_from is not None:  # for the same reason
         await checkpoints.note_building(recovered.building_from)
@@ -87,6 +88,11 @@ async def begin_use(recovered: Recovered, process_id: int, scheduling: Schedulin
 
 
 async def _save_first_marks(durability: Durability, recovered: Recovered, found: Marks | None) -> None:
+    """Save the marks with which the store begins to run. `found` has those that recovery has found.
+
+    After a crash of trmq that needed no rebuild, the old index marks stay. Otherwise the indexes that recovery has changed are written back
+    first.
+    """
     how = recovered.report.how
     if found is not None and how == "trmq" and recovered.void is None:
         await start_from(durability, found)
@@ -94,19 +100,24 @@ async def _save_first_marks(durability: Durability, recovered: Recovered, found:
     try:
         await durability.checkpoint(write_back=how not in ("clean", "new"))
     except DiskFull:
+        # A store of trmq's own must start on a full disk too. Its index marks become 0 then, so that they claim nothing unwritten.
         if found is None or how != "trmq":
             raise
         await start_from(durability, Marks())
 
 
 async def start_from(durability: Durability, marks: Marks) -> None:
-    """Keep the old index marks and leave the write-back to the index keeper. So a start after a kill does not wait for 100,000 queue files
-    or for space on a full disk."""
+    """Save the marks with the index offsets of `marks`, and leave the write-back to the running store.
+
+    So a start after a kill does not wait for 100,000 queue files, or for space on a full disk.
+    """
     durability.marks.indexed = min(marks.queues, marks.index), marks.checksum_position
     await durability.marks.save()
 
 
 async def _write_abort_marker(disk: Disk, process_id: int) -> None:
+    """Durably write the file that marks the store as in use. A start that finds it knows that the last stop was not clean."""
+    # Use the spare file if there is one, because a full disk may have no room for a new file.
     if disk.exists(SPARE_PATH) and not disk.exists(ABORT_PATH):
         disk.rename(SPARE_PATH, ABORT_PATH)
     abort = disk.open(ABORT_PATH)

@@ -24,7 +24,7 @@ UNFINISHED = "trmq/tail.new"
 
 
 def tail_path(start: int, end: int, number: int = 1, label: str = "") -> str:
-    """`number` distinguishes tails with the same offsets. Those of a forced switch have a `label`."""
+    """Return the name of a tail file. `number` distinguishes tails with the same offsets. Those of a forced switch have a `label`."""
     return f"trmq/tail-{start}-{end}{label}{'' if number == 1 else f'-{number}'}.log"
 
 
@@ -52,6 +52,7 @@ async def save_tail(disk: Disk, log: CommitLog, at: int, label: str = "") -> str
 
 
 async def _copy(disk: Disk, path: str, log: CommitLog, at: int, end: int) -> None:
+    """Copy the log from `at` to `end` into a temporary file, and give it the name `path` when it is complete and durable."""
     position = at
     with closing(Replacement(disk, path, temporary=UNFINISHED)) as file:
         try:
@@ -78,6 +79,7 @@ async def _holds(disk: Disk, path: str, log: CommitLog, at: int, end: int) -> bo
 
 
 async def next_piece(disk: Disk, log: CommitLog, position: int, end: int) -> bytes:
+    """Let other tasks run, and then return the next bytes of the log: at most `COPY_BYTES`, from one segment, and not beyond `end`."""
     await disk.sync_all((), ())  # an empty sync lets other tasks run
     await disk.ready()
     return await loaded(disk, partial(_piece, log, position, end))

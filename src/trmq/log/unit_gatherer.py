@@ -26,7 +26,9 @@ class UnitRun:
         self.topic = topic
         self.queue = queue
         """None for messages that belong to no queue any more."""
+        # The queue offsets of the first unit, and of the one after the last.
         self.first = self.next = first
+        # The log offsets at which the first record begins and the last one ends.
         self.phy = phy
         self.end = phy
         self.units: list[bytes] = []
@@ -41,7 +43,9 @@ class UnitGatherer:
         self.checked_from = 1 << 62
         """The body CRCs from this log offset on were checked before the records were written."""
         self._runs: dict[tuple[bytes, int], UnitRun] = {}
+        """By topic and queue id: the run that the queue's next unit may continue."""
         self._done: list[UnitRun] = []
+        """Runs that have ended, because the next queue offset was not consecutive."""
 
     def take_runs(self) -> list[UnitRun]:
         """The runs gathered since the last call. The runs of one queue are in log order."""
@@ -53,13 +57,17 @@ class UnitGatherer:
     def walk(
         self, view: memoryview, base: int, segment: Segment, stop: int, keyed: list[Indexed], checks: list[int], *, whole: bool
     ) -> int:
-        """Gather the records of `view` up to `stop`, and return the next log offset. `view` starts at `base` and lies in one segment.
-        Unless it is `whole`, its last record may be incomplete and is left for the next call."""
+        """Gather the records of `view` that begin below `stop`, and return the next log offset. Raises `CorruptRecord`.
+
+        Their keys are added to `keyed`, and their checksums to `checks`. `view` starts at the log offset `base` and lies in one segment.
+        Unless it is `whole`, its last record may be incomplete, and is left for the next call.
+        """
         data = bytes(view) if kernel.compiled else b""
         phy = base
         end = base + len(view)
         room = segment.end - BLANK_SIZE_MIN
         while phy < stop and phy < end:
+            # The kernel takes as many records as it can. Python takes the one at which it stops.
             if data and (found := walker().gather(data, base, room, self.checked_from, phy, stop, len(data))) is not None:
                 phy, self.store.last_store_ms, more_checks, all_units, keys = found
                 for units in all_units:
@@ -82,6 +90,7 @@ class UnitGatherer:
         return phy
 
     def _add_units(self, topic: bytes, queue_id: int, first: int, phy: int, end: int, units: bytes) -> None:
+        """Add units that begin at queue offset `first` to their queue's run, or begin a new run if they do not continue it."""
         run = self._runs.get((topic, queue_id))
         if run is None or first != run.next:
             run = self._begin_run(topic, queue_id, first, phy)
@@ -90,6 +99,7 @@ class UnitGatherer:
         run.end = end
 
     def _begin_run(self, topic: bytes, queue_id: int, queue_offset: int, phy: int) -> UnitRun:
+        """End the queue's present run, and begin the next. If the topic was deleted after this record, the run has no queue."""
         name = topic.decode()
         done = self._runs.get((topic, queue_id))
         if done is not None:
@@ -110,6 +120,7 @@ class UnitGatherer:
         return segment.end - base
 
     def _gather(self, record: Scanned, keyed: list[Indexed]) -> None:
+        """Add the units and the keys of one record. An inner batch gets one unit for each of its messages."""
         phy, size, topic, queue_id, queue_offset, sys_flag, store_ms, properties, _ = record
         self.store.last_store_ms = store_ms
         transaction = sys_flag & TRANSACTION_MASK

@@ -1,4 +1,7 @@
-"""SyncLiteSubscription. A broker has subscriptions only in memory, so a new master gets them again before the first pop."""
+"""The handler of SyncLiteSubscription, by which a gRPC consumer changes its set of lite topics.
+
+A broker has these subscriptions only in memory. So the session keeps them too, and sends them to a new master before the first pop.
+"""
 
 from __future__ import annotations
 
@@ -21,16 +24,18 @@ from trmq.wire.command import Command
 from trmq.wire.lite import LiteSubscription, LiteSubscriptions, OffsetOption
 
 QUOTA = 2000
-"""Lite topics of one client, as in Apache."""
+"""The most lite topics of one client, as in Apache."""
 _ACTIONS: dict[int, Any] = {action: action.name for action in Action}
 
 
 def sync_lite_subscription(session: ClientSession, call: Call, topic: Topic, request: pb.SyncLiteSubscriptionRequest) -> Flow[pb.Response]:
+    """Apply the change at each of the topic's broker groups that has a master, and then in the session."""
     if request.action not in _ACTIONS:
         raise Refused(Code.BAD_REQUEST, f"there is no action {request.action}: give 0 to {len(Action) - 1}")
     known = session.lite_topics or {}
     now_ms = session.shared.instance.host.wall_ms()
     names = map(checked_lite_topic, request.lite_topic_set[: QUOTA + 1])
+    # Each lite topic has the time at which the client subscribed to it. 0 is an unknown time.
     named = {name: now_ms if request.action == Action.PARTIAL_ADD else known.get(name, 0) for name in names}
     if max(len(request.lite_topic_set), len(_after(request.action, known, named))) > QUOTA:
         raise Refused(Code.LITE_SUBSCRIPTION_QUOTA_EXCEEDED, f"a client may have {QUOTA} lite topics: use more clients")

@@ -1,4 +1,6 @@
-"""SendMessage, EndTransaction and RecallMessage.
+"""The handlers of a gRPC producer's calls: SendMessage, EndTransaction and RecallMessage. Each becomes remoting requests to a master.
+
+A `Flow` is a generator that waits without a task: read `yield from` as `await` (see `flow`).
 
 Source: ref:grpc#5.
 """
@@ -39,7 +41,10 @@ _OUTCOMES: dict[int, int] = {
 
 
 def send_message(session: ClientSession, call: Call, topic: Topic, request: pb.SendMessageRequest) -> Flow[pb.SendMessageResponse]:
-    """The messages are sent one after the other, and those after a failed one fail with it. That keeps their order."""
+    """Send the request's messages one after the other, and return a status for each.
+
+    After a failure, the remaining messages are not sent, and get the same status. That keeps their order.
+    """
     messages = request.messages
     entries = []
     check_count(len(messages), "messages")
@@ -62,6 +67,7 @@ def response_of(entries: list[pb.SendResultEntry]) -> pb.SendMessageResponse:
 
 
 def _send(session: ClientSession, call: Call, topic: Topic, message: pb.Message) -> Flow[pb.SendResultEntry]:
+    """Check one message, translate it into a remoting send, and have it stored. Raises `Refused`, or the error of the send."""
     shared = session.shared
     name = topic.name
     system = message.system_properties
@@ -91,6 +97,7 @@ def _send(session: ClientSession, call: Call, topic: Topic, message: pb.Message)
     born_ms = pb.ms_of(system.born_timestamp)
     if not born_ms or not -(1 << 63) <= born_ms < 1 << 63:
         born_ms = shared.instance.host.wall_ms()
+    # A broker would create a missing topic from `default_topic`. That is the topic itself here, so a send creates none.
     fields = SendMessageV2(
         producer_group=name,
         topic=name,
@@ -101,7 +108,7 @@ def _send(session: ClientSession, call: Call, topic: Topic, message: pb.Message)
         born_timestamp=born_ms,
         flag=0,
         properties=encoded.decode(),
-    )  # its own template: a send creates no topic
+    )
     if session.limited_sender:
         fields = SendForUser(**asdict(fields), sender=session.limited_sender)
     key = properties.get(names.LITE_TOPIC) or properties.get(names.SHARDING_KEY)
@@ -117,14 +124,22 @@ def _send(session: ClientSession, call: Call, topic: Topic, message: pb.Message)
 def _store(
     session: ClientSession, call: Call, topic: Topic, name: SendName, fields: SendMessageV2, body: bytes
 ) -> Flow[tuple[str, SendMessageResponse]]:
-    """Send a message until a master answers. Returns its broker group, and the answer."""
+    """Send a message, with retries, until a master has stored it. Returns its broker group, and the answer.
+
+    An attempt may have been stored although it has failed. Then the later attempts are repeats: they go to the same queue with the same
+    born time and a mark, so that the broker stores the message once. `session.unanswered` keeps that first attempt, also for the client's
+    own retry in a new call.
+    """
     topics = session.shared.topics
     unanswered = session.unanswered
+    # The first attempt that may be stored, if there is one.
     first = unanswered.tries.get(name)
     broker = ""
+    # Such an attempt whose broker group this call avoids.
     left: FirstTry | None = None
 
     def can_leave(tried: FirstTry) -> bool:
+        """Whether the message may go to another broker group: no key binds it to a queue, and another group has a master."""
         return name.key is None and any(topics.has_master(topic, other) for other in topic.brokers if other != tried.queue.broker_name)
 
     def is_better_elsewhere(tried: FirstTry) -> bool:
@@ -137,6 +152,7 @@ def _store(
         first = None
 
     def given_up(queue: MessageQueue, _: Call) -> None:
+        """Note that the call has ended while a send waited for its answer. The message may be stored."""
         if unanswered.note(name, queue, fields.born_timestamp, call.number).call_number != call.number:
             unanswered.note_failed_repeat(name)
 
@@ -154,7 +170,7 @@ def _store(
         elif trio.current_time() > first.lost_at + REPEAT_WITHIN_S and is_better_elsewhere(first):
             raise Refused(Code.INTERNAL_SERVER_ERROR, "the broker group that may have stored the message has no master: send it again")
         else:
-            # each deliberate send has its own message id
+            # Repeat the first attempt. The mark promises that no other send has this id, and each deliberate send has its own.
             queue = first.queue
             mark = UNIQUE_MARK
             fields.born_timestamp = first.born_ms
@@ -177,6 +193,7 @@ def _store(
             call.on_end = None
         if not call.open:  # the client has given up, and may try again
             unanswered.note(name, queue, fields.born_timestamp, call.number)
+        # The response will reach the client in time, so no retry will come. Nearer to the deadline, the first attempt stays noted.
         elif first is not None and trio.current_time() + DEADLINE_MARGIN_S < call.deadline:
             unanswered.tries.pop(name, None)
         return answer
@@ -186,6 +203,7 @@ def _store(
 
 
 def end_transaction(session: ClientSession, call: Call, topic: Topic, request: pb.EndTransactionRequest) -> Flow[pb.Response]:
+    """Commit or roll back a half message at the broker group that has it. Any other resolution leaves the transaction open."""
     half = TransactionId.parse(request.transaction_id)
     message_id = checked_id(request.message_id)
     if (outcome := _OUTCOMES.get(request.resolution)) is not None:
@@ -205,6 +223,7 @@ def end_transaction(session: ClientSession, call: Call, topic: Topic, request: p
 
 
 def recall_message(session: ClientSession, call: Call, topic: Topic, request: pb.RecallMessageRequest) -> Flow[pb.RecallMessageResponse]:
+    """Recall a scheduled message at the broker group that its handle names."""
     text = request.recall_handle
     if len(text) > CHARS_MAX or (handle := RecallHandle.decode(text)) is None:
         raise Refused(Code.BAD_REQUEST, f"{text[:80]!r} is no recall handle: give that of the send's response")

@@ -1,4 +1,7 @@
-"""The fast path of ReceiveMessage. A consumer repeats one request, so its plan is kept, and its pop needs no flow.
+"""The fast path of ReceiveMessage.
+
+A consumer sends the same request again and again. So the session keeps the `ReceivePlan` for that request, and the pop is sent with a
+callback in place of a flow.
 
 As in `fast_paths`, nothing is refused here and nothing waits. A request that needs more goes to the ordinary handler. An answer that needs
 more, such as an error or messages for a cancelled call, goes to the second half of that handler (`receive.respond`).
@@ -24,17 +27,18 @@ from .fast_paths import GoOn, Run
 from .receive import Receive, plan_of, polling_end, respond
 
 PLANS_MAX = 256
-"""Of one session. The client chooses the queue ids."""
+"""The most plans that one session keeps. It needs a limit, because the client chooses the queue ids."""
 
 
 def take_receives(run: Run) -> None:
+    """Start the pop of each ReceiveMessage call of the run, or give the call to the ordinary handler."""
     for call, data in run.requests:
         if not _pop(run, call, data):
             run.serve(call, data)
 
 
 def _pop(run: Run, call: Call, data: bytes) -> bool:
-    """False if the ordinary handler must take the call."""
+    """Send the pop for one call, without waiting. False if the ordinary handler must take the call."""
     session = run.session
     links = run.session.links
     now = call.channel.now
@@ -57,7 +61,10 @@ def _pop(run: Run, call: Call, data: bytes) -> bool:
 
 
 def _plan(run: Run, request: ReceiveRequest, now: float) -> ReceivePlan | None:
-    """None if the call may go to several broker groups, or if a fact must be fetched first. Raises `Refused`."""
+    """Return the plan for this request: the kept one, unless the request, the group's configuration or the subscription has changed.
+
+    None if the call may go to several broker groups, or if the topic or the group's configuration must be fetched first. Raises `Refused`.
+    """
     session = run.session
     if (topic := run.topic(request.topic, request.group)) is None:
         return None
@@ -80,6 +87,10 @@ def _plan(run: Run, request: ReceiveRequest, now: float) -> ReceivePlan | None:
 def _answered(
     session: ClientSession, call: Call, receive: Receive, until: float, size: int, go_on: GoOn, got: Command | ConnectionLost
 ) -> None:
+    """Take the broker's answer to the pop: deliver its messages at once, or let the ordinary handler go on with it.
+
+    `size` is the request's size in bytes, and `until` the end of the long polling.
+    """
     if isinstance(got, Command) and not got.code and _deliver(session, call, receive, got):
         session.end_receive(call)
         call.channel.finished(size)

@@ -1,4 +1,6 @@
-"""QueryRoute and QueryAssignment. Each queue has the address that the client has used, so a port mapping or a load balancer works.
+"""The handlers of QueryRoute and QueryAssignment, which tell a gRPC client the queues of a topic.
+
+Each queue has the address by which the client has reached the proxy, so a port mapping or a load balancer works.
 
 Source: ref:grpc#4.
 """
@@ -20,11 +22,13 @@ from trmq.remoting import parse_address
 from trmq.wire.lite import BIND_TOPIC
 
 ANY_QUEUE = -1
+"""The queue id of an assignment that covers all queues of a broker group."""
 ECHO_BYTES_MAX = 4096
-"""Each queue of a response repeats the request's topic and endpoints."""
+"""The largest request. Each queue of the response repeats the request's topic and endpoints, which multiplies their size."""
 
 
 def query_route(session: ClientSession, call: Call, topic: Topic, request: pb.QueryRouteRequest) -> Flow[pb.QueryRouteResponse]:
+    """Return the topic's queues from a fresh route, each with its permission and the message types that the client knows."""
     topic = yield from session.shared.topics.get(topic.name, fresh=True)
     endpoints = _endpoints(call, request)
     readable = set(topic.readable)
@@ -48,7 +52,10 @@ def query_route(session: ClientSession, call: Call, topic: Topic, request: pb.Qu
 def query_assignment(
     session: ClientSession, call: Call, topic: Topic, request: pb.QueryAssignmentRequest
 ) -> Flow[pb.QueryAssignmentResponse]:
-    """A push consumer works on one response at a time. So in an orderly group it asks each queue alone, and the queues run in parallel."""
+    """Tell a push consumer from where to receive: from each broker group as a whole, or in an orderly group from each queue.
+
+    A push consumer works on one response at a time for each assignment. With one assignment for each queue, ordered queues run in parallel.
+    """
     if not topic.readable:
         raise Refused(Code.FORBIDDEN, f"topic {topic.name} has no readable queue: check its perm, and that of its brokers")
     each = yield from _assigns_each_queue(session, call, topic, request.group.name)
@@ -74,6 +81,7 @@ def _assigns_each_queue(session: ClientSession, call: Call, topic: Topic, name: 
 
 
 def _endpoints(call: Call, request: pb.QueryRouteRequest | pb.QueryAssignmentRequest) -> pb.Endpoints:
+    """Return the proxy's address as the client knows it: from the request, else from `:authority`, else from the socket."""
     check_count(request.ByteSize(), "bytes", most=ECHO_BYTES_MAX)
     if request.endpoints.addresses:
         return request.endpoints

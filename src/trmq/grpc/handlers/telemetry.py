@@ -72,11 +72,12 @@ def _publish(session: ClientSession, call: Call, user: User, name: str) -> Flow[
 
 
 def _may_take_transactions(session: ClientSession, call: Call, name: str) -> Flow[bool]:
+    """Whether the topic takes transactions. If its route cannot be fetched, the answer is yes for any legal name."""
     try:
         return MessageType.TRANSACTION in (yield from session.shared.topics.get(name)).types
     except TrmqError as error:
         session.shared.meter.log_error("Telemetry", error, call)
-        # Its brokers may be down, or it is created later. The client does not repeat its settings then.
+        # The topic's brokers may be down, or it is created later. The client does not send its settings again, so register it now.
         return code_of(error) is not Code.ILLEGAL_TOPIC
 
 
@@ -119,7 +120,8 @@ def _for_consumer(settings: pb.Settings, language: str, group: SubscriptionGroup
         subscription.long_polling_timeout.CopyFrom(time_of(PUSH_WAIT_MS))
     delays = [time_of(grpc_delay_ms(group.group_retry_policy, retries)) for retries in range(len(DELAY_LEVELS_MS))]
     policy = pb.RetryPolicy(max_attempts=min(max(0, group.retry_max_times), 1 << 30) + 1)
-    if language == "NODE_JS":  # it ignores a policy with a list, and then has one attempt
+    # The Node.js client ignores a policy with a list of delays, and would then make only one attempt.
+    if language == "NODE_JS":
         policy.exponential_backoff.CopyFrom(pb.ExponentialBackoff(initial=delays[0], max=delays[-1], multiplier=2))
     else:
         policy.customized_backoff.CopyFrom(pb.CustomizedBackoff(next=delays))

@@ -21,6 +21,7 @@ STEP_BACK_MS = 60_000
 JUMP_MS = 100
 """Two clocks agree if they differ by at most this much."""
 DRIFT_MS_A_SECOND = 1
+"""How fast the group's clock follows a wall clock that agrees with it."""
 STEPS_MAX = 64
 
 
@@ -34,18 +35,22 @@ def stamp_ms(now_ms: int, last_ms: int) -> int:
 
 
 class Step(NamedTuple):
-    """The clock went ahead by `ms` when the log ended at `phy`, and that does not count as time."""
+    """A jump of the clock by `ms`, made when the log ended at `phy`. It does not count as time that has passed. A step back is negative."""
 
     phy: int
     ms: int
 
 
 def sum_after(steps: Iterable[Step], phy: int) -> int:
+    """The total size of the steps that were made after the record at `phy` was stored."""
     return sum(step.ms for step in steps if step.phy > phy)
 
 
 def fitted(steps: Iterable[Step], start: int, end: int) -> tuple[Step, ...]:
-    """The steps that matter to a log from `start` to `end`, in order, and at most `STEPS_MAX`."""
+    """The steps that matter to a log from `start` to `end`, in order, and at most `STEPS_MAX`.
+
+    Steps beyond `end` are moved to `end`. If there are too many, the smallest ones are merged into a neighbour.
+    """
     sizes: dict[int, int] = {}
     for phy, ms in sorted(steps):
         sizes[min(phy, end)] = sizes.get(min(phy, end), 0) + ms
@@ -59,24 +64,27 @@ def fitted(steps: Iterable[Step], start: int, end: int) -> tuple[Step, ...]:
 
 
 class Corrections(msgspec.Struct, frozen=True):
-    """`count` and `total_ms` cover the group's whole life. With them a broker converts a time that was read before a correction."""
+    """The corrections that the group's masters have made to its clock.
+
+    `count` and `total_ms` cover the group's whole life. With them a broker converts a time that was read before a correction.
+    """
 
     count: int = 0
     total_ms: int = 0
     steps: tuple[Step, ...] = ()
     alone: bool = False
-    """A single broker has taken a step ahead for a pause. So no step makes a wait longer than its record says."""
+    """Whether a single broker has treated a step ahead as a pause. Then no step makes a wait longer than its record says."""
 
 
 class GroupClock:
-    """It begins at the time of the wall clock."""
+    """The steady clock plus an offset, and the steps that relate older records to it. It begins at the time of the wall clock."""
 
     def __init__(self, wall_ms: Callable[[], int], steady_s: Callable[[], float]) -> None:
         self._wall_ms = wall_ms
         self._steady_s = steady_s
         self.corrections = Corrections()
         self.doubt: Step | None = None
-        """After a reboot, the time of the outage for which only this machine's wall clock vouches. No wait counts it yet."""
+        """After a reboot: the length of the outage, which only this machine's wall clock has measured. No wait counts it yet."""
         self.stops: tuple[Step, ...] = ()
         """The times for which this broker was stopped. Retention does not count them."""
         self.on_skew: Callable[[], None] = lambda: None
@@ -85,16 +93,21 @@ class GroupClock:
         self.set(wall_ms())
 
     def set(self, now_ms: int) -> None:
+        """Let the clock show `now_ms` now. This records no step."""
         self._drifted_s = self._steady_s()
         self._ahead_ms = now_ms - int(self._drifted_s * 1000)
         self._reported_skew_ms = 0
 
     def now_ms(self) -> int:
-        """The group's time. While the wall clock agrees, it is exactly that clock's time."""
+        """The group's time. While the wall clock agrees, it is exactly that clock's time.
+
+        Otherwise it is the time by the steady clock, and each new difference is reported once through `on_skew`.
+        """
         wall_ms = self._wall_ms()
         steady_s = self._steady_s()
         skew_ms = wall_ms - self._ahead_ms - int(steady_s * 1000)
         if -JUMP_MS <= skew_ms <= JUMP_MS:
+            # Follow the wall clock slowly. Otherwise the normal drift between the two clocks would add up, and look like a jump.
             if steady_s >= self._drifted_s + 1:
                 most_ms = int(steady_s - self._drifted_s) * DRIFT_MS_A_SECOND
                 self._ahead_ms += max(-most_ms, min(skew_ms, most_ms))
@@ -114,17 +127,21 @@ class GroupClock:
 
     @property
     def steps(self) -> tuple[Step, ...]:
+        """The steps of the corrections, and the outage that is in doubt."""
         return self.corrections.steps if self.doubt is None else (*self.corrections.steps, self.doubt)
 
     def lead_ms(self, phy: int, ahead_ms: int = 0) -> int:
-        """How far the clock by which the record at this log offset waits is ahead of the group's. It was stored with `ahead_ms`."""
+        """Return how far the clock of the record at `phy` is ahead of the group's clock. The record's wait is measured by that clock.
+
+        `ahead_ms` is how far it was ahead when the record was stored.
+        """
         lead_ms = ahead_ms - sum_after(self.corrections.steps, phy)
         if self.corrections.alone:
             lead_ms = max(0, lead_ms)
         return lead_ms if self.doubt is None else lead_ms - sum_after([self.doubt], phy)
 
     def now_at(self, phy: int, ahead_ms: int = 0) -> int:
-        """The time by the clock of `lead_ms`."""
+        """Return the present time by the clock of the record at `phy` (see `lead_ms`)."""
         return self.now_ms() + self.lead_ms(phy, ahead_ms)
 
     def next_step(self, phy: int) -> float:

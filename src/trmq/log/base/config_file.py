@@ -1,4 +1,4 @@
-"""The JSON files under `config/`: at any moment either the old or the new content can be loaded (P-REC-9).
+"""Reads and replaces the JSON files under `config/`, so that at any moment either the old or the new content can be loaded (P-REC-9).
 
 Apache renames the file to `.bak` and writes a new one. After a crash before the new one is complete, `.bak` is valid. trmq makes the new
 content durable under a third name before it renames anything (`durable_file`). Reading follows Apache's rule, so each broker can read
@@ -19,20 +19,26 @@ from trmq.host import Disk
 from trmq.runtime.durable_file import read_file, replace_file
 
 _MARKS = re.compile(rb'"(?:[^"\\]|\\.)*"|["{}\[\]]', re.DOTALL)
+"""Matches a whole JSON string, a bracket, or a quote that is never closed."""
 
 
 def if_unreadable(path: str) -> str:
+    """The advice in an error about a file that the disk cannot read."""
     return f"check the disk, and {forget(path)} to go on without its last changes"
 
 
 def without_table(path: str) -> str:
+    """The advice in an error about a table that has no usable file."""
     return f"{forget_table(path)} to start without it, best as a slave, which copies its master's; or restore a backup"
 
 
 def load_json_text(disk: Disk, path: str, whole: set[str] | None = None) -> bytes | None:
-    """The content of `path` if it is a complete JSON object, else that of its `.bak`. None if both are missing. The text is not
-    parsed and may be in fastjson's dialect. Raises `StoreMismatch` if neither file is complete, or if the disk cannot read one that is
-    needed. `path` is added to `whole` if it needs no `.bak`."""
+    """Return the content of `path` if it is a complete JSON object, else that of its `.bak`. None if both are missing.
+
+    The text is not parsed, and may be in fastjson's dialect. `path` is added to `whole` if it needs no `.bak`.
+
+    Raises `StoreMismatch` if neither file is complete, or if the disk cannot read one that is needed.
+    """
     damaged = False
     for name in (path, f"{path}.bak"):
         if not disk.exists(name):
@@ -68,7 +74,10 @@ def _is_whole_file(disk: Disk, path: str) -> bool:
 
 
 def _read(disk: Disk, path: str) -> bytes | None:
-    """An unreadable file is not torn: it may have changes that its `.bak` lacks."""
+    """Return the file's content. Raises `StoreMismatch` if the disk cannot read it.
+
+    Such a file must not be treated as half written: it may have changes that its `.bak` lacks.
+    """
     try:
         return read_file(disk, path)
     except Unreadable as error:

@@ -43,6 +43,7 @@ UNINDEXED = frozenset({TRANSACTION_ROLLBACK})
 UNCOMMON = TRANSACTION_PREPARED | HOSTS_V6 | INNER_BATCH
 """The sysFlag bits of records that need the general path: they have no unit (a rollback has that bit too), a longer head, or many units."""
 INNER_MARK = 0x40
+"""The first byte of `INNER_TAGS`."""
 INNER_TAGS = INNER_MARK << 56
 """The tags code in the units of an inner batch. No hash begins with its first byte."""
 TIMED_TOPICS = frozenset({SCHEDULE_TOPIC, TIMER_TOPIC})

@@ -1,4 +1,4 @@
-"""Shared by queues and key index: their error, their sync requests, and a limit on open handles.
+"""What consume queues and the key index share: the format of a unit, their error, their sync requests, and a limit on open files.
 
 A broker may hold 5,000 queues with one file each and be allowed 1,024 open files, so index files are opened through a
 `FileCache`: least recently used handles are closed, those that wait for a sync are kept.
@@ -33,7 +33,10 @@ UNUSABLE = (CorruptIndex, StoreMismatch, Unreadable)
 
 
 class ToSync(NamedTuple):
-    """Before the next step, sync each file, then each folder (`Disk.sync_directory`)."""
+    """One step of a write-back. Before the next step, the caller syncs each file, then each folder (`Disk.sync_directory`).
+
+    With two empty lists it is only a pause, in which other tasks run.
+    """
 
     files: list[File]
     folders: list[str]
@@ -46,8 +49,10 @@ class FileCache:
         self.disk = disk
         self.limit = limit
         self._open: OrderedDict[str, File] = OrderedDict()
+        """By path, the least recently used first."""
         self._pinned: set[str] = set()
         self._leaving: list[File] = []
+        """Handles that were dropped while they were pinned. `unpin` closes them."""
 
     def get(self, path: str, size: int = 0) -> File:
         """The handle of `path`; a missing file is created with `size` zero bytes, without reserving space for them."""
@@ -91,6 +96,7 @@ class FileCache:
                 file.close()
 
     def drop_below(self, folder: str) -> None:
+        """`drop` each file in this folder and its subfolders."""
         for path in [path for path in self._open if path.startswith(f"{folder}/")]:
             self.drop(path)
 
@@ -120,12 +126,15 @@ class ReadOnlyFiles(FileCache):
 
 
 class UnitCounter:
-    """Counts the units in one queue's files, which must not change meanwhile. With `Disk.memory_only` it raises `NotInMemory` before each
-    large read, so that other tasks can run. The next call continues there."""
+    """Counts the units in one queue's files, which must not change meanwhile.
+
+    With `Disk.memory_only` it raises `NotInMemory` before each large read, so that other tasks can run. The next call continues there.
+    """
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
-        self._valid: dict[str, int] = {}  # by path
+        self._valid: dict[str, int] = {}
+        """By path: how many units are known to be valid."""
 
     def count(self, file: File, limit: int) -> int:
         """How many of the first `limit` units of a file are valid without a hole."""
@@ -157,11 +166,15 @@ def first_true(low: int, high: int, true_at: Callable[[int], bool]) -> int:
 
 
 def valid_prefix(data: bytes) -> int:
-    """How many whole units at the start of `data` have offset >= 0 and size > 0, done on columns of bytes: 300,000 in about 2 ms."""
+    """Return how many whole units at the start of `data` have a log offset >= 0 and a size > 0.
+
+    It decodes no unit, but works on columns: the same byte of all units. So 300,000 units take about 2 ms.
+    """
     count = len(data) // UNIT_SIZE
     data = data[: count * UNIT_SIZE]
     if not data[0::20].isascii() or not data[8::20].isascii():  # a sign bit is set somewhere
         count = min(next((i for i, b in enumerate(data[at::20]) if b & 0x80), count) for at in (0, 8))
+    # OR the four bytes of each size into one byte. The first byte that stays zero belongs to the first unit with size 0.
     sizes = 0
     for at in (8, 9, 10, 11):
         sizes |= int.from_bytes(data[at::UNIT_SIZE], "big")
@@ -170,6 +183,7 @@ def valid_prefix(data: bytes) -> int:
 
 
 def slots_from_disk(raw: bytes) -> array[int]:
+    """Decode big-endian 32-bit integers, such as the slots of the key index."""
     page = array("i", raw)
     if sys.byteorder == "little":
         page.byteswap()
@@ -177,6 +191,7 @@ def slots_from_disk(raw: bytes) -> array[int]:
 
 
 def slots_to_disk(page: array[int]) -> bytes:
+    """Encode 32-bit integers as big-endian. `page` does not change."""
     if sys.byteorder == "big":
         return page.tobytes()
     swapped = page[:]

@@ -22,6 +22,8 @@ SEGMENTS_MIN = 4
 
 
 class Pressure(enum.Enum):
+    """What the disk's usage demands of retention."""
+
     NONE = 0
     EXPIRED = 1
     """Delete the expired segments now."""
@@ -31,6 +33,8 @@ class Pressure(enum.Enum):
 
 @attrs.frozen
 class DiskVerdict:
+    """The reaction to a disk's usage: what to delete, and whether to refuse puts."""
+
     level: Pressure
     refuse: str | None
     """Why puts must be refused, None if they need not."""

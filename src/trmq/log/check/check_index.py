@@ -1,4 +1,7 @@
-"""Checks the key index: its links, slots and header, and that it finds the keys of the log's records (up to a limit)."""
+"""The part of `trmq store check` for the key index.
+
+It checks links, slots and headers, and that the keys of the log's records are found.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +19,16 @@ from trmq.message import TRANSACTION_MASK, java_hash
 
 REBUILD = "stop the broker and run `trmq store forget STORE index` to have it built again from the log"
 _STEPS_MAX = 4_000_000
+"""The most index entries that all lookups together may read."""
 _CHUNK_ENTRIES = 200_000
 
 
 class IndexCheck:
-    """Loads the headers of all index files. Call `record` for every record, then `finish`."""
+    """One check of the key index, which adds its findings to `report`. Call `record` for every record of the log, then `finish`.
+
+    `layout` has the numbers of slots and entries of a file; with None, they are derived from its size. `clean` says that the broker stopped
+    in order. At most about `keys_max` keys are looked up.
+    """
 
     def __init__(self, disk: Disk, report: CheckReport, layout: tuple[int, int] | None, *, clean: bool, keys_max: int) -> None:
         self._report = report
@@ -31,11 +39,13 @@ class IndexCheck:
         self._cache = ReadOnlyFiles(disk)
         self._checked = self._records = 0
         self._behind = -1
+        """The log offset of the first record with a UNIQ_KEY beyond the end of the index. -1 if there is none."""
         for name in disk.names("index"):
             if len(name) == 17 and name.isdecimal():
                 self._load(disk, f"index/{name}", layout)
 
     def _load(self, disk: Disk, path: str, layout: tuple[int, int] | None) -> None:
+        """Read the header of one index file, and keep the file if it has entries. A file that cannot be used is reported."""
         size = disk.size_of(path)
         slots, entries = layout or (INDEX_SLOTS, INDEX_ENTRIES)
         if layout is None and size != HEADER_SIZE + slots * 4 + entries * ENTRY_SIZE:
@@ -76,6 +86,7 @@ class IndexCheck:
                         self._look_up(file, topic, key, phy)
 
     def _look_up(self, file: IndexFile, topic: bytes, key: bytes, phy: int) -> None:
+        """Follow the chain of the key's slot, and report an error if it has no entry for the record at `phy`."""
         code = abs(java_hash(f"{topic.decode('utf-8', 'replace')}#{key.decode('utf-8', 'replace')}"))
         wanted = code if code < 0x80000000 else 0
         self._keys_left -= 1
@@ -85,6 +96,7 @@ class IndexCheck:
         while index > 0 and self._steps_left > 0:
             self._steps_left -= 1
             entry_hash, at, _, prev = file.entry(index)
+            # The chain goes from newer records to older ones. It has passed the record, or a damaged link could lead in a circle.
             if at < phy or prev >= index:
                 index = 0
                 break
@@ -107,6 +119,7 @@ class IndexCheck:
             )
 
     def finish(self, min_phy: int, max_phy: int) -> None:
+        """Check the structure of each file, and compare the index's end with the log's. Then add the totals, and close the files."""
         entries = 0
         for file in self._files:
             entries += file.count - 1
@@ -128,7 +141,10 @@ class IndexCheck:
         self._cache.close()
 
     def _check_entries(self, file: IndexFile) -> None:
-        """Links must lead to lower indexes, so that every walk ends. Log offsets must not decrease, because truncation bisects them."""
+        """Report the first bad link or the first decreasing log offset among the file's entries.
+
+        Links must lead to lower indexes, so that every walk ends. Log offsets must not decrease, because truncation bisects them.
+        """
         handle = file._file()
         last = file.begin_phy
         for first in range(1, file.count, _CHUNK_ENTRIES):
@@ -160,6 +176,7 @@ class IndexCheck:
             last = offsets[-1]
 
     def _check_slots(self, file: IndexFile) -> None:
+        """Check that each slot names an entry that exists, and that the header has the right number of used slots."""
         used = 0
         for number in range((file.slots + PAGE_SLOTS - 1) // PAGE_SLOTS):
             page = file._slots.page(number)

@@ -1,4 +1,4 @@
-"""Records for a pull, read from the log with few calls.
+"""`Blocks`: reads the records of a pull from the log, with few system calls.
 
 The messages of several queues alternate in the log, and their consumers read at similar offsets. So other consumers soon need the bytes
 between one queue's records. Whole blocks are read, and the latest are cached. Only a truncation changes bytes of the log.
@@ -30,6 +30,11 @@ NEAR_BYTES = 4 * 1024
 
 
 class Blocks:
+    """Two caches of the log's bytes: the blocks that were read last, and the newest writes.
+
+    `read(start, size)` reads from the log. It returns None for a range that the log does not have.
+    """
+
     def __init__(self, read: Callable[[int, int], memoryview | None], segment_size: int) -> None:
         self._read = read
         self._segment_size = segment_size
@@ -47,11 +52,15 @@ class Blocks:
             self.recent.clear()
 
     def keep_recent_writes(self) -> None:
-        """Does nothing without the kernel. A broker that only takes sends never asks, and its buffers stay in the processor's cache."""
+        """Begin to keep the newest writes in `recent`. Does nothing without the kernel.
+
+        A broker that only takes sends never calls this. So its buffers stay in the processor's cache.
+        """
         if self.recent is None and kernel.compiled:
             self.recent = kernel.native.RecentWrites(RECENT_BYTES)
 
     def wrote(self, start: int, data: Buffer) -> None:
+        """Note that `data` was written at the log offset `start`."""
         self.last_write = start, data
         if self.recent is not None and type(data) is bytes:
             self.recent.add(start, data)
@@ -62,8 +71,10 @@ class Blocks:
         return memoryview(data) if at == start and len(data) == size else None
 
     def records(self, starts: Sequence[int], sizes: Sequence[int], total: int, log_end: int, *, merged: bool = True) -> list[memoryview]:
-        """The records at these log offsets, in order, with `total` bytes together. With `merged`, neighbours may share one slice. Raises
-        `CorruptRecord` for an offset where no record can be."""
+        """Return the records at these log offsets, in order. `total` is the sum of `sizes`.
+
+        With `merged`, neighbours may share one slice. Raises `CorruptRecord` for an offset where no record can be.
+        """
         first = starts[0]
         count = len(starts)
         span = starts[-1] + sizes[-1] - first
@@ -71,6 +82,7 @@ class Blocks:
             recent = [memoryview(one) for start, size in zip(starts, sizes, strict=True) if (one := self.recent.get(start, size))]
             if len(recent) == count:
                 return recent
+        # The records are adjacent or close to each other, so one read gets them all.
         if span == total or span <= min(BLOCK_BYTES, count * NEAR_BYTES):
             view = self._try_read(first, span)
             if view is not None:
@@ -81,12 +93,15 @@ class Blocks:
                     return found
         elif count >= MANY and span > count * SPARSE_BYTES:
             cuts = [at for at in range(1, count) if not 0 <= starts[at] - starts[at - 1] - sizes[at - 1] <= SPARSE_BYTES]
-            if 0 < len(cuts) < count // 2:  # batches of one queue, far from each other; a filter leaves gaps in them
+            # The records form a few dense groups far from each other, such as batches of one queue with the gaps that a filter leaves. Read
+            # each group by itself.
+            if 0 < len(cuts) < count // 2:
                 runs = [(starts[a:b], sizes[a:b]) for a, b in pairwise([0, *cuts, count])]
                 return [view for at, its in runs for view in self.records(at, its, sum(its), log_end, merged=merged)]
         return self._scattered(starts, sizes, log_end, in_blocks=count >= MANY and span <= count * SPARSE_BYTES)
 
     def _scattered(self, starts: Sequence[int], sizes: Sequence[int], log_end: int, *, in_blocks: bool) -> list[memoryview]:
+        """Read the records one by one, or with `in_blocks` from cached blocks. A record that no block contains is read alone."""
         found = []
         block_start = block_size = 0
         block = memoryview(b"")
@@ -103,7 +118,7 @@ class Blocks:
         return found
 
     def _block(self, start: int, log_end: int) -> tuple[int, memoryview]:
-        """The block with log offset `start`, and where it begins. An empty one if the disk cannot read all of it."""
+        """Return the start and the bytes of the block that contains log offset `start`. It is empty if the disk cannot read all of it."""
         at = start - start % self._segment_size % BLOCK_BYTES
         block = self._kept.pop(at, None)
         if block is None:
@@ -111,7 +126,8 @@ class Blocks:
             block = self._try_read(at, min(size, log_end - at))
             if block is None:
                 return start, memoryview(b"")
-            if len(block) < size:  # the log's last block still grows
+            # The log's last block still grows, so it must not be cached.
+            if len(block) < size:
                 return at, block
             if len(self._kept) == BLOCKS_MAX:
                 del self._kept[next(iter(self._kept))]
@@ -119,7 +135,10 @@ class Blocks:
         return at, block
 
     def _try_read(self, start: int, size: int) -> memoryview | None:
-        """None if the disk cannot read all of it. Then each record is read alone, and only the bad ones fail."""
+        """Read a range with several records.
+
+        None if the disk cannot read all of it: then each is read alone, and only the bad ones fail.
+        """
         try:
             return self._read(start, size)
         except Unreadable:

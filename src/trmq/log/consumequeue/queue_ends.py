@@ -7,8 +7,8 @@ is refused on first use.
     magic 8 | incarnation 4 | flushed 8 | log begin 8 | bytes per queue file 8 | count 4 |
     count x (topic length 2 | topic | queue id 4 | min offset 8 | max offset 8) | crc 4                       big-endian
 
-The file is valid only if it is intact and a clean checkpoint has the same incarnation and mark. So it is invalid after a crash and after
-Apache ran. It is written before that checkpoint. Upholds P-REC-7, P-LOG-4.
+The file is valid only if it is intact and a clean checkpoint has the same incarnation and `flushed`. So it is invalid after a crash and
+after Apache ran. It is written before that checkpoint. Upholds P-REC-7, P-LOG-4.
 """
 
 from __future__ import annotations
@@ -39,9 +39,11 @@ class QueueEnds:
     """The file's content. `min_phy` is the log's start and `flushed` its end."""
 
     incarnation: int
+    """As in `Marks`: it grows each time the store is opened."""
     flushed: int
     min_phy: int
     file_size: int
+    """The bytes of each queue file."""
     ends: Ends
 
     def encode(self) -> bytes:
@@ -78,7 +80,10 @@ def _decode(raw: bytes) -> QueueEnds | None:
 
 
 def write_ends(disk: Disk, ends: QueueEnds) -> File:
-    """Overwrite the file while it is not valid. The caller syncs it, then its folder. Raises `DiskFull`."""
+    """Write the file in place, and return it open. Call this only while the old content is not valid.
+
+    The caller syncs the file, then its folder. Raises `DiskFull`.
+    """
     file = disk.open(ENDS_PATH)
     file.truncate(0)
     file.write_at(0, ends.encode())
@@ -109,5 +114,8 @@ def first_file(disk: Disk, folder: str) -> tuple[str, int] | None:
 
 
 def distance(disk: Disk, folder: str) -> int:
-    """The original size of the queue files, derived from their names. 0 if all names are 0."""
+    """Return the original size of the queue files, derived from their names. 0 if all names are 0.
+
+    A name is the file's byte offset in its queue, so it is a multiple of that size. The result is the greatest common divisor of all names.
+    """
     return gcd(*(int(name) for _, names in queue_files(disk, folder) for name in names))

@@ -1,6 +1,8 @@
-"""The log bytes of a queue's messages. Its units have the sizes, so nothing is counted at an append, and nothing is lost at a restart.
+"""Computes how many bytes of the log a queue's messages take.
 
-A short queue is read whole. Of a long one, evenly spaced runs of units are read, and their mean stands for the rest.
+The queue's units have the sizes, so nothing is counted at an append, and nothing is lost at a restart.
+
+A short queue is read whole. Of a long one, evenly spaced *runs* of `RUN_UNITS` units are read, and their mean stands for the rest.
 """
 
 from __future__ import annotations
@@ -30,7 +32,10 @@ class QueueBytes(NamedTuple):
 def queue_bytes(
     disk: Disk, index: QueueIndex, min_phy: int, runs: int
 ) -> Generator[Callable[[], Awaitable[None]] | None, None, QueueBytes]:
-    """The bytes of the records from log offset `min_phy` on, by at most `runs` runs of units. Raises `Unreadable`."""
+    """Return the bytes of the queue's records from log offset `min_phy` on. It reads at most `runs` runs of units.
+
+    The generator yields a load that the caller must await, or None where it should let other tasks run. Raises `Unreadable`.
+    """
     first = index.min_offset
     if index.corrected_phy < min_phy:  # retention has removed a log file, and has not come to this queue yet
         first = max(first, (yield from read_in_steps(disk, partial(index.find, min_phy))))
@@ -52,12 +57,13 @@ def queue_bytes(
 
 
 def _run(index: QueueIndex, start: int) -> tuple[int, float, bool]:
-    """The number of units in the run, their bytes, and whether that took searches."""
+    """Read the run at queue offset `start`. Returns its number of units, the bytes of their records, and whether that took searches."""
     units = bytes(index.units(start, RUN_UNITS))
     count = len(units) // UNIT_SIZE
     if INNER_MARK not in units[TAGS_AT::UNIT_SIZE]:
         return count, sum(_sizes(count).unpack(units)), False
-    # An inner batch is one record with a unit for each message. The first and the last of a run may reach beyond it.
+    # An inner batch is one record with a unit for each message. The first and the last batch may have units outside the run,
+    # so only the run's share of their size counts.
     records = list(Counter((phy, size) for phy, size, _ in UNIT.iter_unpack(units)).items())
     total = 0.0
     for number, ((phy, size), in_run) in enumerate(records):
@@ -68,4 +74,5 @@ def _run(index: QueueIndex, start: int) -> tuple[int, float, bool]:
 
 @cache
 def _sizes(count: int) -> struct.Struct:
+    """The format that reads only the size of each of `count` units."""
     return struct.Struct(">" + "8xi8x" * count)

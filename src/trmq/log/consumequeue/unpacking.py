@@ -22,27 +22,33 @@ from trmq.log.consumequeue.queue_index import LostUnit, QueueIndex
 from trmq.message import INNER_BATCH, TAGS, decode_properties, tags_code
 
 MESSAGE_COST = 16
+"""What each started KiB of a message adds to a filtered pull's cost, besides the filter's own cost. See `FILTER_COST_MAX`."""
 KEPT_MAX = 4
-"""A large batch takes many pulls. The last ones stay decoded, so that each pull does not check all their bytes again."""
+"""How many batches stay decoded. A large batch takes many pulls, and each would otherwise check all its bytes again."""
 
-# A step that makes many pulls ends after this much `Unpacker.decoded`. Finding a message in a batch costs as much as that many bytes.
 DECODED_A_STEP = 2 << 20
+"""A step that makes many pulls ends when `Unpacker.decoded` has grown by this much."""
 BYTES_A_MESSAGE = 256
+"""Finding one message in a batch costs as much as decoding this many bytes."""
 
 
 class Unpacker:
-    """One for each store."""
+    """Serves the pulls of one store that meet inner batches, and keeps the last decoded batches."""
 
     def __init__(self, log: CommitLog) -> None:
         self._log = log
         self.decoded = 0
         """The work for all batches so far, in bytes."""
-        self._kept: dict[bytes, InnerBatch] = {}  # by the record's head: after a truncation, another record has its log offset
+        self._kept: dict[bytes, InnerBatch] = {}
+        """By the record's head. The log offset would not do as the key: after a truncation, another record has it."""
 
     def pull(
         self, index: QueueIndex, units: bytes, first: int, max_messages: int, max_bytes: int, wanted: Filter | None, unpacks: bool
     ) -> Pull:
-        """Collect the messages of `units`, which begin at queue offset `first`, by the rules of `StoreReader.pull`."""
+        """Collect the messages of `units`, which begin at queue offset `first`, by the rules of `StoreReader.pull`.
+
+        `unpacks` says that the client can unpack a batch itself.
+        """
         found: list[memoryview] = []
         offset = first
         end = first + len(units) // UNIT_SIZE
@@ -55,6 +61,7 @@ class Unpacker:
             try:
                 record, messages = self._read(index, offset, phy, size, code, wanted, whole=unpacks and wanted is None)
             except (NotInMemory, Unreadable):
+                # After some progress, answer with that. The next pull begins at this unit, and handles the error.
                 if offset == first:
                     raise
                 break
@@ -91,7 +98,10 @@ class Unpacker:
     def _read(
         self, index: QueueIndex, offset: int, phy: int, size: int, code: int, wanted: Filter | None, *, whole: bool
     ) -> tuple[memoryview | None, int]:
-        """The record for a unit, or None if it has none for this pull. Also the number of queue offsets that it covers."""
+        """Return the record for the unit at `offset`, and the number of queue offsets that it covers.
+
+        The record is None if the unit has none for this pull. With `whole`, a batch that begins at `offset` is returned as it is stored.
+        """
         if not size:
             raise LostUnit(index.folder, offset)
         if phy < self._log.min_phy:
@@ -111,13 +121,16 @@ class Unpacker:
         return memoryview(batch.record(number)) if number < len(batch) else None, 1
 
     def _bytes(self, phy: int, size: int) -> memoryview:
+        """Return these bytes of the log. Raises `CorruptRecord` if the log does not have them."""
         log = self._log
-        return log.read(phy, size) or log.blocks.records([phy], [size], size, log.max_phy)[0]  # that one raises
+        return log.read(phy, size) or log.blocks.records([phy], [size], size, log.max_phy)[0]  # `records` raises the error
 
     def _decode(self, head: bytes, phy: int, size: int) -> InnerBatch | None:
+        """Decode a batch, and keep it for later pulls. None if it is damaged."""
         try:
             batch = self._kept[head] = InnerBatch(decode_record(self._bytes(phy, size)))
-        except CorruptRecord:  # its messages would get a new CRC, which hides the damage
+        # The batch must not be unpacked: its messages would each get a new CRC, which hides the damage.
+        except CorruptRecord:
             return None
         self.decoded += size + BYTES_A_MESSAGE * batch.count
         if len(self._kept) > KEPT_MAX:
@@ -126,7 +139,10 @@ class Unpacker:
 
 
 def selects(wanted: Filter, record: memoryview, code: int | None = None) -> bool:
-    """Both stages of a filter for one record. `code` is its tags code, if a queue unit has it."""
+    """Whether the filter selects this record: first by its tags code, then by its content.
+
+    `code` is the tags code from the queue unit. With None, it is computed from the record.
+    """
     if code is None and wanted.codes is not None:
         code = tags_code(decode_properties(properties_of([record])[0]).get(TAGS))
     if wanted.codes is not None and code not in wanted.codes:

@@ -25,6 +25,8 @@ UNSAVED_MS_MAX = 1_200_000
 
 
 class Saved(msgspec.Struct, omit_defaults=True):
+    """The file's content: the state of the `GroupClock`, and the machine's boot id and uptime at the same moment."""
+
     now_ms: int = 0
     boot_id: str = ""
     uptime_ms: int = 0
@@ -32,10 +34,12 @@ class Saved(msgspec.Struct, omit_defaults=True):
     corrections: Corrections = Corrections()
     stops: tuple[Step, ...] = ()
     settings: tuple[tuple[int, float], ...] = ()
-    """Earlier releases wrote only this. The first number is the time by which they found ages."""
+    """Earlier releases wrote only this. The first number is the time from which they computed the ages of records."""
 
 
 class ClockFile:
+    """Makes a store's `clock` from the file, and saves it there. A damaged file counts as a missing one."""
+
     def __init__(self, host: Host, store: Store) -> None:
         self._host = host
         self._store = store
@@ -49,7 +53,7 @@ class ClockFile:
 
     @property
     def was_found(self) -> bool:
-        """False for a store that is new, or was written by Apache's broker or an earlier release."""
+        """Whether the file had a time. False for a store that is new, or was written by Apache's broker or an earlier release."""
         return self._saved.now_ms > 0
 
     def resume(self, corrections: Corrections) -> None:
@@ -67,7 +71,9 @@ class ClockFile:
             now_ms = max(now_ms, saved_ms, last_ms)
         else:
             saved_ms = saved.settings[0][0] if saved.settings else last_ms or now_ms
+        # When the broker stopped: at the last save, or at its last record if that is a little later.
         stopped_ms = max(saved_ms, min(last_ms, saved_ms + UNSAVED_MS_MAX))
+        # Without a reboot, the uptime measures the stop exactly. After one, the stop is added to the time that is in doubt.
         if saved.boot_id and saved.boot_id == host.boot_id and saved.uptime_ms <= host.uptime_ms():
             now_ms = saved_ms + host.uptime_ms() - saved.uptime_ms
             clock.doubt = saved.doubt
@@ -78,7 +84,7 @@ class ClockFile:
         clock.stops = fitted([*saved.stops, Step(store.max_phy, max(0, now_ms - stopped_ms))], store.min_phy, store.max_phy)
 
     async def save(self) -> None:
-        """Raises `DiskFull`, `DiskFailed`."""
+        """Write the clock's present state durably. Raises `DiskFull`, `DiskFailed`."""
         host = self._host
         clock = self.clock
         async with self._writing:

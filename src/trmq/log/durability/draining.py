@@ -26,7 +26,7 @@ async def settle_writes(store: Store) -> None:
 
 
 async def settle_checksums(log: CommitLog) -> None:
-    """Wait for a blocked write of checksums. Without one, no other task runs."""
+    """Wait for a blocked write of checksums. If there is none, it returns without letting another task run."""
     while log.checksums is not None and log.checksums.blocked is not None:
         await log.checksums.blocked.write.over()
         with suppress(WouldBlock):
@@ -35,7 +35,8 @@ async def settle_checksums(log: CommitLog) -> None:
 
 async def flush_all(store: Store, flush: Callable[[], Awaitable[object]]) -> None:
     """Wait for a blocked write, then run the driver's `flush`."""
-    with suppress(DiskFull):  # the held records do not exist
+    # The blocked write has failed, so its records do not exist. The earlier ones still need their flush.
+    with suppress(DiskFull):
         await settle_writes(store)
     await flush()
 
@@ -62,6 +63,7 @@ async def finish_dispatch(store: Store, end: int, pause: Callable[[], Awaitable[
 
 
 async def _dispatch_copied(store: Store, follower: LogDispatcher, end: int, pause: Callable[[], Awaitable[None]]) -> None:
+    """Dispatch the flushed records that the follower has copied, up to about `end`. An error only ends this early."""
     with suppress(CorruptRecord, DiskFull, *UNUSABLE):  # the next follower meets the same error and reports it
         while store.confirm < min(end, store.flushed):
             try:
@@ -72,6 +74,7 @@ async def _dispatch_copied(store: Store, follower: LogDispatcher, end: int, paus
 
 
 async def _detach(store: Store, follower: LogDispatcher) -> None:
+    """Write the follower's last checksums, and take it off the store. `store.follows` stays true if records are left undispatched."""
     await settle_checksums(store.log)
     follower.write_checksums()
     await settle_checksums(store.log)  # the next commit writes its checksums after these

@@ -1,4 +1,6 @@
-"""When a store flushes its log, and when it writes its indexes back. The store's Trio tasks and the event simulator keep the timers.
+"""Decides when a store flushes its log, and when it writes its indexes back.
+
+The driver keeps the timers: the store's Trio tasks, or the event simulator.
 
 Times are seconds of a clock that does not jump.
 
@@ -18,7 +20,9 @@ WRITE_BACK_REST = 10
 
 
 class FlushSchedule:
-    """When the log has unflushed bytes, the driver waits for `delay_s` and flushes. `hurry` ends that wait, or the next one.
+    """Decides when the log is flushed.
+
+    When the log has unflushed bytes, the driver waits for `delay_s` and flushes. `hurry` ends that wait, or the next one.
 
     `on_written` gets the log's end after each commit.
     """
@@ -32,11 +36,12 @@ class FlushSchedule:
 
     @property
     def delay_s(self) -> float | None:
-        """How long a group may grow. None: flush at once."""
+        """How long written records wait for more before their flush. None: flush at once."""
         config = self._store.config
         return None if config.sync_flush else config.flush_interval_s
 
     def committed(self, end: int) -> None:
+        """Take note of a commit that ends at `end`. The flush is hurried if the log comes near its write limit (see `REACH_BYTES`)."""
         self._on_written(end)
         if end > self._store.log.write_limit - self._marks.margin:
             self._hurry()  # the flush also raises the limit
@@ -48,7 +53,7 @@ class FlushSchedule:
 
 
 class WriteBackSchedule:
-    """A write-back is due after `write_back_bytes` of log or `write_back_interval_s`.
+    """Decides when the indexes are written to their files: after `write_back_bytes` of log, or after `write_back_interval_s`.
 
     A slow write-back (thousands of queues, the whole hash table of the key index) gets only a small share of the time, until a restart
     would have to parse more than `write_back_bytes_max`.
@@ -58,13 +63,21 @@ class WriteBackSchedule:
         self._durability = durability
         self._clock = clock
         self._pause_s = 0.0
-        self._since = durability.indexed  # new log counts from here, so undispatched records cause no second write-back at once
+        self._since = durability.indexed
+        """The log offset from which new bytes count.
+
+        It becomes the flushed end at the start of each successful write-back, so records that were not dispatched then cause no second
+        write-back at once.
+        """
         self._began = 0.0, 0
+        """The time and the flushed end of the log at the start of the latest write-back."""
 
     def waits(self) -> Iterator[tuple[int, float]]:
-        """The waits before the next write-back. Each ends when the log is flushed up to the offset, or at the time.
+        """Yield the waits before the next write-back. Each is a log offset and a time, and ends when the flush or the clock gets there.
 
-        After a truncation the driver begins again."""
+        The first waits for any new record, the second is the pause after the last write-back, and the third is the regular interval. After
+        a truncation the driver begins again.
+        """
         yield self._durability.indexed + 1, inf
         store = self._durability.store
         now = self._clock()
@@ -74,7 +87,10 @@ class WriteBackSchedule:
         self._began = self._clock(), store.flushed
 
     def ended(self, *, written: bool) -> None:
-        """The write-back is over. If the disk was full, the driver first waits for `SPACE_RETRY_S`."""
+        """Note that the write-back is over, and compute the next pause.
+
+        If the disk was full, the driver first waits for `SPACE_RETRY_S`.
+        """
         began, end = self._began
         if written:
             self._since = end

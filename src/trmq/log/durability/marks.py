@@ -19,7 +19,7 @@ Position = tuple[int, int]
 
 
 class MarkKeeper:
-    """The marks of one open store."""
+    """Tracks the marks of one open store, and saves them. `saving` lets only one save run at a time."""
 
     def __init__(self, store: Store, checkpoints: Checkpoints, saving: AbstractAsyncContextManager[object]) -> None:
         self.checkpoints = checkpoints
@@ -28,10 +28,14 @@ class MarkKeeper:
         """A log that is this close to its write limit needs a `save`."""
         self._store = store
         self._saving = saving
+        # For each of the three stages, a position that has passed it.
         self._flushed = self._dispatched = self.indexed = self.position()
 
     def position(self) -> Position:
-        """The end of the records whose checksums are written. A slave writes checksums when it dispatches."""
+        """Return the end of the records whose checksums are written.
+
+        On a slave, this first writes the checksums of the dispatched records.
+        """
         store = self._store
         log = self._store.log
         unfollowed_end = store.confirm if store.follows else log.max_phy
@@ -42,7 +46,11 @@ class MarkKeeper:
         return end, log.checksums.position
 
     def note_flushed(self, position: Position) -> None:
-        """Slaves may keep dispatch behind the flush all the time. So a flushed position is kept until dispatch has reached it."""
+        """Note that the log is flushed up to `position`.
+
+        Dispatch may wait for slaves, and so stay behind the flush all the time. It would never reach a position that each flush replaces.
+        So a flushed position is kept until dispatch has reached it.
+        """
         if self._store.confirm >= self._flushed[0]:
             self._dispatched = self._flushed
             self._flushed = position
@@ -57,7 +65,7 @@ class MarkKeeper:
         return self._dispatched
 
     def lower(self, end: Position) -> None:
-        """Prepare for a log and a checksum file that end at `end`."""
+        """Lower the marks before a truncation, after which the log and its checksum file end at `end`."""
         offset, position = min(self.indexed, end)
         if self._store.log.segment_at(offset) is self._store.log.segment_at(end[0]):
             position = min(position, end[1])  # a damaged checksum file is truncated at the damage

@@ -1,4 +1,6 @@
-"""`RetentionPolicy`: all that the `Cleaner` asks of the layers above the store, and all that it tells them.
+"""`RetentionPolicy`: the hooks by which the layers above the store keep old segments from the `Cleaner`, and learn of removals.
+
+A *round* here is one pass of the cleaner.
 
 A segment can be kept with three strengths:
 
@@ -29,7 +31,10 @@ class Slaves(Protocol):
 
 
 class RetentionPolicy:
-    """It lives as long as the open store. The methods are in the order in which a round of the cleaner calls them."""
+    """The default policy, and the base class of a broker's. It lives as long as the open store.
+
+    The methods are in the order in which a round of the cleaner calls them.
+    """
 
     def __init__(self) -> None:
         self.needs: list[Callable[[], int]] = []
@@ -50,14 +55,14 @@ class RetentionPolicy:
 
     @property
     def can_refuse_force(self) -> bool:
-        """Whether `may_force` is to be asked. Otherwise a full disk removes segments at once, and nobody's needs are read."""
+        """Whether the cleaner must ask `may_force`. Otherwise a full disk removes segments at once, and `needs` is not read."""
         return False
 
     async def before_round(self) -> None:
         """Called before each periodic round, and not before one that an operator starts."""
 
     def on_pressure(self) -> None:
-        """The disk is so full that expired segments go at any hour."""
+        """Called when the disk is so full that expired segments are removed at any hour."""
 
     async def held_from(self) -> int:
         """The lowest log offset that the retention of a single topic needs. From there on, no segment counts as expired."""
@@ -68,7 +73,7 @@ class RetentionPolicy:
         return BEYOND_THE_LOG
 
     async def may_force(self) -> bool:
-        """Whether the oldest segment may go, if only the full disk allows its removal."""
+        """Whether the oldest segment may be removed, when the full disk is the only reason for that."""
         return True
 
     async def may_remove(self, end: int) -> bool:
@@ -80,11 +85,17 @@ class RetentionPolicy:
         return False
 
     def needed_by_new_slaves(self) -> int:
-        """Asked before each removal that is not forced, because a slave may have connected during the round. It must not wait."""
+        """Return the lowest log offset that is needed by the slaves that have connected during this round.
+
+        The cleaner asks before each removal that is not forced. It must not wait.
+        """
         return BEYOND_THE_LOG if self._slaves is None else self._slaves.needed_by_new_slaves()
 
     async def on_removed(self, start: int, unexpired: int) -> None:
-        """The log began at `start`, and the round has removed so many `unexpired` segments. The queues have not followed yet."""
+        """Called after a round has removed segments, and before the queues drop their units.
+
+        The log began at `start` before. `unexpired` is the number of removed segments that had not expired.
+        """
 
     async def after_round(self) -> None:
         """Called after each periodic round. May raise `DiskFull`."""

@@ -37,11 +37,12 @@ def _records(found: Scanned | ScannedRun) -> int:
 
 
 class Slices:
-    """The work of `recovery` between two slices. The driver finishes each step before it takes the next."""
+    """The base class of `Recovery`, with its work between two slices. The driver finishes each `Step` before it takes the next."""
 
     checkpoints: Checkpoints
     marks: Marks
     foreign: bool
+    """Whether Apache's broker has used the store last."""
     indexes: QueueIndexSet
     index: KeyIndex | None
     gathers = True
@@ -51,7 +52,9 @@ class Slices:
     read_to = 0
     """The log offset of the last record that was scanned."""
     _voided = False
+    """Whether `void` was given to the driver to be saved."""
     _gathered = 0
+    """The number of records that were scanned since the last write-back."""
 
     def rebuilds(self, index_from: int) -> None:
         """Note that durable queues will be rebuilt, and the key index from `index_from` on."""
@@ -59,7 +62,7 @@ class Slices:
 
     @staticmethod
     def sliced(scan: Iterable[S]) -> Iterator[list[S]]:
-        """Split the records of `scan` into slices."""
+        """Split the records of `scan` into slices of about `SLICE_RECORDS` records or `SLICE_BYTES` bytes, whichever comes first."""
         part: list[S] = []
         end = count = 0
         for record in scan:
@@ -74,7 +77,7 @@ class Slices:
             yield part
 
     def between(self, records: Sequence[Scanned | ScannedRun]) -> Generator[Step, None, None]:
-        """Called after each slice."""
+        """Yield the steps that follow a slice: a pause, and a write-back of the indexes if enough records have gathered."""
         self._gathered += sum(map(_records, records))
         self.read_to = records[-1].phy
         yield None
@@ -98,7 +101,7 @@ class Slices:
             yield from self.index.write_back()
 
     def give_up(self) -> None:
-        """Close all handles."""
+        """Close all files of a recovery that has failed or was cancelled. Some parts may not exist yet."""
         for name in ("log", "indexes", "index", "checkpoints"):
             part: Any = getattr(self, name, None)
             if part is not None:

@@ -29,11 +29,14 @@ _IS_SET = b"\0" + b"\1" * 255
 
 
 def slots_from(raw: bytes, floor: int) -> list[int]:
-    """The places of the used slots of a page, as the file has it, that are negative or at least `floor`.
+    """Return the positions of the slots that are negative or at least `floor`, in a page as the file has it. Unused slots are left out.
 
-    A start searches five million slots. So this compares columns of bytes, and decodes only the few slots that these leave."""
+    A start searches five million slots. So this first compares columns of bytes (the same byte of all slots), and then looks only at the
+    few slots that remain.
+    """
     first = (32 - max(1, floor).bit_length()) // 8  # the first byte of `floor` that is not zero
     least = max(1, floor).to_bytes(4)
+    # A slot can reach `floor` only if its byte number `first` reaches that of `floor`, or if one of its earlier bytes is set.
     near = int.from_bytes(raw[first::4].translate(bytes(least[first]) + b"\1" * (256 - least[first])))
     marks = (near | _any_bits(raw, first)).to_bytes(len(raw) // 4).translate(_IS_SET)
     found = []
@@ -45,12 +48,12 @@ def slots_from(raw: bytes, floor: int) -> list[int]:
 
 
 def count_used(raw: bytes) -> int:
-    """How many slots of such a page are not 0."""
+    """Return how many slots are not 0, in a page as the file has it."""
     return len(raw) // 4 - _any_bits(raw, 4).to_bytes(len(raw) // 4).count(0)
 
 
 def _any_bits(raw: bytes, columns: int) -> int:
-    """A number with one byte for each slot: the OR of its first bytes."""
+    """Return a number with one byte for each slot: the OR of that slot's first `columns` bytes."""
     bits = 0
     for column in range(columns):
         bits |= int.from_bytes(raw[column::4])
@@ -58,7 +61,10 @@ def _any_bits(raw: bytes, columns: int) -> int:
 
 
 class Slots:
-    """`values` has all slots, but only those of a loaded page are valid. `states` has the state of each page."""
+    """The slots of one index file, which are loaded and written in pages of `PAGE_SLOTS`.
+
+    `values` has all slots, but only those of a loaded page are valid. `states` has the state of each page.
+    """
 
     def __init__(self, count: int) -> None:
         self._count = count
@@ -66,7 +72,7 @@ class Slots:
 
     @cached_property
     def values(self) -> SlotValues | memoryview:
-        """Made at the first use, because a store may have hundreds of old files."""
+        """The memory of all slots. It is made at the first use, because a store may have hundreds of old files."""
         if kernel.compiled:
             return kernel.native.SlotValues(self._count)
         return memoryview(mmap.mmap(-1, self._count * 4, access=mmap.ACCESS_COPY)).cast("i")
@@ -86,16 +92,17 @@ class Slots:
         return [number for number, state in enumerate(self.states) if state == DIRTY]
 
     def mark(self, numbers: Iterable[int], state: int) -> None:
+        """Set the state of these pages, which must be loaded."""
         for number in numbers:
             assert self.states[number] != ABSENT, "its zeros would be written to the file"
             self.states[number] = state
 
     def get(self, slot: int) -> int | None:
-        """None if its page is not loaded."""
+        """Return the value of a slot, or None if its page is not loaded."""
         return None if self.states[slot // PAGE_SLOTS] == ABSENT else self.values[slot]
 
     def page(self, number: int) -> array[int] | None:
-        """A copy, or None if it is not loaded."""
+        """Return a copy of a page, or None if it is not loaded."""
         return None if self.states[number] == ABSENT else self._copy(number)
 
     def keep(self, number: int, page: array[int]) -> None:

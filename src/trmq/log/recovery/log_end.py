@@ -16,7 +16,10 @@ _COPY_BYTES = 4 << 20
 
 
 class LogEnd:
-    """Removes all bytes after the log's end and writes the unproven part again. The caller syncs `files`, then `folders`."""
+    """Removes all bytes after the log's end, and writes the part again that the marks do not prove durable.
+
+    It syncs nothing itself: the caller syncs `files`, then `folders`. `foreign` says that Apache's broker has used the store last.
+    """
 
     def __init__(self, log: CommitLog, marks: Marks, *, foreign: bool) -> None:
         self.log = log
@@ -27,7 +30,7 @@ class LogEnd:
         self.folders: dict[str, None] = {}
 
     def make_final(self, scan: Scan, rewrite_from: int | None) -> None:
-        """End the log where `scan` ended. `rewrite_from` is None after a clean stop."""
+        """End the log where `scan` ended, and write it again from the log offset `rewrite_from`. That is None after a clean stop."""
         log = self.log
         position = None
         log.open.durable = 0  # segments that are opened from here on wait for a sync
@@ -44,6 +47,7 @@ class LogEnd:
         self.touch(segment.file for segment in log.take_dirty())
 
     def touch(self, files: Iterable[File]) -> None:
+        """Add these files to those that the caller must sync."""
         for file in files:
             self.files[file.path] = file
 
@@ -57,10 +61,13 @@ class LogEnd:
             self.folders[log.folder] = None
         last = log.segments[-1]
         start = max(0, end - last.base)
+        # Nothing was written beyond the saved write limit. Without a limit, stale bytes may be anywhere in the segment.
         stop = min(last.size, max(0, self.marks.write_limit - last.base)) if self.marks.write_limit else last.size
         zero_out(last.file, start, stop)
         surely = min(stop, start + _COPY_BYTES)
-        if surely > start:  # zeros may be in the page cache only, after a refused put or a failed sync
+        # After a refused put or a failed sync, bytes may read as zero only in the page cache. Write them again, so that the sync covers
+        # them.
+        if surely > start:
             zero_again(last.file, start, surely)
         self.touch([last.file])
 
