@@ -1,7 +1,7 @@
 """The one rule for a disk that cannot be read: the broker stops, as after a failed write, and another broker of its group serves.
 
-The disk reports each failed read here, whoever made it. The reader then gets `ReadFailed`, which no feature catches. So no feature goes on
-without a record of the log. The work of a master also stops the broker if a queue file that it needs is damaged.
+The disk reports each failed read here, whoever made it. The reader then gets `ReadFailed`, which no feature catches. So no feature skips a
+record that the disk could not read. The work of a master also stops the broker if a queue file that it needs is damaged.
 """
 
 from __future__ import annotations

@@ -121,7 +121,7 @@ async def ask_peers(client: RemotingClient, addresses: Iterable[str], clock: Gro
             if answer.code == ResponseCode.SUCCESS and len(answer.body) <= ABOUT_BYTES_MAX and took_s <= ASK_S:
                 table = (await finished(decode_in_steps(answer.body, KVTable))).table
                 zero = Skew(-now_ms, ceil(took_s * 1000) - now_ms)  # the skew of a clock that has answered 0
-                # This broker reports no group clock. Its wall clock is known only to the second.
+                # The other broker reports no group clock. Its wall clock is known only to the second.
                 if CLOCK_FIELD not in table:
                     wall = zero.plus(wall_ms_of(table))
                     peers[address] = Peer(Skew(wall.low_ms, wall.high_ms + 1000), None, None)

@@ -206,7 +206,7 @@ class DelayService(Feature):
 
 
 def source_field(level: int, offset: int) -> int:
-    """The `prepared_offset` of a delivered copy. It names the original by level and queue offset. Only transactions need that field."""
+    """The `prepared_offset` of a delivered copy: the original's level and queue offset. Otherwise only transactions use that field."""
     return offset << LEVEL_BITS | level
 
 

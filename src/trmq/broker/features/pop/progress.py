@@ -56,7 +56,7 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
     lender: int = 0
     """The `revive_qid` of its handle if a slave has given that, else 0."""
     given_back: bool = False
-    """Its consumer surely has given the message up. Another change of the invisible time may only ask for time. Not in the journal."""
+    """Its consumer surely has given the message up. Other changes of the invisible time may just ask for time. The journal lacks it."""
 
     @property
     def counted(self) -> int:

@@ -31,7 +31,7 @@ RECORDS_A_SECOND = 10_000
 
 
 async def hand_back(service: StoreService, config: BrokerConfig) -> None:
-    """Write Apache's timer files, if the store has ever had a timer. It only warns if the time or the disk does not allow that.
+    """Write Apache's timer files, if the store has ever had a timer. If the time or the disk does not allow that, only warn.
 
     Call it after the last append, in any role. Raises `DiskFailed`.
     """

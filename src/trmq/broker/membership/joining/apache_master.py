@@ -41,7 +41,10 @@ def ends_of(runtime_info: Command, address: str) -> tuple[int, int]:
 
 
 class ApacheMaster:
-    """Asks the Apache master at `address` about its configuration and its log. Raises `CannotFollow` if it does not answer."""
+    """Asks the Apache master at `address` about its configuration and its log.
+
+    Without an answer, a question about the log raises `CannotFollow`, but `check` passes.
+    """
 
     def __init__(self, client: RemotingClient, address: str) -> None:
         self._client = client

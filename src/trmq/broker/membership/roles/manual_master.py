@@ -183,7 +183,7 @@ class ManualMaster(MasterRole):
                 name = address.rpartition(":")[0]
                 known[name] = known.get(name) or await ips_of(self._broker.host, name) or self._slave_ips.get(name, [])
                 for ip in known[name]:
-                    # A name server still lists a trmq slave that has just died. An unknown peer must not ack in its place.
+                    # A name server still lists a trmq slave that has just died. A peer at another IP must not ack in its place.
                     if address not in self._identified or ip in self._replication.replicas.unidentified:
                         counts[ip] = counts.get(ip, 0) + 1
         self._slave_ips = known
