@@ -589,8 +589,8 @@ class BrokerState:
 
     def _topics_changed(self, names: Iterable[str]) -> None:
         """Have the topic table saved, and the changed topics registered at the name servers."""
-        # The mappings are marked first, so they are written first. After a crash, a new static topic without its mapping would be an
-        # ordinary one.
+        # Mark the mappings first, because marked files are written in that order. After a crash, a new static topic without its mapping
+        # would be an ordinary one.
         if self.topics.had_mappings:
             self.metadata.mark(mappings.PATH)
             self.routes.forget(self.topics.mappings.keys() & names)

@@ -334,7 +334,7 @@ class Admin:
         # The topic may have come to a further broker group. Stopped consumer groups would show no lag there, unless it is told of them.
         if new_at and may_be_elsewhere:
             await introduce_groups(self._instance, self._groups, topic, list(new_at.values()))
-        # Only a writable topic (bit 2) shows its queues in the route for producers.
+        # Only a writable topic (2 is the permission to write) shows its queues in the route for producers.
         if any(each & 2 for each in perms):
             await self._until_known(topic, config.write_queue_nums)
 

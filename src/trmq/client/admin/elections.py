@@ -50,7 +50,7 @@ def controller_addresses(config: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def _is_standby(config: Mapping[str, str]) -> bool:
-    """Whether a running broker with this configuration is a standby. Such a broker reports the present voters as its dLegerPeers."""
+    """Whether the broker with this configuration is a standby. A running broker reports the present voters as its dLegerPeers."""
     return bool(config.get("standbyPeers")) and f";{config['dLegerSelfId']}-" not in f";{config['dLegerPeers']}"
 
 

@@ -66,7 +66,7 @@ class Choice(NamedTuple):
 
     is_made: bool
     is_too_early: bool
-    """A reader has chosen it before the topic was created again, and got the queue's first message."""
+    """A reader has chosen the offset before the queue got its first message, in a topic that was deleted and created again."""
 
 
 NO_CHOICE = Choice(False, False)

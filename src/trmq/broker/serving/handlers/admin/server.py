@@ -103,7 +103,7 @@ def update_config(broker: Settings, conn: Connection, command: Command) -> Answe
 def _update(broker: Settings, conn: Connection, command: Command, values: dict[str, str]) -> Job:
     """Apply checked values, and return the job that answers.
 
-    The `shared` keys belong to the whole broker group, so only its master sets them. The `own` keys belong to this broker alone.
+    The `shared` keys belong to the whole broker group, so a slave calls `_pass_on` for them. The `own` keys belong to this broker alone.
     """
     shared = {key: value for key, value in values.items() if key in GROUP_KEYS}
     own = {key: value for key, value in values.items() if key not in shared}

@@ -86,7 +86,7 @@ class ResendAnswer(Stored, gc=False, eq=False):
 def resend_records(broker: Resending, conn: Connection, command: Command) -> HandlerSteps:
     """Store the first records of the request, and answer with their verdicts. The client sends the rest again.
 
-    It takes as many records as fit into `STEPS_AT_ONCE`, without a pause, so that one commit decides on all of them.
+    It takes as many records as fit into the time of `STEPS_AT_ONCE` steps, without a pause, so that one commit decides on all of them.
     """
     header = command.header(ResendRecords)
     counts = header.queue_counts.split(",", PAGE_RECORDS - 1)
