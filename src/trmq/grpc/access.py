@@ -1,7 +1,7 @@
 """`Access`: finds the user of each gRPC call by its signature, and checks that user's policies. `Service` asks it before each handler.
 
-The proxy stores no users. It asks a broker of its cluster, and caches the result for `KEPT_S`. Apache's broker shows the client's password
-to a Super user, so the proxy checks the signature itself. trmq's broker never shows a password: it checks the signature for the proxy.
+The proxy stores no users. It asks a broker of its cluster, and caches the result for up to `KEPT_S`. Apache's broker shows the client's
+password to a Super user, so the proxy checks the signature itself. trmq's broker never shows a password: it checks the signature instead.
 
 `own_user` describes the user with which the proxy signs its own requests. A proxy *beside an application* admits only that user.
 

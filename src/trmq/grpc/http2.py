@@ -195,7 +195,8 @@ Watch = tuple[float, Callable[[], None]]
 class Channel:
     """One HTTP/2 connection of a client. `methods` are found by their path.
 
-    `run` reads, and a second task writes. Other code only queues frames in `ngh2` and calls `_flush`.
+    `run` reads, and may write at once after a read. A second task does the other writes, and alone waits for the transport. Handlers only
+    queue frames in `ngh2`, and `_flush` wakes that task.
 
     * A call is `open` exactly while it is in `_calls`.
     * The service must report each request that it got to `finished`, also if the call was cancelled.

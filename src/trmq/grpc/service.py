@@ -155,7 +155,7 @@ class Service:
     def _take(self, rpc: Rpc, serve: Serve, go_on: GoOn, requests: Requests) -> None:
         """Serve the requests of one read for one method: on its fast path if possible, or else each in a flow.
 
-        A fast path cannot wait or refuse. So it needs a user whose signature is cached, and a session that exists.
+        A fast path begins without a flow, so it needs a user whose signature is cached, and a session that exists.
         """
         self._shared.meter.requests[rpc.name] += len(requests)
         for some in (requests,) if len(requests) == 1 else _with_equal_metadata(requests):

@@ -368,8 +368,8 @@ class ClientSession:
         # client would miss messages if it came back with a wider filter.
         if not all(call.open for call in self.receiving):
             self.keeper.end_held_pops()
-        # A broker drops a client that sends no heartbeat for `channelExpiredTimeout` (ms). An idle session sends at least four in that
-        # time.
+        # A broker drops a client that sends no heartbeat for `channelExpiredTimeout` (ms). So an idle session's interval is at most a
+        # quarter of that.
         interval_s = min(IDLE_PROBE_S, self.shared.config.channel_expired_timeout / 4000) if is_idle else 0
         if due >= self._probed_at + interval_s:
             self._probed_at = due

@@ -192,7 +192,7 @@ class Raft:
             self._new_snapshot = True
 
     def ready(self) -> Ready:
-        """Take the work that the calls so far have caused. A leader first writes the messages that its followers need next."""
+        """Take the work that the calls so far have caused. A leader first queues the messages that its followers need next."""
         if self.leading:
             for member, progress in self._progress.items():
                 if not progress.waiting and (progress.after < self.log.last or progress.commit < self.commit):
@@ -302,7 +302,7 @@ class Raft:
             self._outbox.append(Append(*self._to(member), Position(term, progress.after), entries, self.commit))
 
     def _on_answer(self, answer: AppendAnswer, progress: _Progress) -> None:
-        """Update a follower's `progress` from its answer to an `Append` or an `Install`. An outdated answer changes nothing."""
+        """Update a follower's `progress` from its answer to an `Append` or an `Install`."""
         if not answer.accepted:
             if answer.index < progress.after:
                 progress.after = answer.index

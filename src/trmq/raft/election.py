@@ -664,7 +664,10 @@ class Election:
             self._beat(now)
 
     def _has_quorum(self, now: float) -> bool:
-        """Whether a majority, this leader included, has answered a heartbeat that was sent within the last election timeout."""
+        """Whether a majority, this leader included, has answered a heartbeat that was sent within the last election timeout.
+
+        A follower that has not answered yet counts as heard at this leader's election.
+        """
         return self._followers.answered_since(now - self.timeouts.election, self._others, self.majority - 1)
 
     def _beat(self, now: float) -> None:

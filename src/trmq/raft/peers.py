@@ -87,7 +87,7 @@ class Peers(Service):
         """For each member that is being dialled: the encoded messages that wait for the connection."""
         self._pinged: set[Connection] = set()
         self._incoming: dict[str, Connection] = {}
-        """For each member: the connection on which its last message has arrived. Only the end of that one is reported to `on_lost`."""
+        """For each member: the connection on which its last message has arrived. `closed` reports only the end of that one."""
         self._complaints: set[str] = set()
 
     def use(self, group: Group, *, changed: bool) -> None:

@@ -138,7 +138,7 @@ class Reconfiguration:
         return len(same) > 1 and not any(same)
 
     def _take_seats(self, sender: str, theirs: View, now: float) -> None:
-        """Copy the new and the newer seats from the sender's view, and the sender's own seat in any case."""
+        """Copy the new seats (see `SEATS_MAX`) and the newer ones from the sender's view. The sender's own seat need not be newer."""
         for member, seat in theirs.seats.items():
             if member == self._election.me:
                 self._check_own(seat, now)
@@ -154,7 +154,7 @@ class Reconfiguration:
         A newer seat means that another store has had this id since. This store knows neither the votes nor the records of that one. If that
         seat has another address, this broker must stop. Otherwise it begins again like a wiped one, with a higher life.
 
-        A new store gets its first life here too.
+        A blank store never stops: it only takes a higher life. A new store gets its first life here too.
         """
         election = self._election
         own = self._seats[self._election.me]

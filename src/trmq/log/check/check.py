@@ -29,7 +29,7 @@ REPAIR = f"do not truncate the log here, which would lose messages; {NEW_COPY}"
 _WINDOW = 16 << 20
 """Bytes of the log that one read takes."""
 _RECORD_MAX = 8 << 20
-"""No record is larger than this, in bytes."""
+"""The check assumes that no record has more bytes than this. A raised `maxMessageSize` allows larger ones."""
 _PAIR = struct.Struct(">iI")
 """The first two fields of a record or a blank: size and magic. A blank marks the unused rest of a segment."""
 

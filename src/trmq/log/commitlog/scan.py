@@ -31,7 +31,7 @@ WINDOW = 4 << 20
 RUN_RECORDS = 500
 """The most records in one `ScannedRun`."""
 _FIRST_BYTES = 8 << 20
-"""Larger than any record."""
+"""Larger than any record, unless `maxMessageSize` was raised."""
 _SEARCHED_BYTES = 16 << 20
 """How far behind a bad record `good_after` searches in the same segment."""
 SECTOR = 512
@@ -146,7 +146,7 @@ class Scan:
         """Prepare the scan. Nothing is read yet.
 
         `checksum_position` is where reading begins in the checksum file of `start`'s segment. None ignores all checksums. Records from log
-        offset `proven` on may be torn by a power cut, so those without a checksum must pass `_looks_torn`. None skips that test.
+        offset `proven` on may be torn by a power cut, so one without a checksum is bad if it `_looks_torn`. None skips that test.
         """
         self.start = start
         self.end = start
@@ -308,7 +308,7 @@ def good_after(log: CommitLog, end: int, durable_ms: int) -> int | None:
     """Search for a good record after log offset `end` that was stored by `durable_ms`. Returns its log offset, or None.
 
     Such a record was durable, so it proves that the log is damaged at `end` and does not end there. The search covers the first record of
-    each later segment, and `_SEARCHED_BYTES` after `end`, unless the size field at `end` is zero.
+    each later segment. Unless the size field at `end` is zero, it also covers `_SEARCHED_BYTES` after `end` in the same segment.
     """
     segment = log.segment_at(end)
     for later in log.segments:

@@ -151,7 +151,7 @@ def _continues(disk: Disk, before: list[Segment], segment: Segment, proven: int 
 def _may_be_first(segment: Segment, proven: int | None) -> bool:
     """Whether the log may begin with `segment`. Raises `CorruptRecord` if it begins above bytes that were proven durable.
 
-    Returns False if nothing was proven durable and the segment does not begin at 0, as after an early crash of a new slave.
+    Returns False if `proven` is 0 and the segment does not begin at 0, as after an early crash of a new slave.
     """
     # No power cut removes a file with durable bytes. So this log was copied here, and it may be the only copy: do not remove it.
     if proven and segment.base > proven:

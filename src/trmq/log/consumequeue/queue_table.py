@@ -96,7 +96,7 @@ class QueueIndexSet:
     def _compare(self, queue: QueueIndex, key: tuple[str, int]) -> None:
         """Raise `CorruptIndex` if a queue that was just read has other ends than at the last clean stop.
 
-        The queue may begin later than it did, if the log's start has moved since.
+        The queue may begin earlier than it did. It may begin later only if the log's start has moved since.
         """
         low, high = self._expected.get(key, (queue.stored_from, queue.max_offset))
         if queue.max_offset == high and (queue.stored_from <= low or self.min_phy != self._expected_at):
