@@ -262,8 +262,8 @@ class Rounds:
     async def _register(self, nursery: trio.Nursery) -> None:
         """Register at the name servers for the rest of the round, and run the tasks that go with the registration."""
         broker = self._broker
-        # A master that has just handed over waits until the name servers show its successor. Registering as a slave before that would leave
-        # the routes without a master.
+        # A master that has just handed over waits briefly until no name server shows it as the master. Registering as a slave before its
+        # successor has registered would leave the routes without a master.
         if broker.is_slave:
             await successor_registered(broker.config, broker.remoting, broker.rounds, broker.public_address)
         beside = partial(beside_registration, broker, partial(find_unfinished, broker), partial(follow_names, broker))
@@ -288,7 +288,7 @@ class Rounds:
 
 
 def _new_roles(broker: BrokerState, nursery: trio.Nursery) -> Roles:
-    """Create the `Roles` of the broker's mode, and start the reader that applies the changes of tables from the log."""
+    """Create the `Roles` of the broker's mode, with their `ChangeReader`. Start the task that saves that reader's position."""
     reader = ChangeReader(
         log_topic(broker.config),
         broker.store,

@@ -175,7 +175,7 @@ class BrokerStats:
         """The part of `transferred` that is from system topics."""
         self.put_failed = self.dead_letters = 0
         self.found = 0
-        """The answers to pulls that had messages."""
+        """The answers to pulls and pops that had messages."""
         self.missed = 0
         """The answers to pulls that had none."""
         self.offset_corrections = 0

@@ -50,7 +50,7 @@ READER = REVIVE_GROUP
 UNWRITABLE = (DiskFull, MessageIllegal, *UNUSABLE)
 """The errors after which a record is not in the journal, and waiting for a blocked write does not help."""
 UNUSABLE_PAUSE_S = 60.0
-"""The pause before `Pops` tries again to make a dead letter that has failed."""
+"""The pause before another attempt at a dead letter that has failed, and after a slave has failed to read the journal."""
 SPAN_LEASES = 32
 """The most leases in one span of a snapshot."""
 

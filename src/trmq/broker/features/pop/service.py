@@ -528,8 +528,8 @@ class Pops(Feature):
     def _keeps(self, lent: InFlight) -> bool:
         """Whether a kept lease of the journal (see `clients.holders`) stays a kept one.
 
-        It does not if the journal may lack its ack or its nack: the log may have lost its end, or a slave that stood in may have got it. A
-        slave gets none for an orderly lease. The holder has then dropped the message, and a kept lease would hide it for hours.
+        It does not if the journal may lack its ack or its nack: the log may have lost its end, or a slave that stood in may have got it.
+        The holder has then dropped the message, and a kept lease would hide it for hours. A slave gets neither for an orderly lease.
         """
         return not (self.broker.holders.log_may_lack_acks or (self._slave_may_have_served and lent.attempt is None))
 

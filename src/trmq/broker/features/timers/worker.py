@@ -71,7 +71,7 @@ class TimerSink:
 
 
 class Worker:
-    """Works off the timers of one `Pending`, a batch at a time. Each batch is followed by a progress record in the same commit.
+    """Works off the timers of one `Pending`, a batch at a time. Each batch is followed by a progress record (see `write`).
 
     Its methods raise `DiskFull`, `DiskFailed`, or one of `UNUSABLE`.
     """
@@ -282,7 +282,7 @@ class Worker:
                 break
             last = offset
             message = await self._read(offset)
-            # Copy the recalls and the pending timers. Other records are rolled copies that are kept only to cancel their originals.
+            # Copy the recalls, and the pending timers that `_redate` has not copied.
             if message is not None and (TIMER_DEL_UNIQKEY in message.properties or (offset in timers and not self._was_redated(message))):
                 messages.append(message)
                 size += message.size
@@ -388,9 +388,10 @@ class Worker:
     # --- the log
 
     async def write(self, appends: list[Callable[[], None]]) -> None:
-        """Call `appends`, and append the progress record that counts their records, in one commit.
+        """Call `appends`, and append the progress record that counts their records.
 
-        If the broker stopped between the two, the next master would deliver those timers again.
+        All go into one commit, unless a blocked write or a full disk comes between. If the broker stops before the progress is stored, the
+        next master delivers those timers again.
         """
         lacks_progress = False
 

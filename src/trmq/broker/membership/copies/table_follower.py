@@ -263,8 +263,8 @@ class TableFollower:
             except (TrmqError, OSError) as error:
                 logger.info("%s was not copied from %s: %s", table.path, self._source.master, error)
                 followed.needs_copy = True
-                # One table that cannot be copied must not keep the records from all others. But old records of access rights go on waiting:
-                # they could give a revoked right back.
+                # One table that cannot be copied must not keep the records from all others. But a table of access rights still holds all
+                # records back, because an old record could give a revoked right back.
                 if link == self._source.link and not table.decides_access:
                     self._release(table.path)
             followed.is_copying = False

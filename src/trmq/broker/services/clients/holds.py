@@ -334,7 +334,7 @@ class HoldDriver(Generic[C]):
     def arrived(self, topic: str, queue_id: int, max_offset: int) -> None:
         """Note that a queue has new messages, and wake the task if a hold waits for them and `quiet` is not set.
 
-        It is the store's `on_arrival`: cheap, and safe to call from the middle of a commit.
+        The store's `on_arrival` calls this. It is cheap, and safe to call from the middle of a commit.
         """
         if self.holds.mark_all(topic, queue_id) and not self.quiet:
             self._work.set()

@@ -84,7 +84,7 @@ class ClientMembership(Generic[C]):
     """The number by which leases name this member, if it is a gRPC push consumer. Otherwise 0."""
     broadcasts: bool = False
     user_mark: str = ""
-    """A digest of the name of the user who has signed the heartbeat, or ""."""
+    """For a consumer: a digest of the name of the user who has signed the heartbeat, or ""."""
     first_heard: float = attrs.Factory(lambda self: self.heard, takes_self=True)
 
 

@@ -195,7 +195,7 @@ class FitnessCheck:
 
         A `CERTAIN` ailment always counts. With any other ailment, a master first compares itself with its slaves. And a slave still accepts
         a transfer, because all brokers may have that ailment, and their master may be stopping. But the preferred voter (preferredLeaderId)
-        must be fit, because it would depose a sound master.
+        must be fit, because it would depose a sound master. Any slave that lacks descriptors is unfit too, unless a master has invited it.
         """
         if self._is_unreadable() or self.lacks_room():
             return True
