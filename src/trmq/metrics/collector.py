@@ -1,4 +1,4 @@
-"""Reads the sources of a process in short steps, and bounds the label sets of each metric."""
+"""`Collector`: reads the metrics of a process for the exporters, in short steps, and limits the series of each metric."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ STARTING = "the server is starting"
 
 
 def pairs(key: str, text: str, name_form: str) -> dict[str, str]:
-    """Reads `name:value,name:value`. Like Apache, it skips a bad entry. The log omits it, because it may be a secret."""
+    """Parse the setting `key`, whose `text` has the form `name:value,name:value`. Each name must match the pattern `name_form`.
+
+    Like Apache, it skips a bad entry. The warning omits the entry's text, because that may be a secret.
+    """
     found = {}
     for number, entry in enumerate(filter(str.strip, text.split(",")), 1):
         name, _, value = map(str.strip, entry.partition(":"))
@@ -39,8 +42,11 @@ def pairs(key: str, text: str, name_form: str) -> dict[str, str]:
 
 
 class Collector:
-    """The first source stands for the process. `certificate_ends` gives the ends of its TLS certificates, by use: "server" or "client".
-    `reachable_until` gives the end of the one without which the server takes no clients."""
+    """Collects the points of all sources of a process, and gives the answers of the probes.
+
+    The metrics of the process itself get the labels of the first source. `certificate_ends` returns when the TLS certificates expire, by
+    use: "server" or "client". `reachable_until` returns the expiry of the certificate without which the server takes no clients.
+    """
 
     def __init__(
         self,
@@ -53,6 +59,7 @@ class Collector:
         self._certificate_ends = certificate_ends
         self._reachable_until = reachable_until
         self.started = False
+        """False while the server starts. It is not ready then, and the points of its sources are not read."""
         self._usage_log = UsageLog(logger)
         self._series_max = max(1, config.metrics_otel_cardinality_limit)
         valid = r"(?!le$)[a-zA-Z][a-zA-Z0-9_.-]*"
@@ -60,11 +67,13 @@ class Collector:
         self._labels = {re.sub("[.-]", "_", name): value for name, value in labels.items()}
 
     def problem(self) -> str:
+        """Return the first reason why the process is not ready, or "" if it is."""
         if not self.started:
             return STARTING
         return self._expiry() or next(filter(None, (source.problem() for source in self.sources)), "")
 
     def _expiry(self) -> str:
+        """Return the problem of an expired server certificate, or "" if there is none."""
         end = self._reachable_until()
         if end is None or datetime.now(UTC) <= end:  # by the machine's clock, as in OpenSSL
             return ""
@@ -76,7 +85,10 @@ class Collector:
         return next((source.why_not_master() for source in self.sources if isinstance(source, Member)), "this server is no broker")
 
     async def collect(self, writer_for: Callable[[Mapping[str, str]], Callable[[Point], None]]) -> None:
-        """`writer_for` gets the labels of a source, and returns the function for its points."""
+        """Pass the points of all sources to an exporter. A metric's series beyond the limit are only counted.
+
+        `writer_for` gets the labels of a source, and returns the function that takes the points of that source.
+        """
         pace = Pace()
         for source in self.sources:
             write = writer_for(self._labels | dict(source.labels))

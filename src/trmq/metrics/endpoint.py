@@ -19,13 +19,16 @@ from .text import CONTENT_TYPE, Text
 logger = logging.getLogger("trmq.metrics")
 
 CONNECTIONS_MAX = 16
-"""One more closes the oldest, so idle peers cannot keep a probe out."""
+"""A further connection closes the oldest one, so idle peers cannot keep a probe out."""
 SCRAPES_MAX = 2
-"""Each keeps its whole text until the peer has read it."""
+"""The most scrapes at a time. Each keeps its whole text in memory until the peer has read it."""
 ANSWER_S = 30.0
+"""A connection is closed after this time, whether it has got its answer or not."""
 
 
 class Endpoint:
+    """The HTTP server of the metrics port. A probe answers with status 200, or with 503 and the problem."""
+
     def __init__(self, host: Host, collector: Collector) -> None:
         self._host = host
         self._collector = collector
@@ -35,10 +38,11 @@ class Endpoint:
             b"/master": collector.why_not_master,
         }
         self._open: list[trio.CancelScope] = []
+        """The scopes of the open connections, the oldest first."""
         self._scrapes = trio.CapacityLimiter(SCRAPES_MAX)
 
     async def run(self, address: Address, key: str, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
-        """Raises `ConfigError` for a busy port, and names `key` as its setting."""
+        """Listen on `address`, and serve until cancelled. Raises `ConfigError` for a busy port, and names `key` as its setting."""
         step_clock.set(self._host.step_clock)
         listeners = list(await self._host.listen(address, key=key))
         task_status.started(self._host.bound(listeners[0]))
@@ -74,12 +78,15 @@ class Endpoint:
 
 
 class _Exchange:
+    """One HTTP request and its response."""
+
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
         self._http = h11.Connection(h11.SERVER)
         self._with_body = True
 
     async def read(self) -> h11.Request | None:
+        """Read the head of the request. Returns None if the peer sends no valid HTTP, or closes the connection first."""
         with suppress(h11.RemoteProtocolError):
             while (event := self._http.next_event()) is h11.NEED_DATA:
                 self._http.receive_data(bytes(await self._stream.receive_some(4096)))

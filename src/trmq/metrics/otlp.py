@@ -31,7 +31,10 @@ POINTS_A_REQUEST = 1000
 
 
 async def export(host: Host, config: MetricsConfig, collector: Collector, instance: str) -> None:
-    """Runs until it is cancelled. `instance` tells the brokers of one group apart."""
+    """Send the metrics at each interval, until cancelled. `instance` tells the brokers of one group apart.
+
+    Of consecutive failures, only the first is logged.
+    """
     step_clock.set(host.step_clock)
     scheme, _, target = config.metrics_grpc_exporter_target.rstrip("/").rpartition("://")
     headers = pairs("metricsGrpcExporterHeader", config.metrics_grpc_exporter_header, "[a-zA-Z0-9_.-]+")
@@ -56,7 +59,7 @@ async def export(host: Host, config: MetricsConfig, collector: Collector, instan
 
 
 class Batch:
-    """The requests of one export."""
+    """Builds the OTLP requests of one export. Each has at most `POINTS_A_REQUEST` points."""
 
     def __init__(self, instance: str, began_ms: int, now_ms: int) -> None:
         self.requests: list[ExportMetricsServiceRequest] = []
@@ -64,9 +67,11 @@ class Batch:
         self._times = {"start_time_unix_nano": began_ms * 1_000_000, "time_unix_nano": now_ms * 1_000_000}
         self._count = 0
         self._points: dict[Family, Any] = {}
-        """The lists in the last request."""
+        """For each metric in the last request: its list of data points."""
 
     def writer_for(self, common: Mapping[str, str]) -> Callable[[Point], None]:
+        """Return a function that adds a point to the batch, with the labels `common` beside its own."""
+
         def write(point: Point) -> None:
             family, values, value = point
             labels = {**common, **dict(zip(family.labels.split(), values, strict=True))}
@@ -79,6 +84,7 @@ class Batch:
         return write
 
     def _list_for(self, family: Family) -> Any:
+        """Count one more point, and return the list to which it must be added. Begins a new request if the last one is full."""
         if not self._count % POINTS_A_REQUEST:
             self.requests.append(request := ExportMetricsServiceRequest())
             request.resource_metrics.add(resource={"attributes": self._resource}).scope_metrics.add(scope={"name": "trmq"})
@@ -96,5 +102,5 @@ class Batch:
 
 
 def _attributes(labels: Iterable[tuple[str, str]]) -> list[KeyValue]:
-    """A collector adds the name of the scope itself."""
+    """Convert labels to OTLP's attributes. Leaves out empty values, and the name of the scope, which an OTLP collector adds itself."""
     return [KeyValue(key=name, value=AnyValue(string_value=value)) for name, value in labels if value and name != "otel_scope_name"]

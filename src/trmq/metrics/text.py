@@ -1,7 +1,7 @@
-"""Prometheus' text format.
+"""Writes the points of a scrape in Prometheus' text format.
 
-The library needs over 10 µs for a line, and writes all lines in one step. So it writes each metric once, with markers for the values, and
-that text is the template for all its label sets.
+`prometheus_client` needs over 10 µs for a line, and writes all lines in one step. So that library writes each metric only once, with
+markers for the values. The result is the template for all label sets of the metric.
 """
 
 from __future__ import annotations
@@ -26,12 +26,13 @@ _ESCAPES = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 
 
 class Text:
-    """One scrape. It keeps the lines of each metric together."""
+    """The text of one scrape. It keeps the lines of each metric together, also if they come from several sources."""
 
     def __init__(self) -> None:
         self._parts: dict[Family, list[str]] = {}
 
     def writer_for(self, common: Mapping[str, str]) -> Callable[[Point], None]:
+        """Return a function that adds a point to the text, with the labels `common` beside its own."""
         known: dict[Family, tuple[list[str], str]] = {}
 
         def write(point: Point) -> None:
@@ -50,6 +51,7 @@ class Text:
         return write
 
     def chunks(self) -> Iterator[bytes]:
+        """Yield the text in pieces, and free each piece afterwards. So the text can be read only once."""
         for parts in self._parts.values():
             while parts:
                 yield "".join(parts[:SERIES_A_CHUNK]).encode(errors="replace")
@@ -58,8 +60,12 @@ class Text:
 
 @cache
 def _template(family: Family, common: tuple[tuple[str, str], ...], bounds: Sequence[float]) -> tuple[str, str]:
-    """The comment lines, and a format for the values of the labels and then of each line."""
+    """Return a metric's HELP and TYPE lines, and a template for the lines of one series. `bounds` is empty except for a histogram.
+
+    The template is for `str.format`. It takes the values of the metric's own labels, and then one value for each line.
+    """
     own = family.labels.split()
+    # A NUL and a number mark each place for a value. Braces cannot do that yet, because the text format has braces of its own.
     labels = {name: value.replace("\0", "") for name, value in common} | {name: f"\0{number}" for number, name in enumerate(own)}
     metric = Metric(family.name.removesuffix("_total"), family.help, family.kind)
     for bound in (*(str(float(bound)) for bound in bounds), "+Inf") if bounds else ():  # as Java writes them

@@ -36,9 +36,13 @@ RULES = (SEND_RATE, RESERVE_TIME, UNTIL_READ)
 
 
 async def add_group(session: MoveContext, name: str, *, like: str | None = None, ordered: Ordered | None = None) -> None:
-    """The group gets the topics that all other groups of its cluster have, or those of the group `like`.
+    """Bring the running broker group `name` into use: copy users, settings and definitions to it, and then route sends to it.
 
-    Raises `ConfigError` before any change. After another error, repeat the call."""
+    The group gets the topics that all other groups of its cluster have, or those of the group `like`. `ordered` says what to do with topics
+    that are consumed in order.
+
+    Raises `ConfigError` before any change. After another error, repeat the call.
+    """
     await session.check_names([name, *filter(None, [like])])
     groups = await session.patiently(session.groups)
     names = list(groups)
@@ -46,6 +50,7 @@ async def add_group(session: MoveContext, name: str, *, like: str | None = None,
     made_meanwhile: set[str] = set()
 
     async def plan(groups: Groups) -> RouteChange:
+        """Return the route change that opens the new group, with the topics whose sends it has yet to take."""
         new = groups[name]
         wanted = _topics_of([groups[model] for model in models])
         writable = [topic for topic, config in wanted.items() if config.perm & WRITE]
@@ -59,7 +64,10 @@ async def add_group(session: MoveContext, name: str, *, like: str | None = None,
             session.report.say(f"{name} gets the users {listed(copies)}")
 
     async def prepare() -> bool:
-        """Returns whether a consumer of the changing topics runs."""
+        """Copy users, settings and definitions to the new group. This can be repeated.
+
+        Returns whether to wait for consumers: the queues of some topic will change, and a consumer runs at one of the models.
+        """
         groups = await session.groups(names)
         new = groups[name]
         others = [groups[model] for model in models]
@@ -71,7 +79,7 @@ async def add_group(session: MoveContext, name: str, *, like: str | None = None,
         for key, value in (await copy_settings(new, others)).items():
             session.report.say(f"{name} gets the setting {key}={value}")
         await _copy_definitions(new, others)
-        if new.awaits_users:  # they let it into the routes, so they come last
+        if new.awaits_users:  # the users let the group into the routes, so they come last
             await give_users(new, others)
         return bool(changing) and await _has_running_consumers(others)
 
@@ -92,6 +100,10 @@ async def add_group(session: MoveContext, name: str, *, like: str | None = None,
 
 
 def _models(groups: Groups, name: str, like: str | None) -> list[BrokerGroup]:
+    """Return the *models*: the broker groups from which the new group `name` copies. Raises `ConfigError` if there is none.
+
+    That is the group `like`, if given. Otherwise they are the other groups of the cluster, and of those preferably the ones in use.
+    """
     if like == name:
         raise ConfigError(f"--like must name another group than {name}")
     if like is not None:
@@ -111,7 +123,7 @@ def _made_meanwhile(new: BrokerGroup, groups: Groups) -> set[str]:
 
 
 def _topics_of(models: Sequence[BrokerGroup]) -> dict[str, TopicConfig]:
-    """The ordinary topics that all `models` have, each as the first that takes its sends has it."""
+    """Return the definitions of the ordinary topics that all `models` have. Each is from the first model that takes the topic's sends."""
     found = {}
     for topic in sorted(models[0].users_topics):
         if all(topic in model.topics and topic not in model.static_topics for model in models):
@@ -122,7 +134,11 @@ def _topics_of(models: Sequence[BrokerGroup]) -> dict[str, TopicConfig]:
 
 
 async def _copy_definitions(new: BrokerGroup, models: Sequence[BrokerGroup]) -> None:
-    """A topic that the new group has only gets the rules that it lacks. A consumer group is replaced: a heartbeat may have made it."""
+    """Copy the models' topics, consumer groups, read bans and request modes to the new group. Ordinary topics begin as read-only.
+
+    A topic that the new group has already gets only the `RULES` that it lacks. A consumer group is replaced, because a heartbeat may have
+    created it.
+    """
     wanted: dict[str, SubscriptionGroupConfig] = {}
     forbidden: set[tuple[str, str]] = set()
     for model in reversed(models):
@@ -162,7 +178,7 @@ def _rules(config: TopicConfig) -> dict[str, str]:
 
 
 async def _copy_request_modes(new: BrokerGroup, model: BrokerGroup) -> None:
-    """Whether a group pops or pulls a topic, where brokers assign the queues. Apache 4 has no such table."""
+    """Copy whether each consumer group pops or pulls a topic, where brokers assign the queues. Apache 4 has no such table."""
     try:
         table = fastjson.loads((await model.ask(RequestCode.GET_ALL_MESSAGE_REQUEST_MODE)).body).get("messageRequestModeMap") or {}
     except RemoteRefused as error:
@@ -174,12 +190,13 @@ async def _copy_request_modes(new: BrokerGroup, model: BrokerGroup) -> None:
 
 
 async def _has_running_consumers(models: Sequence[BrokerGroup]) -> bool:
-    """A broadcasting group has no offsets, so this asks about every group."""
+    """Whether any consumer is connected to a model. A broadcasting group has no offsets, so this asks about every group."""
     consumers = [online for model in models for online in (await model.consumers()).values()]
     return any(online.client_ids for online in consumers)
 
 
 def _tell_differences(session: MoveContext, new: BrokerGroup, models: Sequence[BrokerGroup]) -> None:
+    """Tell the operator of the settings, accounts and topics in which the new group still differs from its models."""
     for warning in differences(new, models):
         session.report.say(warning)
     for model in models:

@@ -1,7 +1,8 @@
-"""Sends a stored message to another broker group, once.
+"""Copies a stored message to another broker group, only once. A drain moves timers and dead letters in this way.
 
-The copy keeps the message's id, keys, tag, body and born time. Its property TRMQ_MOVED_FROM names the original. So the key indexes
-tell whether an interrupted drain has sent it already. All groups are asked, because that drain may have had other targets.
+The copy keeps the message's id, keys, tag, body and born time. Its property TRMQ_MOVED_FROM has the *origin*, a text that names the
+original. So the key indexes tell whether an interrupted drain has sent the copy already. All groups are asked, because that drain may have
+had other targets.
 """
 
 from __future__ import annotations
@@ -34,16 +35,21 @@ NOT_COPIED = (CONTROL | names.TIMER_PROPERTIES | {FIRST_OFFSET, ASKED_DELAY}) - 
     names.DEAD_LETTER_ID,
     names.DEAD_LETTER_ORIGINAL,
 }
-"""These describe the way through the old broker. They would delay the copy, or make it a half message."""
+"""The properties that describe a message's way through the old broker. They would delay the copy, or make it a half message."""
 BODY_FLAGS = names.COMPRESSED | names.COMPRESSION_MASK | names.MULTI_TAGS
 
-# How long to wait until a broker shows a record that it has acknowledged.
 CATCH_UP_S = 15.0
+"""How long to wait until a broker shows a record that it has acknowledged."""
 CATCH_UP_STEP_S = 0.1
+"""The pause between two looks during that wait."""
 
 
 class Move(NamedTuple):
-    """`peers` are all broker groups but the `source` and the `absent` ones, which do not answer."""
+    """What all copies from the broker group `source` share.
+
+    `absent` names the broker groups that do not answer, and `peers` are all others but the source. `lease` keeps a second drain from
+    copying at the same time.
+    """
 
     source: BrokerGroup
     peers: Sequence[BrokerGroup]
@@ -54,26 +60,30 @@ class Move(NamedTuple):
 
 
 def way_mark(origin: str) -> str:
-    """The end of the origin of a timer's next move."""
+    """Return a checksum of `origin`. If a timer's copy with this origin is moved on, the origin of the next copy ends with it."""
     return f":{zlib.crc32(origin.encode())}"
 
 
 def place_of(broker_name: str, message: StoredMessage) -> str:
+    """Return a text that identifies a record by its broker group, log offset and store time."""
     return f"{broker_name}:{message.phy_offset}:{message.store_ms}"
 
 
 def _key_of(message: StoredMessage) -> str:
+    """The message's unique key or, if it has none, the id that its store host and log offset give."""
     return message.properties.get(names.UNIQ_KEY) or names.message_id(names.encode_host(message.store_host), message.phy_offset)
 
 
 async def has_copy(move: Move, original: StoredMessage, origin: str, counts: Callable[[StoredMessage], bool] | None = None) -> bool:
-    """`origin` tells this message from all others with its id. A copy that is found is as safe as an acknowledged message.
+    """Whether one of the peers has a copy of `original`. A copy that is found is as safe as an acknowledged message.
 
-    `counts` can rule out a copy that is outdated."""
+    `origin` tells this message from all others with its id. `counts` can rule out a copy that is outdated. Raises `ConnectionLost` if a
+    broker group is absent, because that group may have the copy.
+    """
     is_timer = original.topic == names.TIMER_TOPIC
 
     def is_copy(broker_name: str, message: StoredMessage) -> bool:
-        """Or the copy's copy. Or the very original: a dead letter may return to the group that it came from."""
+        """Whether `message` is the copy, a copy of the copy, or the first original: a dead letter may return to its first group."""
         if counts is not None and not counts(message):
             return False
         moved_from = message.properties.get(names.MOVED_FROM, "")
@@ -102,18 +112,22 @@ async def copy_once(
     added: Mapping[str, str],
     counts: Callable[[StoredMessage], bool] | None = None,
 ) -> None:
-    """The copy also gets the properties `added`."""
+    """Send a copy of `original` to `queue` of `target`, unless `has_copy` finds one. The copy also gets the properties `added`."""
     if await has_copy(move, original, origin, counts):
         return
     await move.lease.hold()
     properties = {name: value for name, value in original.properties.items() if name not in NOT_COPIED}
     properties |= {names.UNIQ_KEY: _key_of(original), names.MOVED_FROM: origin, **added}
+    # The header of SEND_MESSAGE_V2 has letters for names.
     kept = {"f": original.sys_flag & BODY_FLAGS, "g": original.born_ms, "h": original.flag, "j": original.reconsume_times}
     await send(target, queue, original.body, properties, {name: str(value) for name, value in kept.items()})
 
 
 async def _settle(target: BrokerGroup) -> None:
-    """Returns when all that the master has stored is as safe as an acknowledged message, and in its key index. A later record shows it."""
+    """Wait until all that the target's master has stored is as safe as an acknowledged message, and in its key index.
+
+    For that, it sends a marker message and waits until the key index has it. Raises `RemoteRefused` if that takes over `CATCH_UP_S`.
+    """
     if not target.is_writable:  # it has been drained since it got its last copy
         return
     key = target.admin._instance.new_key()
@@ -127,7 +141,10 @@ async def _settle(target: BrokerGroup) -> None:
 
 
 async def send(broker: BrokerGroup, queue: MessageQueue, body: bytes, properties: Mapping[str, str], fields: Mapping[str, str]) -> None:
-    """One try, whatever the routes say. `fields` replace those of SEND_MESSAGE_V2. Raises `RemoteRefused` for any answer but SEND_OK."""
+    """Send one message to the group's master, in one try and whatever the routes say.
+
+    `fields` replace those of the header of SEND_MESSAGE_V2. Raises `RemoteRefused` for any answer but SEND_OK.
+    """
     message = Message(queue.topic, body, properties[names.UNIQ_KEY], encode_properties({**properties, names.WAIT: "true"}).decode())
     header = Sender(broker.admin._instance, INNER_PRODUCER_GROUP).fields(message, queue, 0)
     await broker.ask(RequestCode.SEND_MESSAGE_V2, {**header, **fields, MOVED: "true"}, body)

@@ -1,4 +1,4 @@
-"""Moves a broker group's dead letters to another group. The offsets of a system group record how far that has come."""
+"""Moves a drained broker group's dead letters to another group. The offsets of `DRAIN_GROUP` at the source record the progress."""
 
 from __future__ import annotations
 
@@ -42,14 +42,21 @@ async def unmoved(source: BrokerGroup, spans: Spans) -> Spans:
 
 
 async def forget_progress(broker: BrokerGroup) -> None:
-    """For a group that takes sends again. The groups that have its copies may be drained and stopped before its own next drain."""
+    """Set the offsets of `DRAIN_GROUP` to 0, so that the next drain looks at all dead letters again.
+
+    Call this for a broker group that takes sends again. The groups that have its copies may be drained and stopped before its own next
+    drain.
+    """
     for (topic, group), offsets in (await broker.tables.offsets()).items():
         for queue_id in offsets if group == DRAIN_GROUP and topic in broker.topics else ():
             await broker.tables.commit(group, topic, queue_id, 0)
 
 
 async def _with_resend(source: BrokerGroup, letter: StoredMessage, original: Original) -> Original:
-    """The sign of a resend in the source's key index goes when the source stops."""
+    """Return `original`, with the topic to which the dead letter was resent, if the source's key index shows such a resend.
+
+    The copy must carry that fact, because the key index is gone when the source stops.
+    """
     if not original.resent_to and (origin := letter.properties.get(RETRY_TOPIC)):
         key = letter.properties.get(UNIQ_KEY, original.id)
         for topic in resend_topics(letter.topic.removeprefix(DLQ_PREFIX), origin):
@@ -63,6 +70,10 @@ def _knows_of_resend(letter: StoredMessage) -> bool:
 
 
 async def move_dead_letters(move: Move, target: BrokerGroup, letters: Spans, on_moved: Callable[[int], None]) -> None:
+    """Copy the dead letters at the offsets `letters` to queue 0 of the same topics in `target`.
+
+    After each page of records, it commits the progress, and calls `on_moved` with the number of letters.
+    """
     source = move.source
     if letters and DRAIN_GROUP not in (await source.tables.groups()).subscription_group_table:
         await source.tables.write_group(SubscriptionGroupConfig(DRAIN_GROUP), None)

@@ -1,4 +1,4 @@
-"""What only the members of a consumer group know: whether they consume in order, and how far each broadcasting one has come."""
+"""Asks the members of consumer groups what only they know: whether they consume in order, and how far a broadcasting one has come."""
 
 from __future__ import annotations
 
@@ -19,11 +19,14 @@ from .readers import Lag, states_of
 from .session import LOOK_S
 
 EMPTY_REPORTS_S = 12.0
-"""For ten seconds soon after its first message, Go's client cannot encode its statistics, and reports nothing."""
+"""How long a member with an empty report is asked again.
+
+For ten seconds soon after its first message, Go's client cannot encode its statistics, and reports nothing.
+"""
 
 
 async def running_info(broker: BrokerGroup, group: str, client_id: str) -> dict[str, Any]:
-    """Empty if the member does not report its state. Not every client does."""
+    """Ask a member for its state, through the broker. The result is empty if the member does not report it. Not every client does."""
     fields = {"consumerGroup": group, "clientId": client_id, "jstackEnable": "false"}
     until = trio.current_time() + EMPTY_REPORTS_S
     with suppress(RemoteRefused, RequestTimeout, RemoteProtocolError):
@@ -37,17 +40,22 @@ async def running_info(broker: BrokerGroup, group: str, client_id: str) -> dict[
 
 
 class Broadcasters:
-    """The broadcasting members that a drain has seen at one broker group."""
+    """Tracks the lag of the broadcasting members that a drain has seen at one broker group. These members keep their own offsets."""
 
     def __init__(self) -> None:
         self.lags: dict[str, dict[str, list[Lag]]] = {}
         """By consumer group and client id."""
         self._reports: dict[str, dict[str, dict[str, Any]]] = {}
+        """The subscriptions and offsets that each member has last reported, by consumer group and client id."""
         self._sizes: dict[str, int] = {}
         """How many members each group had when it was first seen."""
 
     async def look(self, broker: BrokerGroup, spans: Spans) -> None:
-        """A restart changes the client id. So members that have left count with their last offsets while their group is too small."""
+        """Ask all broadcasting members for their offsets, and update `lags`.
+
+        A member that has left may only be restarting, and returns with another client id. So it counts with its last offsets while its
+        group has fewer members than at first.
+        """
         online = await _broadcasting_members(broker)
         reports: dict[str, dict[str, dict[str, Any]]] = {group: {} for group in online}
 
@@ -79,7 +87,7 @@ class Broadcasters:
 
 
 async def _broadcasting_members(broker: BrokerGroup) -> Mapping[str, Collection[str]]:
-    """Their client ids, for each group that exists."""
+    """Return the client ids of the broadcasting members, for each consumer group that exists."""
     if (states := await states_of(broker)) is None:
         return {group: online.client_ids if online.broadcasts else () for group, online in (await broker.consumers()).items()}
     found = {state.group: [member.client_id for member in state.members if member.broadcasts] for state in states}
@@ -88,7 +96,11 @@ async def _broadcasting_members(broker: BrokerGroup) -> Mapping[str, Collection[
 
 
 async def _lags_of_member(broker: BrokerGroup, group: str, told: Mapping[str, Any], spans: Spans) -> list[Lag]:
-    """A member has read nothing of a queue that it does not report."""
+    """Return one member's lag in each queue, from its report `told`.
+
+    A member has read nothing of a queue that it does not report. A queue has no lag if the subscription rejects all its unfinished
+    messages.
+    """
     found = []
     for subscription in told["subscriptionSet"]:
         topic = subscription.get("topic")

@@ -22,7 +22,7 @@ Readers = dict[str, set[str]]
 
 
 class Lag(NamedTuple):
-    """A group has `size` unfinished messages in a queue, from `offset` on. `popped` of them wait for an ack."""
+    """A consumer group's lag in one queue: `size` unfinished messages, from `offset` on. `popped` of them wait for an ack."""
 
     group: str
     topic: str
@@ -35,7 +35,7 @@ class Lag(NamedTuple):
 
 
 async def readers_of(brokers: Iterable[BrokerGroup]) -> Readers:
-    """The consumer groups that exist, and have an offset in each topic; and those that it is kept for."""
+    """Return the readers of each topic: the existing consumer groups with an offset in it, and the groups of its `--until-read`."""
     found: Readers = {}
     for broker in brokers:
         existing = (await broker.tables.groups()).subscription_group_table
@@ -71,15 +71,17 @@ async def give_offsets(broker: BrokerGroup, topics: Collection[str], readers: Ma
 
 
 async def states_of(broker: BrokerGroup) -> list[GroupState] | None:
-    """Of the applications' groups. None if the broker does not count their lag itself."""
+    """Fetch the states of the applications' consumer groups. Returns None if the broker does not count their lag itself."""
     states = await GroupStates(broker.admin._groups, broker.name, {0: broker.tables.address}).of_all() if broker.separates_routes else None
     return None if states is None else [state for state in states if not is_system_group(state.group)]
 
 
 async def lags_of(broker: BrokerGroup, spans: Spans) -> list[Lag]:
-    """In the topics of `spans`. A running group has no lag in a topic that it has left. Dead letters are no lag.
+    """Return the lag of each consumer group in each queue of the topics in `spans`.
 
-    Broadcasting members keep their own offsets: see `members`."""
+    A running group has no lag in a topic that it has left. Dead letters are no lag. Broadcasting members keep their own offsets: see
+    `members`.
+    """
     topics = {topic for topic, _ in spans if not topic.startswith(DLQ_PREFIX) and topic in broker.topics}
     if (states := await states_of(broker)) is None:
         return await _lags_by_offsets(broker, topics, spans)
@@ -112,6 +114,7 @@ async def check_stale_offsets(broker: BrokerGroup, topics: Collection[str]) -> N
 
 
 def _behind_offsets(broker: BrokerGroup, group: str, topic: str, offsets: Offsets, spans: Spans, *, broadcasts: bool) -> list[Lag]:
+    """Return the group's lag in each queue of one topic: the messages from its committed offset on, or all if it has none."""
     found = []
     may_be_stale = broadcasts and group not in RetentionRule.of(broker.topics[topic].attributes).groups
     for queue_id in range(broker.topics[topic].read_queue_nums):
@@ -122,6 +125,7 @@ def _behind_offsets(broker: BrokerGroup, group: str, topic: str, offsets: Offset
 
 
 async def _lags_by_offsets(broker: BrokerGroup, topics: Collection[str], spans: Spans) -> list[Lag]:
+    """Compute the lags from committed offsets and subscriptions, for a broker that does not count them itself."""
     offsets = await broker.tables.offsets()
     committed = dict[str, set[str]]()
     found = list[Lag]()

@@ -1,4 +1,7 @@
-"""What a broker group still holds for applications. Apache's brokers do not count these, so they follow from offsets in system queues."""
+"""Counts what a broker group still holds for applications, such as lag, timers and open transactions. A drain waits for these.
+
+Apache's brokers do not count them, so there they follow from offsets in system queues.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,10 @@ POP_RECORD = "ck"
 
 @attrs.define
 class Remains:
-    """`counts` is by kind. `by_reader` has the lag, the retries and the popped messages again, by consumer group and topic."""
+    """The numbers of messages that a broker group still holds.
+
+    `counts` is by the kinds in `KINDS`. `by_reader` has the lag, the retries and the popped messages again, by consumer group and topic.
+    """
 
     counts: Counter[str] = attrs.Factory(Counter)
     by_reader: Counter[tuple[str, str]] = attrs.Factory(Counter)
@@ -47,7 +53,7 @@ class Remains:
 
 
 async def watched_queues(broker: BrokerGroup) -> Spans:
-    """All queues through which an application's message passes. Nothing moves in the group while none of them grows."""
+    """Return the offsets of all queues through which an application's message passes. Nothing moves in the group while none grows."""
     made_by_clients = [topic for topic in broker.topics if topic.startswith((RETRY_PREFIX, DLQ_PREFIX))]
     spans = await broker.spans([*broker.users_topics, *made_by_clients, REVIVE_TOPIC_PREFIX + broker.cluster, *WAITING_TOPICS])
 
@@ -61,7 +67,11 @@ async def watched_queues(broker: BrokerGroup) -> Spans:
 
 
 async def remains_of(broker: BrokerGroup, spans: Spans, timers: Mapping[str, int], *, force: bool = False) -> Remains:
-    """All but the dead letters. `spans` is the result of `watched_queues`, and `timers` has the pending timers by topic."""
+    """Count what the broker group holds, except for dead letters and the lag of broadcasting members.
+
+    `spans` is the result of `watched_queues`, and `timers` has the pending timers by topic. With `force`, a lag that may be stale does not
+    count.
+    """
     found = Remains()
     for lag in await lags_of(broker, spans):
         if force and lag.may_be_stale:
@@ -95,9 +105,11 @@ async def _delay_progress(broker: BrokerGroup) -> DelayOffsetWrapper:
 
 
 async def _unrevived(broker: BrokerGroup, spans: Spans, handled: Mapping[int, int]) -> int:
-    """Apache's records from the first pop on that it has not matched with acks yet.
+    """Count the records in Apache's revive topic, from the first pop on that the broker has not matched with acks yet.
 
-    `handled` has the offset of the last pop that it has matched. It never passes the acks behind that, so these do not count."""
+    `handled` has, for each queue, the offset of the last pop that the broker has matched. That offset never passes the acks behind that
+    pop, so these acks do not count.
+    """
     count = 0
     topic = REVIVE_TOPIC_PREFIX + broker.cluster
     for queue_id, span in ((place[1], span) for place, span in spans.items() if place[0] == topic):
@@ -111,4 +123,5 @@ async def _unrevived(broker: BrokerGroup, spans: Spans, handled: Mapping[int, in
 
 
 def _behind(spans: Spans, topic: str, offsets: Mapping[int, int]) -> int:
+    """Count the messages of `topic` from `offsets` on, which are by queue id."""
     return sum(len(range(max(span.start, offsets.get(place[1], 0)), span.stop)) for place, span in spans.items() if place[0] == topic)

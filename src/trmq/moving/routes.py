@@ -22,7 +22,11 @@ from .session import Groups, MoveContext, listed
 
 @attrs.frozen
 class RouteChange:
-    """`new_homes` has the topics that a broker group is to take sends of. `opened` and `closed` name whole groups."""
+    """A planned change of the broker groups to which producers send.
+
+    `new_homes` has, for each broker group, the topics whose sends it is to take. `opened` and `closed` name the groups that enter or leave
+    the producers' routes as a whole.
+    """
 
     new_homes: Mapping[str, Collection[str]] = attrs.Factory(dict)
     opened: Collection[str] = ()
@@ -41,15 +45,19 @@ class RouteChange:
         return [one for one in open_then if one.takes(topic) or topic in self.new_homes.get(one.name, ())]
 
     def without(self, topics: Collection[str]) -> RouteChange:
+        """The same change, but these topics get no new home."""
         return attrs.evolve(self, new_homes={name: set(own) - set(topics) for name, own in self.new_homes.items()})
 
 
 Plan = Callable[[Groups], Awaitable[RouteChange]]
-"""What is still to change. It may raise `ConfigError`."""
+"""Computes, from the present state of the groups, what is still to change. It may raise `ConfigError`."""
 
 
 async def check_order(session: MoveContext, names: Collection[str], plan: Plan, choice: Ordered | None, *, force: bool = False) -> set[str]:
-    """The ordered topics that the change touches. Raises `ConfigError` unless `choice` says what to do with them, and can be done."""
+    """Return the ordered topics whose queues the plan would change.
+
+    Raises `ConfigError` unless `choice` says what to do with them, and can be carried out.
+    """
     return await session.patiently(partial(_check_order, session, names, plan, choice, force=force))
 
 
@@ -57,6 +65,7 @@ async def _check_order(session: MoveContext, names: Collection[str], plan: Plan,
     groups = await session.groups(names)
     change = await plan(groups)
     ordered = await order.ordered_topics(groups, change.topics(groups))
+    # `--ordered later` only leaves out new homes. It cannot help if opening or closing a whole group changes an ordered topic.
     can_wait = not ordered & change.without(ordered).topics(groups) and not change.closed
     if ordered and (choice is None or (choice is Ordered.later and not can_wait)):
         later = ", `--ordered later` leaves these topics where they are" if can_wait else ""
@@ -81,10 +90,13 @@ async def _check_order(session: MoveContext, names: Collection[str], plan: Plan,
 async def change_routes(
     session: MoveContext, names: Collection[str], plan: Plan, ordered: Collection[str], choice: Ordered | None, *, force: bool = False
 ) -> None:
-    """`names` are all broker groups of the cluster, and `ordered` is the result of `check_order`."""
+    """Carry out the plan, also across a failover, and then end the pause of the ordered topics.
+
+    `names` are all broker groups of the cluster, and `ordered` is the result of `check_order`.
+    """
 
     async def step() -> list[str]:
-        """Returns the leaving groups of Apache."""
+        """Give readers their offsets in the new queues, and change the routes. Returns the closed groups that run Apache's broker."""
         groups = await session.groups(names)
         change = await plan(groups)
         # A topic that was created a moment ago is in the plan, but not in the new group yet.
@@ -102,8 +114,11 @@ async def change_routes(
 
 
 async def _apply(session: MoveContext, groups: Groups, change: RouteChange, ordered: Collection[str], *, pauses: bool) -> None:
-    """The routes pass through states that nobody has asked for. So with a pause, each group refuses the `ordered` topics before it can
-    appear in such a state."""
+    """Change the brokers' settings and topics, so that the routes become those of `change`.
+
+    The brokers change one after another, so the routes pass through states that nobody has asked for. With `pauses`, each group therefore
+    refuses the `ordered` topics before it can appear in such a state.
+    """
     for name in change.opened:  # before any pause, because this fails while a name server is down
         await remove_mark(session.instance, name)
         await forget_progress(groups[name])

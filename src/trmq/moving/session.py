@@ -23,25 +23,28 @@ T = TypeVar("T")
 ROUTES_S = client_times.NEXT_ROUTE_S
 """Java's and Go's clients ask for their routes every 30 s."""
 LOOK_S = 2.0
+"""The pause between two looks at the cluster, and between two tries of a step."""
 GIVE_UP_S = 120.0
 """A step that fails for this long ends the command."""
 FINAL = frozenset(
     {ResponseCode.NO_PERMISSION, ResponseCode.INVALID_PARAMETER, ResponseCode.MESSAGE_ILLEGAL, ResponseCode.REQUEST_CODE_NOT_SUPPORTED}
 )
-"""A broker would give these refusals again."""
+"""The refusals that a broker would give again, so that the step is not repeated."""
 Groups = Mapping[str, BrokerGroup]
 
 
 class Reporter(Protocol):
+    """Shows the progress of a command to the operator."""
+
     def say(self, text: str) -> None:
-        """A line that stays."""
+        """Show a line that stays."""
 
     def status(self, text: str, done: float | None = None) -> None:
-        """What the command waits for. It replaces the former status. `done` lies between 0 and 1."""
+        """Show what the command waits for, in place of the former status. `done` lies between 0 and 1."""
 
 
 class MoveContext:
-    """`routes_s` is how long clients may keep an old route."""
+    """What the steps of one command share: the client, the output and the retries. `routes_s` is how long clients may keep an old route."""
 
     def __init__(self, mq: Client, report: Reporter, routes_s: float = ROUTES_S) -> None:
         self.instance = mq.admin._instance
@@ -53,7 +56,10 @@ class MoveContext:
         self._give_up_at = inf
 
     async def groups(self, needed: Collection[str] | None = None) -> dict[str, BrokerGroup]:
-        """The broker groups whose masters answer. Raises `ConnectionLost` if one of `needed` does not; None needs all."""
+        """Read the present state of each broker group whose master answers.
+
+        Raises `ConnectionLost` if a group in `needed` has no master, or the error with which its master has failed. None needs all groups.
+        """
         try:
             members = await self.admin._all_groups()
         except ConfigError as error:  # a name server has just restarted, and knows no broker yet
@@ -70,18 +76,22 @@ class MoveContext:
         return found
 
     async def absent(self, present: Collection[str]) -> list[str]:
-        """The other broker groups of the name servers' list, except those that were drained."""
+        """Return the broker groups in the name servers' list that are not `present`, except those that were drained."""
         known = await self.admin._groups.concerned()
         return [name for name in sorted(known) if name not in present and not await has_mark(self.instance, name)]
 
     async def check_names(self, names: Collection[str]) -> None:
+        """Raises `ConfigError` unless each of these broker groups has a registered broker."""
         known = await self.admin._broker_groups()
         for name in names:
             if name not in known:
                 raise ConfigError(f"no broker of a group {name} is registered: the running groups are {', '.join(sorted(known))}")
 
     async def patiently(self, step: Callable[[], Awaitable[T]]) -> T:
-        """Repeat `step` while it fails as it would in a failover. It must find the masters anew each time."""
+        """Run `step`, and repeat it while it fails as it would in a failover. The step must find the masters anew each time.
+
+        Raises the step's error if that is a `FINAL` refusal, or after `GIVE_UP_S` of failures.
+        """
         self.note_progress()
         while True:
             try:
@@ -94,11 +104,11 @@ class MoveContext:
             await trio.sleep(LOOK_S)
 
     def note_progress(self) -> None:
-        """A long step that gets further between its failures is not given up."""
+        """Restart the time until `patiently` gives up. So a long step that gets further between its failures goes on."""
         self._give_up_at = inf
 
     async def wait(self, seconds: float, why: str, look: Callable[[], Awaitable[None]] | None = None) -> None:
-        """`look` is called again and again meanwhile."""
+        """Wait for `seconds`, and show a countdown with the reason `why`. `look` is called again and again meanwhile."""
         end = trio.current_time() + seconds
         while (left := end - trio.current_time()) > 0:
             self.report.status(f"{why}: {left:.0f} s", 1 - left / seconds)
@@ -112,6 +122,6 @@ def is_final(error: TrmqError) -> bool:
 
 
 def listed(names: Collection[str], most: int = 8) -> str:
-    """Some names for a sentence."""
+    """Join the first `most` names, in sorted order, for a sentence. The rest is only counted."""
     more = f" and {len(names) - most:,} more" if len(names) > most else ""
     return ", ".join(sorted(names)[:most]) + more

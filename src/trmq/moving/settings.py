@@ -1,4 +1,7 @@
-"""What a new broker group needs beside topics and consumer groups: the keys of `trmq config set`, and the same access control."""
+"""Copies and compares what a new broker group needs beside topics and consumer groups: settings, users and their rights.
+
+The settings are the keys of `trmq config set`. The *models* are the broker groups from which the new group copies.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ SEEN_BY_CLIENTS = (
 )
 """With another value of these keys, applications see the new group behave differently."""
 COPIED = GROUP_KEYS - {PERMISSION, ANNOUNCE, "initApplicationGroups"}
-"""The others say whether one group is in use, or has been set up."""
+"""The keys that may be copied. Those that are left out say whether one group is in use, or has been set up."""
 AUTHENTICATION = "authenticationEnabled"
 AUTHORIZATION = "authorizationEnabled"
 TAKES_SEALED_USERS = "awaitUsersOf"
@@ -29,7 +32,7 @@ TAKES_SEALED_USERS = "awaitUsersOf"
 
 
 class SealedUsers(msgspec.Struct, rename="camel"):
-    """The answer to TRMQ_GET_USERS. Only brokers can open a user."""
+    """The answer to TRMQ_GET_USERS, and the body of TRMQ_COPY_USER. Each user is sealed: only brokers can open it."""
 
     users: dict[str, msgspec.Raw] = {}
     send_rates: dict[str, int] = {}
@@ -46,7 +49,10 @@ async def copy_settings(new: BrokerGroup, models: Sequence[BrokerGroup]) -> dict
 
 
 async def _set_by_command(broker: BrokerGroup) -> set[str]:
-    """Apache's broker writes such a change into its file."""
+    """Return the keys of `COPIED` whose present value a command has set.
+
+    The result is empty for Apache's broker, which writes such a change into its configuration file.
+    """
     if not broker.separates_routes:
         return set()
     updates = read_updates((await broker.ask(RequestCode.TRMQ_GET_TABLE, {"path": PATH})).body)
@@ -61,10 +67,11 @@ def differences(new: BrokerGroup, models: Sequence[BrokerGroup]) -> Iterator[str
 
 
 async def check_access(new: BrokerGroup, models: Sequence[BrokerGroup], *, was_in_use: bool = False) -> dict[str, bytes]:
-    """Raises `ConfigError` if the new group would refuse the applications, or allow them more than the others do.
+    """Compare the new group's access control with that of the models. Returns the users that it must get from `copy_users` first.
 
-    Returns the users that it must get from `copy_users` first. A group that `was_in_use` gets none, and may lack those that the others'
-    files make."""
+    Raises `ConfigError` if the new group would refuse the applications, or allow them more than the models do. A group that `was_in_use`
+    gets no users, and may lack those that the models' configuration files create.
+    """
     for key in AUTHENTICATION, AUTHORIZATION:
         stricter = [model.name for model in models if "true" in (model.config.get(key), model.config.get("aclEnable"))]
         if stricter and "true" not in (new.config.get(key), new.config.get("aclEnable")):
@@ -101,7 +108,10 @@ async def check_access(new: BrokerGroup, models: Sequence[BrokerGroup], *, was_i
 
 
 async def _sealed(models: Sequence[BrokerGroup], names: Sequence[str]) -> dict[str, bytes]:
-    """By user: the body of TRMQ_COPY_USER. Apache's brokers have no sealed users."""
+    """Fetch these users from the first model that runs trmq. Returns the body of TRMQ_COPY_USER for each.
+
+    Apache's brokers have no sealed users.
+    """
     if (model := next((one for one in models if one.separates_routes), None)) is None:
         return {}
     table = msgspec.json.decode((await model.ask(RequestCode.TRMQ_GET_USERS)).body, type=SealedUsers)
@@ -122,7 +132,10 @@ async def _access(broker: BrokerGroup) -> Access:
 
 
 async def _accounts(broker: BrokerGroup, *, has_rates: bool, has_policies: bool) -> dict[str, set[object]]:
-    """By user: the facts that decide what it may do."""
+    """Return, for each user, the facts that decide what it may do, in a form that can be compared between broker groups.
+
+    `has_rates` includes the send rate, and `has_policies` the permissions.
+    """
     access = await _access(broker)
     users = {user.name: user for user in await access.users()}
     found: dict[str, set[object]] = {name: {(user.is_super, user.enabled, has_rates and user.send_rate)} for name, user in users.items()}

@@ -13,7 +13,10 @@ from .messages import ElectionMessage, Message, Position
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """`data` is for the state machine. It is empty in a leader's first entry, and in an entry that changes the `members`."""
+    """One entry of the Raft log.
+
+    `data` is for the state machine. It is empty in a leader's first entry, and in an entry that changes the `members`.
+    """
 
     term: Int64
     data: bytes = b""
@@ -30,7 +33,7 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 
 class Append(Message, tag="Append", frozen=True):
-    """The entries that follow the position `after` in the leader's log."""
+    """The leader sends the entries that follow the position `after` in its log. `commit` is its commit index."""
 
     after: Position
     entries: tuple[Entry, ...]
@@ -38,11 +41,16 @@ class Append(Message, tag="Append", frozen=True):
 
 
 class Install(Message, tag="Install", frozen=True):
+    """The leader sends its snapshot, in place of the entries that the snapshot has replaced."""
+
     snapshot: Snapshot
 
 
 class AppendAnswer(Message, tag="AppendAnswer", frozen=True):
-    """If `accepted`, the follower has the leader's log up to `index`. If not, the leader must go back to `index`."""
+    """A follower's answer to `Append` or `Install`.
+
+    If `accepted`, the follower has the leader's log up to `index`. If not, the leader must go back to `index`.
+    """
 
     accepted: bool
     index: Int64
@@ -52,24 +60,28 @@ RaftMessage: TypeAlias = ElectionMessage | Append | Install | AppendAnswer
 
 
 class Entries:
+    """The log in memory. `snapshot` stands for all entries up to its index, and the list has the later ones without a gap."""
+
     def __init__(self, snapshot: Snapshot | None = None, entries: Sequence[Entry] = ()) -> None:
         self.snapshot = snapshot or Snapshot()
         self._entries = list(entries)
 
     @property
     def last(self) -> int:
+        """The index of the last entry, which may be in the snapshot. 0 for an empty log."""
         return self.snapshot.index + len(self._entries)
 
     def position(self) -> Position:
         return Position(self._entries[-1].term if self._entries else self.snapshot.term, self.last)
 
     def term_at(self, index: int) -> int | None:
-        """None for an index outside the log."""
+        """The term of the entry at `index`. None for an index below that of the snapshot, or beyond the log."""
         if index == self.snapshot.index:
             return self.snapshot.term
         return self._entries[index - self.snapshot.index - 1].term if self.snapshot.index < index <= self.last else None
 
     def between(self, after: int, last: int) -> tuple[Entry, ...]:
+        """The entries behind the index `after`, up to and including the index `last`."""
         assert after >= self.snapshot.index
         return tuple(self._entries[after - self.snapshot.index : max(after, last) - self.snapshot.index])
 

@@ -19,7 +19,7 @@ from trmq.runtime.durable_file import read_file
 
 
 class Owned(msgspec.Struct):
-    """The content of a member's file. It names its owner, so a copy of another member's folder is refused."""
+    """The base class for the content of a member's file. It names its owner, so a copy of another member's folder is refused."""
 
     group: str
     member: str
@@ -30,7 +30,10 @@ Content = TypeVar("Content", bound=Owned)
 
 @attrs.frozen
 class Group:
-    """A group as one member sees it. `keys` begins the names of its settings: `dLeger` or `controllerDLeger`."""
+    """A Raft group as one member sees it. `me` is that member's id, and `addresses` has the voters by id.
+
+    `keys` is the prefix of the group's settings, for error messages: `dLeger` or `controllerDLeger`.
+    """
 
     name: str
     me: str
@@ -69,13 +72,17 @@ class Group:
 
     @property
     def warning(self) -> str | None:
+        """A warning for the operator if the number of members is even, or else None."""
         count = len(self.addresses)
         if count % 2:
             return None
         return f"{self.keys}Peers has {count} members, which survive no more failures than {count - 1}: use an odd number"
 
     def read_own(self, disk: Disk, path: str, decode: Callable[[bytes], Content]) -> Content | None:
-        """None if there is no file. Raises `StoreMismatch` if it is another member's, or if `decode` raises `ValueError`."""
+        """Read and decode a file of this member. Returns None if there is no file.
+
+        Raises `StoreMismatch` if the file is another member's, or if `decode` raises `ValueError`.
+        """
         if (data := read_file(disk, path)) is None:
             return None
         is_in_store = path.startswith("trmq/")  # and not in a controller's folder
@@ -94,7 +101,7 @@ class Group:
 
 
 def parse_group(name: str, peers: str, me: str, keys: str = "dLeger", standby_peers: str = "") -> Group:
-    """Raises `ConfigError`."""
+    """Build a `Group` from the values of its settings. Raises `ConfigError` if they are invalid or contradict each other."""
     if not name:
         raise ConfigError(f"{keys}Group is missing: give all members of the group the same name")
     addresses = parse_peers(peers, keys)
@@ -109,7 +116,7 @@ def parse_group(name: str, peers: str, me: str, keys: str = "dLeger", standby_pe
 
 
 def parse_peers(peers: str, keys: str) -> dict[str, Address]:
-    """Raises `ConfigError`."""
+    """Parse a list such as `n0-host:port;n1-host:port` into addresses by id. Raises `ConfigError`, which names the key `{keys}Peers`."""
     addresses: dict[str, Address] = {}
     for entry in filter(None, map(str.strip, peers.split(";"))):
         member, address = _parse_entry(entry, keys)

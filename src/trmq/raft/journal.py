@@ -28,13 +28,15 @@ _HEAD = struct.Struct(">4sII")
 
 
 class _First(Owned):
+    """The first record of the file."""
+
     state: Change
     members: list[str] | None = None
-    """Sorted ids. A file without them takes those of its next start."""
+    """The sorted ids of the members at the first start. A file without them takes those of its next start."""
 
 
 class Journal:
-    """Call `load` first, and `close` at the end."""
+    """Reads and writes the file of one member. Call `load` first, and `close` at the end."""
 
     def __init__(self, disk: Disk, path: str, group: Group) -> None:
         self._disk = disk
@@ -44,9 +46,9 @@ class Journal:
         self._file: File | None = None
 
     async def load(self) -> Change | None:
-        """The saved state, if any. It is written again, which drops a torn record and syncs what a killed process left in the page cache.
+        """Return the saved state, or None if there is no file. Raises `StoreMismatch`.
 
-        Raises `StoreMismatch`.
+        The state is written again. That drops a torn record, and syncs what a killed process has left in the page cache.
         """
         if (found := self._group.read_own(self._disk, self._path, self._whole_state)) is None:
             return None
@@ -56,7 +58,10 @@ class Journal:
         return found.state
 
     async def save(self, change: Change) -> None:
-        """Raises `DiskFull` or `DiskFailed`. The member must then stop."""
+        """Make `change` durable. The first change, and one with a snapshot, replace the file. Any other is appended.
+
+        Raises `DiskFull` or `DiskFailed`. The member must then stop.
+        """
         if self._file is None or change.snapshot is not None:
             self.close()
             await replace_file(self._disk, self._path, _record(_First(self._group.name, self._group.me, change, self._members)))
@@ -72,7 +77,7 @@ class Journal:
             self._file = None
 
     def _whole_state(self, data: bytes) -> _First:
-        """The first record, with all later changes. Raises `ValueError`."""
+        """Decode the file. Returns its first record, with all later changes merged into the state. Raises `ValueError`."""
         head, *rest = records = _records(data)
         if dropped := len(data) - sum(_HEAD.size + len(record) for record in records):
             log.warning(
@@ -86,7 +91,10 @@ class Journal:
         return msgspec.structs.replace(first, state=state)
 
     def _check_members(self, state: Change) -> None:
-        """Refuse a list that the group never had. Its majority could elect a second leader, whose log would later replace the true one."""
+        """Raise `StoreMismatch` if the settings have a list of members that the group never had.
+
+        A majority of that list could elect a second leader, whose log would later replace the true one.
+        """
         lists = [self._members]
         if state.vote.floor is None:  # below its floor, a member ignores the lists in its log
             if state.snapshot is not None and state.snapshot.members:
@@ -105,6 +113,7 @@ def _record(value: _First | Change) -> bytes:
 
 
 def _record_at(data: bytes, at: int) -> bytes | None:
+    """Return the payload of the record at offset `at`, or None if no whole record with a correct checksum begins there."""
     if at + _HEAD.size > len(data):
         return None
     mark, size, crc = _HEAD.unpack_from(data, at)
@@ -113,12 +122,13 @@ def _record_at(data: bytes, at: int) -> bytes | None:
 
 
 def _records(data: bytes) -> list[bytes]:
-    """The whole records. Raises `ValueError` if a bad record is the first one, or has a good one behind it."""
+    """Return the payloads of the whole records. Raises `ValueError` if a bad record is the first one, or has a good one behind it."""
     records = []
     end = 0
     while (record := _record_at(data, end)) is not None:
         records.append(record)
         end += _HEAD.size + len(record)
+    # A crash tears only the last record. So a good record behind the bad one means damage, and must not be dropped silently.
     at = end
     while (at := data.find(_MARK, at + 1)) >= 0 and _record_at(data, at) is None:
         pass

@@ -27,7 +27,7 @@ class Vote(msgspec.Struct, frozen=True):
     voted_for: str | None = None
     floor: Position | None = None
     emptied: bool = False
-    """It has returned without its log, and has not reached its floor since."""
+    """The member has returned without its log, and has not reached its floor since."""
 
 
 class Message(msgspec.Struct, frozen=True):
@@ -43,10 +43,11 @@ class Survey(Message, tag="Survey", frozen=True):
 
     token: Int64
     in_return: bool = False
+    """The receiver must not ask back. Otherwise two members could ask each other for ever."""
 
 
 class SurveyAnswer(Message, tag="SurveyAnswer", frozen=True):
-    """A `blank` sender has no saved state. `emptied` repeats that of its `Vote`."""
+    """The answer to a `Survey`. A `blank` sender has no saved state. `emptied` repeats that field of its `Vote`."""
 
     token: Int64
     position: Position
@@ -55,8 +56,11 @@ class SurveyAnswer(Message, tag="SurveyAnswer", frozen=True):
 
 
 class VoteRequest(Message, tag="VoteRequest", frozen=True):
-    """With `pre`, it only asks whether the receiver would vote in `for_term`, and changes no state. With `transfer`, the leader has asked
-    the sender to take over. `begins` is the start of the sender's log."""
+    """A candidate asks for a vote in `for_term`. `position` is the end of its log, and `begins` the start.
+
+    With `pre`, it only asks whether the receiver would vote, and changes no state. With `transfer`, the leader has asked the sender to take
+    over.
+    """
 
     token: Int64
     for_term: Term
@@ -67,7 +71,7 @@ class VoteRequest(Message, tag="VoteRequest", frozen=True):
 
 
 class VoteAnswer(Message, tag="VoteAnswer", frozen=True):
-    """`intact` and `rebooted` repeat those of the sender's `Fitness`."""
+    """The answer to the `VoteRequest` with this `token`. `intact` and `rebooted` repeat those fields of the sender's `Fitness`."""
 
     token: Int64
     granted: bool
@@ -76,14 +80,14 @@ class VoteAnswer(Message, tag="VoteAnswer", frozen=True):
 
 
 class Heartbeat(Message, tag="Heartbeat", frozen=True):
-    """`beat` counts the leader's heartbeats, and `sent` is the time on its clock. The answer repeats both."""
+    """The leader's sign of life. `beat` counts its heartbeats, and `sent` is the time on its clock. The answer repeats both."""
 
     beat: Int64
     sent: float
 
 
 class HeartbeatAnswer(Message, tag="HeartbeatAnswer", frozen=True):
-    """`eligible` says whether the follower could take over. `begins` is the start of its log."""
+    """A follower's answer to a `Heartbeat`. `eligible` says whether it could take over. `begins` is the start of its log."""
 
     beat: Int64
     sent: float

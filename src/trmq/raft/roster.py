@@ -32,6 +32,7 @@ class Roster(msgspec.Struct, frozen=True):
 
     @property
     def stamp(self) -> tuple[int, int]:
+        """Orders rosters: the larger stamp is the newer one."""
         return self.term, self.version
 
     def changed(self, members: tuple[str, ...], goal: tuple[str, ...], *, retires: bool) -> Roster:
@@ -41,7 +42,10 @@ class Roster(msgspec.Struct, frozen=True):
 
 
 class Seat(NamedTuple):
-    """Where a voter is. `life` is higher for each new store under its id, and 0 if unknown. `moves` counts that store's new addresses."""
+    """The address of a voter, with two numbers that tell which of two addresses is newer.
+
+    `life` is higher for each new store under the voter's id, and 0 if unknown. `moves` counts the changes of that store's address.
+    """
 
     life: int
     moves: int
@@ -53,7 +57,10 @@ class Seat(NamedTuple):
 
 
 class View(msgspec.Struct, frozen=True):
-    """A removed voter keeps its seat, so its old store cannot displace a later one. Unless `founded`, the roster is only a setting."""
+    """One voter's knowledge of its group: the roster, and the seat of each broker.
+
+    A removed voter keeps its seat, so its old store cannot displace a later one. Unless `founded`, the roster is only a setting.
+    """
 
     roster: Roster
     seats: dict[str, Seat]
@@ -61,23 +68,28 @@ class View(msgspec.Struct, frozen=True):
     listed: tuple[str, ...] = ()
     """The ids in this voter's settings."""
     edited: bool = False
-    """An operator has written them there to change the voters, and the roster has not reached them yet."""
+    """An operator has edited the ids in `listed` to change the voters, and the roster has not reached them yet."""
 
     @classmethod
     def of(cls, group: Group) -> View:
+        """The view that the settings alone give."""
         members = tuple(sorted(group.addresses))
         seats = {member: Seat(0, 0, address) for member, address in group.with_standbys.items()}
         return cls(Roster(members, members), seats, listed=members)
 
     def group(self, configured: Group) -> Group:
+        """The `Group` of this view's voters at their seats. Its name and own id are those of `configured`."""
         return Group(
             configured.name, configured.me, {member: self.seats[member].address for member in self.roster.members}, configured.keys
         )
 
     def at_start(self, group: Group, before: Group, passed: list[list[str]]) -> View:
-        """With this voter's own address from the settings, and each address there that was edited since they were `before`.
+        """Return this saved view, updated with the settings `group` of a new start. `before` are the settings with which it was saved.
 
-        Settings that only follow one of the rosters that have `passed` since then ask for no change.
+        The voter's own address always comes from the settings. Another address does so only if the operator has edited it.
+
+        An edited list of ids asks for a change of the voters, unless it only follows the present roster or one of those that have `passed`
+        since.
         """
         listed = sorted(group.addresses)
         edited = self.edited if listed == sorted(before.addresses) else listed not in (*passed, list(self.roster.members))

@@ -14,12 +14,15 @@ from .messages import Vote
 from .roster import View
 
 PASSED_MAX = 16
+"""The most rosters in `_Content.passed`."""
 
 
 class _Content(Owned):
+    """The JSON in the file. `configured` and `configured_standbys` are the addresses in the settings at the time of the save."""
+
     vote: Vote
     members: list[str] | None = None
-    """For older versions, which have no `view`. An empty list marks a vote that does not count."""
+    """The ids of the voters, for older versions, which have no `view`. An empty list marks a vote that does not count."""
     view: View | None = None
     configured: dict[str, Address] = msgspec.field(default_factory=dict)
     passed: list[list[str]] = msgspec.field(default_factory=list)
@@ -28,6 +31,8 @@ class _Content(Owned):
 
 
 class VoteFile:
+    """Loads and saves the vote and the view of one member. `group` is what its settings say."""
+
     def __init__(self, disk: Disk, path: str, group: Group) -> None:
         self._disk = disk
         self._path = path
@@ -37,13 +42,17 @@ class VoteFile:
         self.view = View.of(group)
         """The view to start with. Its voters count, whatever ids the settings have."""
         self.saved_view: View | None = None
+        """The view in the file. None if the file has none, or was saved under other settings, so that the view must be saved again."""
         self.moved = False
         """Whether this member saved its vote at another address."""
         self._passed: list[list[str]] = []
         self._has_floor = True  # a missing vote protects like a floor
 
     def load(self) -> Vote | None:
-        """None if there is no vote. Raises `StoreMismatch`."""
+        """Read the file, and set `term`, `view`, `saved_view` and `moved`. Returns the vote, or None if there is none that counts.
+
+        Raises `StoreMismatch`.
+        """
         found = self._group.read_own(self._disk, self._path, msgspec.json.Decoder(_Content).decode)
         self.term = 0 if found is None else found.vote.term
         if found is None or found.members == []:
@@ -59,7 +68,11 @@ class VoteFile:
         return found.vote
 
     def _check_members(self, found: _Content) -> None:
-        """The settings may be behind the saved voters, or a little ahead. A new list that is far from them means another group."""
+        """Raise `StoreMismatch` if the ids in the settings are those of another group.
+
+        The settings may be behind the saved voters, or a little ahead. So unchanged settings pass. With a saved view, so does a list whose
+        common ids with the saved voters are a majority of both.
+        """
         listed = set(self._group.addresses)
         saved = set(found.members or self._group.addresses)
         near = found.view is not None and 2 * len(saved & listed) > max(len(saved), len(listed))
@@ -71,7 +84,10 @@ class VoteFile:
             )
 
     async def settle(self) -> None:
-        """Call this before the first message: a killed process may have left a vote that a power cut would undo. Raises like `save`."""
+        """Make the existing file durable. Raises like `save`.
+
+        Call this before the first message: a killed process may have left a vote that a power cut would undo.
+        """
         if self._disk.exists(self._path):
             await sync_name(self._disk, self._path)
 
@@ -80,7 +96,7 @@ class VoteFile:
         return self._has_floor and vote.floor is None
 
     async def save(self, vote: Vote, view: View | None = None) -> None:
-        """Raises `DiskFull` or `DiskFailed`. The member must then send nothing more."""
+        """Replace the file durably. Raises `DiskFull` or `DiskFailed`. The member must then send nothing more."""
         group = self._group
         members = list((view or self.view).roster.members)
         earlier = [ids for ids in self._passed if ids != members]

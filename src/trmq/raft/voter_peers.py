@@ -1,4 +1,4 @@
-"""`VoterPeers`: the links between voters. Each message carries its sender's `View`, which replaces the comparison of the lists."""
+"""`VoterPeers`: the links between voters. Each message carries its sender's `View`, so the voters' settings need not be equal."""
 
 from __future__ import annotations
 
@@ -18,11 +18,15 @@ from .roster import VOTER_ID, View
 NOTICES = ""
 """Names the link to an outdated voter, whose id may belong to another address by now."""
 VIEW_MAX = 32 * 1024
+"""The most characters of a received view. A longer one is cut, and so cannot be decoded."""
 _decode_view = msgspec.json.Decoder(View).decode
 
 
 class VoterPeers(Peers):
-    """Set `voters`, and call `announce`, before the port opens."""
+    """`Peers` whose members and addresses can change while they run.
+
+    Set `voters`, and call `announce`, before the port opens.
+    """
 
     voters: Reconfiguration
     announced: View | None = None
@@ -36,7 +40,10 @@ class VoterPeers(Peers):
             self._other_addresses = {member: seat.address for member, seat in view.seats.items()}
 
     def _mismatch(self, header: RaftMessage, message: Message) -> str | None:
-        """None accepts the message. A text drops it, and is logged as the reason. An empty text drops it without a log line."""
+        """Pass the sender's view to `voters`, and decide whether the election gets the message.
+
+        None accepts the message. A text drops it, and is logged as the reason. An empty text drops it without a log line.
+        """
         group = self.group
         roster = self.voters.roster
         if header.view is None and roster.version:
@@ -61,7 +68,10 @@ class VoterPeers(Peers):
 
 @lru_cache(maxsize=16)
 def _view_of(text: str) -> View | None:
-    """Each heartbeat and each answer repeats its sender's view."""
+    """Decode and check a received view. Returns None if it is invalid.
+
+    The result is cached, because each heartbeat and each answer repeats its sender's view.
+    """
     with suppress(ValueError, RecursionError):
         view = _decode_view(text)
         valid = all(VOTER_ID.fullmatch(member) and 0 <= seat.address[1] <= 65535 for member, seat in view.seats.items())

@@ -21,18 +21,18 @@ from .epoll import ENDED, IN, OUT, new_epoll
 
 EVENTS_MAX = 64
 
-# While sockets are ready, other tasks get a turn after this time.
-#
-# The second applies if the copier has priority, and no task is waiting for its turn.
 STEP_S = 0.001
+"""While sockets are ready, other tasks get a turn after this time."""
 LONG_STEP_S = 0.01
+"""Replaces `STEP_S` if the copier has priority, and no task is waiting for its turn."""
 
 NEXT_BYTES_S = 0.003
+"""In such a long step, the copier blocks the event loop for up to this time to wait for the next bytes."""
 _current: trio.lowlevel.RunVar[Copier] = trio.lowlevel.RunVar("trmq.copier")
 
 
 class SocketChannel:
-    """The socket must stay open while the channel is used."""
+    """Implements `host.Channel` for a socket, which must stay open while the channel is used. The `Copier` calls `serve`."""
 
     def __init__(self, sock: trio.socket.SocketType) -> None:
         self.unsent = 0
@@ -41,12 +41,15 @@ class SocketChannel:
         self._fd = sock.fileno()
         self._copier = current_copier()
         self._pieces: deque[memoryview] = deque()
+        """The written bytes that the socket has not taken yet. `unsent` is their total size."""
         self._receiver: Receiver | None = None
+        """Set exactly while the socket is registered with the copier."""
         self._has_ended = self._cannot_write = False
         self._done = trio.Event()
         self._errors: list[Exception] = []
 
     async def run(self, receiver: Receiver) -> None:
+        """Let the copier serve this channel until the connection breaks. Raises any error of `receiver` that is no `OSError`."""
         try:
             with suppress(OSError):  # for example, the system cannot watch more sockets
                 self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # else a link stays if both peers lose power
@@ -76,6 +79,7 @@ class SocketChannel:
             self._watch()
 
     def _send(self, data: bytes | memoryview) -> int:
+        """Write without waiting, and return the number of bytes taken. After a failed write, all data is dropped and counts as taken."""
         try:
             return len(data) if self._cannot_write else os.write(self._fd, data)
         except BlockingIOError:
@@ -93,10 +97,12 @@ class SocketChannel:
         return (0 if self.is_paused or self._has_ended else IN) | (OUT if self.unsent else 0)
 
     def _watch(self) -> None:
+        """Tell `epoll` which events this channel needs now."""
         if self._receiver is not None:
             self._copier.epoll.modify(self._fd, self._events())
 
     def serve(self, ready: int) -> None:
+        """Handle the `epoll` events `ready`: send what waits, and read once, at most as much as the receiver wants."""
         receiver = self._receiver
         assert receiver is not None
         try:

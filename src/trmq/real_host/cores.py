@@ -17,13 +17,13 @@ import trio
 SAMPLE_S = 1.0
 SAMPLES = 5
 BUSY_SAMPLES = 3
-"""A start, an election or one large request is over sooner."""
+"""The process is busy if so many of its last `SAMPLES` reach `BUSY_SHARE`. A start, an election or one large request is over sooner."""
 BUSY_SHARE = 0.1
-"""Of one core. A slave needs more at full load, and a master far less for 100 messages a second."""
+"""A share of one core. A slave needs more at full load, and a master far less for 100 messages a second."""
 
 
 def usable_cores(root: Path = Path("/")) -> int:
-    """The cores of its affinity mask, or fewer if a container or systemd gives it a quota of CPU time."""
+    """Count the cores of the process's affinity mask, or fewer if a container or systemd gives it a quota of CPU time."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     return min([cores, *_quotas(root)])
 
@@ -53,13 +53,19 @@ async def use_batch_scheduling() -> None:
 
 
 def is_busy(shares: Sequence[float], *, was_busy: bool) -> bool:
-    """`shares` are the latest samples of the share of a core. The policy itself lowers that share, so it ends only well below its start.
-    It outlasts the gap between two bursts."""
+    """Whether the process counts as busy. `shares` are the latest samples of the share of a core that it has used.
+
+    SCHED_BATCH itself lowers that share. So a busy time ends only when all samples are below half of `BUSY_SHARE`. It thus also outlasts
+    the gap between two bursts.
+    """
     return max(shares) >= BUSY_SHARE / 2 if was_busy else sum(share >= BUSY_SHARE for share in shares) >= BUSY_SAMPLES
 
 
 def _own_cgroups(root: Path, controller: str) -> list[Path]:
-    """From the process's cgroup up to the mount, where a container sees its own. Version 2 names no controller."""
+    """Return the relative paths of the process's cgroup and its parents, up to the mount, where a container sees its own cgroup.
+
+    `controller` is "" for version 2 of cgroups, which names none.
+    """
     with suppress(OSError, ValueError):
         for line in (root / "proc/self/cgroup").read_text().splitlines():
             _, controllers, group = line.split(":", 2)

@@ -19,8 +19,9 @@ from .locks import forget_locks
 RECONNECTS_MAX = 3
 """A process that forks without a pause must still get a connection."""
 _fork_events = 0
-"""Grows before and after each fork."""
+"""A counter that grows before and after each fork."""
 _sockets: WeakSet[trio.socket.SocketType] = WeakSet()
+"""The outgoing connections, which a child must not keep open."""
 _pid = os.getpid()
 """The process to which the state of this package belongs."""
 
@@ -41,7 +42,11 @@ def notice_fork() -> None:
 
 
 async def keep_from_children(connect: Callable[[], Awaitable[trio.SocketStream]]) -> trio.SocketStream:
-    """A socket is known only when it is connected. A child that was forked before keeps its copy, so that connection is replaced."""
+    """Call `connect`, and register the socket, so that each child that is forked later drops its copy.
+
+    A socket can be registered only when it is connected. A child that was forked during the connect keeps its copy, so that connection is
+    replaced.
+    """
     reconnects = 0
     while True:
         before = _fork_events
@@ -60,7 +65,7 @@ def _count_fork_event() -> None:
 
 
 def _let_go() -> None:
-    """In the child: point each copy at the null device. Closing it would free a number that the socket object still knows.
+    """In the child: point each inherited socket at the null device. Closing it would free a number that the socket object still knows.
 
     The parent's `epoll` is shared, but it knows a socket by its open file. So nothing that the child does later can unregister one.
     """

@@ -33,10 +33,14 @@ class RealListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
         self._descriptors = descriptors
         self.socket = listening
         self._descriptors_max = open_files_max() - files_max()
+        """A connection whose descriptor has this number or a higher one is closed."""
         self._full = False
+        """Descriptors have run short, and the warning has been logged."""
         self._plain = socket.fromfd(self.socket.fileno(), self.socket.family, self.socket.type)
+        """A duplicate of the socket, for accepting without a checkpoint."""
         self._plain.setblocking(False)
         self._taken: deque[trio.SocketStream] = deque()
+        """The connections that were accepted from the system, and that `accept` has not returned yet."""
         self.on_accept: Callable[[trio.abc.Stream], None] = lambda stream: None
 
     async def accept(self) -> trio.abc.HalfCloseableStream:
@@ -57,7 +61,8 @@ class RealListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
                 self._take_more()
             stream = self._taken.popleft()
             has_room = stream.socket.fileno() < self._descriptors_max  # the system assigns the lowest free number
-            self._descriptors.note_accept(succeeded=True)  # too many connections are overload, which would follow the master's role
+            # This holds also for a connection that is closed below. Too many connections are overload, which a new master would get too.
+            self._descriptors.note_accept(succeeded=True)
             if has_room and not (self._descriptors.only_for_files and self._descriptors.are_short()):
                 self._full = False
                 self.on_accept(accepted := fast_stream(stream))
@@ -95,6 +100,7 @@ class RealListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
         return trio.SocketStream(trio.socket.from_stdlib_socket(self._plain.accept()[0]))
 
     def _take_more(self, count_max: int = ACCEPTED_AT_ONCE) -> None:
+        """Accept waiting connections without blocking, until `_taken` has `count_max`."""
         with suppress(OSError):  # usually no client is waiting; `accept` reports real errors
             while len(self._taken) < count_max:
                 self._taken.append(self._next_nowait())

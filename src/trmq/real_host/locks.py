@@ -25,7 +25,7 @@ _locking = threading.Lock()
 
 
 def forget_locks() -> None:
-    """A forked child has none of its parent's POSIX locks, and not the thread that may hold `_locking`."""
+    """Reset this module in a forked child, which has none of its parent's POSIX locks, and not the thread that may hold `_locking`."""
     global _locking
     _locking = threading.Lock()
     _locked.clear()
@@ -41,6 +41,7 @@ class FileLocks:
     def __init__(self, root: str) -> None:
         self._root = root
         self._locks: dict[str, tuple[int, tuple[int, int]]] = {}
+        """By path: the descriptor of the lock file, and its entry in `_locked`."""
         self.root_fd = -1
         """The root folder. It is open while the store is locked."""
 
@@ -56,6 +57,8 @@ class FileLocks:
             fd = _open_locked(full)
             if self.root_fd < 0 and sys.platform != "win32":
                 self.root_fd = os.open(self._root, os.O_RDONLY | os.O_CLOEXEC)
+                # An operator has removed the lock file of a running broker, so a new file could be locked. That broker still locks the
+                # folder.
                 if path == STORE_LOCK and not _lock_folder(self.root_fd):
                     self._close_folder()
                     os.close(fd)

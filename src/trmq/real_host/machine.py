@@ -75,6 +75,7 @@ class RealHost:
                 return fast_stream(await keep_from_children(partial(_open_stream, ip, port)))
         except UnicodeError as error:
             raise OSError(f"{ip!r} is not a valid host name: {error}") from error
+        # `unless_no_thread` has left the block.
         raise OSError(f"{ip} cannot be looked up: no more threads can be started; raise the limit of processes (ulimit -u)")
 
     async def resolve(self, name: str) -> list[str]:
@@ -111,6 +112,7 @@ class RealHost:
         return stream.send_now(data) if isinstance(stream, RealStream) else 0
 
     def reset(self, stream: trio.abc.Stream) -> None:
+        """Close the connection at once with a TCP reset, which discards its unsent bytes."""
         assert isinstance(stream, RealStream | trio.SocketStream)
         try:
             stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("hh" if os.name == "nt" else "ii", 1, 0))
@@ -126,6 +128,7 @@ class RealHost:
         return await trio.to_thread.run_sync(work, limiter=self._calculating)
 
     def memory_bytes(self) -> int:
+        """The size of the machine's memory, or 4 GiB if the system does not tell it."""
         if sys.platform != "win32":
             with suppress(ValueError, OSError, AttributeError):
                 return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
@@ -165,7 +168,10 @@ class SteadyClock(trio.abc.Clock):
 
 
 async def _open_stream(host: str, port: int) -> trio.SocketStream:
-    """Trio looks a name up in a thread. If Python starts none because it is ending, the loop itself waits for the answer."""
+    """Open a TCP connection, also while the interpreter shuts down.
+
+    Trio looks a name up in a thread. If Python starts no thread because it is ending, the lookup blocks the event loop instead.
+    """
     try:
         return await trio.open_tcp_stream(host, port)
     except RuntimeError as error:
@@ -179,6 +185,7 @@ async def _open_stream(host: str, port: int) -> trio.SocketStream:
 
 
 def _boot_id() -> str:
+    """The id that Linux gives each boot of the machine. It is empty on other systems."""
     try:
         with open("/proc/sys/kernel/random/boot_id") as file:
             return file.read().strip()
@@ -187,4 +194,5 @@ def _boot_id() -> str:
 
 
 def _address(name: tuple[str, int]) -> Address:
+    """The (ip, port) of a socket's name. An IPv4 address that is mapped into IPv6 gets its IPv4 form."""
     return name[0].removeprefix("::ffff:"), name[1]

@@ -36,13 +36,17 @@ class FairPoller:
         self._busy: dict[int, float] = {}
         """The descriptors that wait in Trio directly, each with its start time. The oldest is first."""
         self._evicted: set[int] = set()
+        """The descriptors whose wait `_make_room` has ended. Trio reports them as closed, but they are open."""
         self._sending: set[int] = set()
+        """The descriptors for which a task waits in `writable`."""
         self._others = Waiters(0.0)
         self._resting = Waiters(REST_S)
         self.allows_priority = False
+        """See `allow_priority`."""
 
     @property
     def is_small(self) -> bool:
+        """Whether fewer than `SMALL` connections wait."""
         return len(self._busy) + len(self._others) + len(self._resting) < SMALL
 
     async def readable(self, fd: int, busy_at: float = 0.0) -> None:
@@ -52,6 +56,7 @@ class FairPoller:
             try:
                 await trio.lowlevel.wait_readable(fd)
             except trio.ClosedResourceError:
+                # An evicted socket is not closed. Its reader returns early, finds no data, and waits again.
                 if fd not in self._evicted:
                     raise
             finally:
@@ -77,8 +82,10 @@ class FairPoller:
             self._sending.discard(fd)
 
     def _make_room(self, now: float) -> bool:
-        """Move the oldest busy connection to the second `epoll` if it has become idle. Skip connections with a waiting sender: Trio
-        would wake the sender too, and report a closed connection to it."""
+        """Evict the oldest busy connection if it has become idle, so that it goes to the second `epoll`. Returns whether a place is free.
+
+        It skips connections with a waiting sender: Trio would wake the sender too, and report a closed connection to it.
+        """
         fd, since = next(((fd, since) for fd, since in self._busy.items() if fd not in self._sending), (-1, now))
         if now - since < BUSY_S:
             return False
@@ -105,7 +112,7 @@ class Waiters:
         return len(self._tasks)
 
     async def wait(self, fd: int) -> None:
-        """It may return early, after an event that an earlier wait has asked for."""
+        """Wait until `fd` is readable, or until `wake`. It may return early, after an event that an earlier wait has asked for."""
         if fd in self._tasks:
             raise trio.BusyResourceError("another task is already reading from this stream")
         self._watch(fd)
@@ -132,6 +139,7 @@ class Waiters:
             self._epoll.register(fd, once)
 
     async def _run(self, epoll: Epoll) -> None:
+        """Wake the tasks whose descriptors are readable, at most `WOKEN_MAX` in each round of the event loop."""
         with epoll:
             has_more = False
             while True:
@@ -155,5 +163,8 @@ def current_poller() -> FairPoller:
 
 
 def allow_priority() -> None:
-    """Let `host.priority_switch` take effect. It speaks only for its own server, so no other may carry messages in this event loop."""
+    """Let `host.priority_switch` take effect in this event loop.
+
+    A stream with priority considers only its own server. So no other server may carry messages in this event loop.
+    """
     current_poller().allows_priority = hasattr(select, "poll")

@@ -7,9 +7,9 @@ All workers inherit one Unix datagram socket. To listen, a worker sends a reques
                     then one byte for each connection, with its descriptor
 
 A port is open while a worker has a channel for it. So a client can use a port at once that only one worker knows yet.
-The channels number ports times workers. Without a free descriptor, no port could accept a connection, and no worker could be started again.
-So a new port reserves one for each worker, and a late or restarted worker finds its own. When half of the descriptors are reserved, further
-ports get only their first worker.
+There is one channel for each port and worker. Without a free descriptor, no port could accept a connection, and no worker could be started
+again. So a new port reserves a descriptor for each worker, and a late or restarted worker finds its own. When half of the descriptors are
+reserved, further ports get only their first worker.
 
 Rejected: SO_REUSEPORT. A second proxy would silently share the ports, perhaps for another broker group. Also, only some systems balance
 with it, and by a hash, which spreads a few connections badly.
@@ -39,11 +39,11 @@ GATHER_S = 1.0
 """How long a new port waits for all workers. Else the first one would get all clients that return after a restart, and keep them."""
 RETRY_S = 0.02
 DESCRIPTORS_A_WORKER = 4
-"""Its three pipes, and the one that reports its end."""
+"""The descriptors that this process needs for each worker: its three pipes, and the one that reports its end."""
 
 
 class SharedPorts:
-    """Each of the `worker_count` workers must inherit `descriptor`."""
+    """Opens the ports that workers ask for, in the supervisor's process. Each of the `worker_count` workers must inherit `descriptor`."""
 
     def __init__(self, host: RealHost, worker_count: int) -> None:
         self._host = host
@@ -57,6 +57,7 @@ class SharedPorts:
         """By the requested address and the key. Closed ones stay, so that port 0 gets the same number after the death of all workers."""
 
     async def run(self) -> None:
+        """Serve the workers' requests to listen, until cancelled."""
         with self._requests, self._workers_end:
             async with trio.open_nursery() as nursery:
                 while True:
@@ -69,7 +70,10 @@ class SharedPorts:
     async def _serve(
         self, channel: socket.socket, address: Address, key: str, worker: int, nursery: trio.Nursery, *, task_status: trio.TaskStatus[None]
     ) -> None:
-        """It counts as started when the port is open, so two workers never open the same one."""
+        """Answer one worker's request, and then give it connections until its channel ends.
+
+        The task counts as started only when the port is open, so two workers never open the same one.
+        """
         with channel:
             channel.setblocking(False)
             try:
@@ -87,6 +91,7 @@ class SharedPorts:
                 logger.warning("file descriptors are short, so some ports get only one worker: raise the limit (ulimit -n)")
 
     async def _open(self, address: Address, key: str, nursery: trio.Nursery) -> _Port:
+        """Return the port for this request, and open it if necessary. Raises `ConfigError`."""
         port = self._ports.get((address, key))
         if port is None or port.is_closed:
             listeners = await self._host.listen(address if port is None else (address[0], port.address[1]), key=key)
@@ -98,7 +103,7 @@ class SharedPorts:
         return port
 
     def _reserve(self, socket_count: int) -> int:
-        """Returns how many workers a new port gets."""
+        """Reserve descriptors for a new port. Returns how many workers the port gets: all, or one if descriptors are short."""
         self._reserved_count += socket_count + self._worker_count
         return self._worker_count if self._reserved_count <= open_files_max() // 2 else 1
 
@@ -115,8 +120,11 @@ class _Turns:
 
 
 class _Port:
-    """In a round, each worker gets one connection. The one that has waited longest at all ports goes first, because an application has one
-    connection for each broker group. Without rounds, two groups and two workers could give all of the busier group to one worker."""
+    """One listening port, which hands its connections to the workers in cycles. In a cycle, each worker gets one connection.
+
+    The worker that has waited longest at all ports goes first, because an application has one connection for each broker group. Without
+    cycles, two groups and two workers could give all of the busier group to one worker.
+    """
 
     def __init__(self, address: Address, sockets: list[socket.socket], worker_count: int, turns: _Turns) -> None:
         self.address = address
@@ -125,8 +133,9 @@ class _Port:
         self.is_closed = False
         self._turns = turns
         self._channels: dict[socket.socket, int] = {}
-        """With their workers."""
+        """The process id of the worker behind each channel."""
         self._served_in_round: set[socket.socket] = set()
+        """The channels that have had their turn in the present cycle."""
         self._has_all_workers = trio.Event()
 
     @property
@@ -146,6 +155,7 @@ class _Port:
                 self.close()
 
     async def accept(self, listening: socket.socket) -> None:
+        """Accept connections and hand them to the workers, until the port is closed. It first waits up to `GATHER_S` for all workers."""
         with trio.move_on_after(GATHER_S):
             await self._has_all_workers.wait()
         while not self.is_closed:
@@ -160,6 +170,7 @@ class _Port:
                     await trio.sleep(RETRY_S)  # too many descriptors are under way; no event reports the end of that
 
     def close(self) -> None:
+        """Empty the backlog of each listening socket, and close it. `serve` calls this when the port's last worker has left."""
         self.is_closed = True
         while self.sockets:
             with self.sockets.pop() as listening, suppress(OSError):
@@ -169,7 +180,10 @@ class _Port:
                         self._hand_over(connection)
 
     def _hand_over(self, connection: socket.socket) -> bool:
-        """Whether a worker has got it. One that stops, or whose channel is full, is passed over."""
+        """Pass a connection to the next worker, and return whether one has got it.
+
+        A worker that stops, or whose channel is full, is skipped.
+        """
         served = self._served_in_round
         workers = self._channels
         if served.issuperset(workers):

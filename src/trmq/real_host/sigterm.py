@@ -28,17 +28,19 @@ S = TypeVar("S", bound=Stoppable)
 
 
 class Sigterm:
-    """Making one sets the handler. An earlier handler, such as a web server's, is still called."""
+    """A handler of SIGTERM that stops one client. Making one installs it. An earlier handler, such as a web server's, is still called."""
 
     def __init__(self) -> None:
         self._pid = os.getpid()
         self._tell: Callable[[], None] | None = None
+        """Asks the client to stop, from any thread. None unless the client is open."""
         self._ended: bool = False
         try:
             earlier: Handler = signal.signal(signal.SIGTERM, self)
         except ValueError:
             raise ConfigError("stop_on_sigterm works only in the main thread: connect there, or call mq.stop() yourself") from None
         self._earlier: Handler = earlier
+        # Skip the handlers of closed clients. Otherwise the chain would grow with each client that closes in another thread.
         while isinstance(self._earlier, Sigterm) and self._earlier._ended:
             self._earlier = self._earlier._earlier
 
@@ -54,16 +56,17 @@ class Sigterm:
             self._ended = True
             earlier = self._earlier
             if signal.getsignal(signal.SIGTERM) is self and earlier is not None:
-                with suppress(ValueError):  # another thread
+                with suppress(ValueError):  # only the main thread can set a handler
                     signal.signal(signal.SIGTERM, earlier)
 
     def __call__(self, number: int, frame: FrameType | None) -> None:
+        # Nobody handles the signal, so the process must end as it would without this handler.
         if not self._pass_on(number, frame):
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
 
     def _pass_on(self, number: int, frame: FrameType | None) -> bool:
-        """Returns whether anybody has taken the signal."""
+        """Tell the client and the earlier handlers. Returns whether any of them has taken the signal, or it was ignored before."""
         tell = self._tell if os.getpid() == self._pid else None
         earlier = self._earlier
         if tell is not None:

@@ -1,4 +1,4 @@
-"""A TCP connection that costs little per message."""
+"""`RealStream`: the TCP connection of the real host, which costs less for each message than Trio's."""
 
 from __future__ import annotations
 
@@ -40,16 +40,20 @@ class RealStream(trio.abc.HalfCloseableStream):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.socket = sock
         self._fd = sock.fileno()
+        """-1 after the stream is closed."""
         self._read_size = READ_SIZE_MIN
         self._poller = current_poller()
         self._waits_since = 0.0
+        """When the last read began to wait. The peer is busy if the next read begins within `BUSY_S`."""
         self._sending = False
         self._ended = False
+        """`send_eof` was called."""
         self._resting = self._expects_more = self._has_priority = False
         self._step_ends_at: float | None = None
         """Until then, reads with priority keep the event loop. None if the last read has given it up."""
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        """Wait for bytes, and return them. A resting stream may return late, and a stream with priority may have no checkpoint."""
         size_max = 65536 if max_bytes is None else operator.index(max_bytes)
         if size_max < 1:
             raise ValueError("max_bytes must be at least 1")
@@ -85,7 +89,10 @@ class RealStream(trio.abc.HalfCloseableStream):
         self._has_priority = has_priority and self._poller.allows_priority
 
     def _is_readable_soon(self, now: float) -> bool:
-        """Wait a moment for the next bytes, as `Copier.has_priority` does. False if other tasks must have their turn first."""
+        """Block the event loop for up to `NEXT_BYTES_S`, as `Copier.has_priority` does, and return whether bytes have come.
+
+        Returns False at once if other tasks must have their turn first.
+        """
         if self._step_ends_at is None:
             self._step_ends_at = now if trio.lowlevel.current_statistics().tasks_runnable else now + LONG_STEP_S
         if sys.platform == "win32" or now >= self._step_ends_at:
@@ -160,6 +167,7 @@ class RealStream(trio.abc.HalfCloseableStream):
 
     @contextmanager
     def _one_sender(self) -> Iterator[None]:
+        """Refuse a second sending task, as Trio's streams do, and turn an `OSError` into `trio.BrokenResourceError`."""
         if self._sending:
             raise trio.BusyResourceError("another task is sending on this stream")
         self._sending = True

@@ -64,6 +64,7 @@ class DiskThreads:
             self.in_rare_sync = False
 
     async def _run(self, work: Callable[[], None]) -> None:
+        """Choose the thread for `work`: the dedicated one if it is free, or else one of the pool."""
         thread = self._dedicated
         if thread is None and sys.platform == "linux" and hasattr(os, "eventfd"):
             thread = self._dedicated = DedicatedThread(f"disk {self._root}")
@@ -123,6 +124,7 @@ class DedicatedThread:
             raise error
 
     def _loop(self) -> None:
+        """The thread's main function. A wake-up without work ends it."""
         while True:
             os.read(self._asked, 8)
             work = self._work
@@ -152,7 +154,7 @@ def _new_eventfd(*, blocks: bool) -> int:
 
 @contextmanager
 def unless_no_thread() -> Iterator[None]:
-    """Leave the block if no thread can be started. Another program is usually the cause, so this one continues."""
+    """Leave the block without an error if no thread can be started. Another program is usually the cause, so this process continues."""
     try:
         yield
     except RuntimeError as error:

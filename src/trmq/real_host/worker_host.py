@@ -22,7 +22,7 @@ from .passing import receive_descriptor, send_descriptor
 
 
 class WorkerHost(RealHost):
-    """`descriptor` is the inherited one of `SharedPorts`."""
+    """A `RealHost` whose ports are opened by the supervisor. `descriptor` is the inherited `SharedPorts.descriptor`."""
 
     def __init__(self, descriptor: int) -> None:
         super().__init__(".")
@@ -31,6 +31,10 @@ class WorkerHost(RealHost):
         self._requesting = trio.Lock()
 
     async def listen(self, address: Address, *, key: str = "listenPort") -> Sequence[RealListener]:
+        """Ask the supervisor to listen on `address`.
+
+        Returns a listener for this worker's share of the connections. Raises `ConfigError`.
+        """
         try:
             with ExitStack() as on_failure:
                 channel, other_end = trio.socket.socketpair()
@@ -50,6 +54,7 @@ class WorkerHost(RealHost):
         return listener.address
 
     async def _request(self, request: bytes, channel: int) -> None:
+        """Send a request to the supervisor, with the descriptor of the channel's other end."""
         async with self._requesting:
             while True:
                 with suppress(BlockingIOError):
@@ -59,6 +64,8 @@ class WorkerHost(RealHost):
 
 
 class _WorkerListener(RealListener):
+    """A listener whose socket is the channel to the supervisor. It accepts a connection by receiving its descriptor."""
+
     def __init__(self, channel: trio.socket.SocketType, descriptors: RealDescriptors, address: Address) -> None:
         super().__init__(channel, descriptors)
         self.address = address
@@ -88,7 +95,7 @@ class _WorkerListener(RealListener):
 
 
 async def _read_line(channel: trio.socket.SocketType) -> bytes:
-    """It leaves the bytes after the line alone, because they carry descriptors."""
+    """Read one line, byte by byte. The bytes after the line must stay unread, because they carry descriptors."""
     line = b""
     while not line.endswith(b"\n"):
         if not (byte := await channel.recv(1)):

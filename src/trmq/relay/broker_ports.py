@@ -1,4 +1,4 @@
-"""`BrokerPorts`: two listeners for each broker, its main port and its VIP port. They open and close as the directory changes."""
+"""`BrokerPorts`: the proxy's two listeners for each broker, its main port and its VIP port. They follow the changes of the directory."""
 
 from __future__ import annotations
 
@@ -27,6 +27,11 @@ Serve = Callable[[Destination, int, trio.abc.Stream], Awaitable[None]]
 
 @attrs.define
 class _Port:
+    """The main port and the VIP port of one broker.
+
+    Cancelling `accepting` closes only the listeners. Cancelling `scope` also ends their links. `closed` is set when all have ended.
+    """
+
     destination: Destination
     scope: trio.CancelScope
     closed: trio.Event
@@ -34,7 +39,10 @@ class _Port:
 
 
 class BrokerPorts:
-    """`base` is the address of the proxy's name server port. The listeners and their connections run in `nursery`."""
+    """Opens, redirects and closes the proxy's ports for brokers. The listeners and their connections run in `nursery`.
+
+    `base` is the address of the proxy's name server port. A *step* here is the distance of a broker's main port from that port.
+    """
 
     def __init__(self, host: Host, base: Address, serve: Serve, nursery: trio.Nursery) -> None:
         self._host = host
@@ -42,8 +50,10 @@ class BrokerPorts:
         self._serve = serve
         self._nursery = nursery
         self._ports: dict[int, _Port] = {}
+        """By step."""
         self._steps: dict[str, dict[int, int]] = {}
         self._failed: set[int] = set()
+        """The steps whose ports could not be opened. Each failure is logged once."""
         self._down: set[str] = set()
         """The groups whose ports are closed, because no name server lists them, and their last broker cannot be reached."""
         self._following = trio.Lock()
@@ -74,7 +84,7 @@ class BrokerPorts:
             await port.closed.wait()
 
     async def follow(self, directory: Directory, numbers: Mapping[str, int]) -> None:
-        """Open, redirect and close ports."""
+        """Open, redirect and close ports, so that they match the directory. `numbers` has the number of each broker group; see `ports`."""
         async with self._following:
             if self._draining:
                 return
@@ -93,6 +103,7 @@ class BrokerPorts:
                     await self._follow_group(directory, name, number)
 
     async def _follow_group(self, directory: Directory, name: str, number: int) -> None:
+        """Open the missing ports of one group, and lead each port to its present broker. Close them all if the group is down."""
         group = directory.groups[name]
         now = trio.current_time()
         ports = {step: self._ports[step] for step in (port_step(number, id) for id in range(len(MEMBER_STEPS))) if step in self._ports}
@@ -104,6 +115,7 @@ class BrokerPorts:
         steps: dict[int, int] = {}
         for broker_id, address in group.addresses(now).items():
             step = port_step(number, broker_id)
+            # High broker ids wrap around, so two brokers may have the same step. The first one gets the port.
             if step not in steps.values() and (port := self._ports.get(step) or await self._open(name, broker_id, step)):
                 port.destination.lead_to("" if directory.is_of_another_group(name, address) else address, group.patience(broker_id, now))
                 port.destination.set_stand_in(broker_id == MASTER_ID and bool(group.stand_in(now)))
@@ -112,12 +124,16 @@ class BrokerPorts:
         self._steps[name] = steps
         at_master_port = group.addresses(now)[MASTER_ID]
         for destination in (port.destination for port in ports.values()):  # also the port that a promoted slave had
+            # After a forced switch, a broker that is no longer listed may be a master of the former voters. No client may reach it.
             if group.is_switched and destination.address not in group.addresses(now).values():
                 destination.lead_to("", Patience.NONE)
             destination.set_shadow(destination.broker_id != MASTER_ID and destination.address == at_master_port)
 
     def _close(self, name: str, ports: Mapping[int, _Port]) -> None:
-        """After a refused connection, each client tries another group at once. After an error answer, many do not."""
+        """Close the listeners of a group that is down.
+
+        After a refused connection, each client tries another group at once. After an error answer, many do not.
+        """
         self._down.add(name)
         self._steps.pop(name, None)
         for step, port in ports.items():
@@ -126,7 +142,10 @@ class BrokerPorts:
             port.destination.lead_to("", Patience.NONE)
 
     async def _open(self, name: str, broker_id: int, step: int) -> _Port | None:
-        """None if a port is busy. No route may name it then: it belongs to another program."""
+        """Open the main port and the VIP port of one broker.
+
+        Returns None if either is busy. No route may name the port then: it belongs to another program.
+        """
         ip = self._base[0]
         main = self._base[1] + step
         listeners: dict[int, list[trio.abc.Listener[trio.abc.Stream]]] = {}

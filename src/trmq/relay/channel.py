@@ -15,17 +15,20 @@ WRITE_BYTES = 64 * 1024
 
 
 def channel_of(host: Host, stream: trio.abc.Stream) -> Channel:
+    """Return the stream's own channel if it offers one, or else a `StreamChannel`."""
     channel: Channel = stream.channel() if hasattr(stream, "channel") else StreamChannel(host, stream)
     return channel
 
 
 async def run_to_end(channel: Channel, receiver: Receiver, scope: trio.CancelScope) -> None:
-    """Cancel `scope` when the connection breaks."""
+    """Run the channel, and cancel `scope` when its connection breaks."""
     await channel.run(receiver)
     scope.cancel()
 
 
 class StreamChannel:
+    """Implements `host.Channel` with two tasks: one reads, and one sends the bytes that `write` could not send at once."""
+
     def __init__(self, host: Host, stream: trio.abc.Stream) -> None:
         self.unsent = 0
         self.is_paused = False
@@ -58,7 +61,10 @@ class StreamChannel:
             self._resumed.set()
 
     async def _read(self, receiver: Receiver, running: trio.CancelScope) -> None:
-        """A read cannot be taken back when the receiver wants no more. So only a peer that fills its reads gets large ones."""
+        """Pass each read to the receiver, until the stream ends. Cancels `running` if the connection breaks.
+
+        A waiting read cannot be taken back when the receiver wants no more. So only a peer that fills its reads gets large ones.
+        """
         size_max = FIRST_READ_BYTES
         while True:
             while not (size := receiver.wanted()):

@@ -13,12 +13,15 @@ SMALL_READ_BYTES = 4 * 1024
 
 
 class _Direction:
+    """Copies from `source` to `sink`, with the functions of a `Receiver`. It reads only while the sink has no unsent bytes."""
+
     def __init__(self, source: Channel, sink: Channel, room: Room) -> None:
         self._source = source
         self._sink = sink
         self._room = room
         self._counted = 0
         self.ended = trio.Event()
+        """Set when the source sends no more."""
 
     def wanted(self) -> int:
         if self._sink.unsent:
@@ -38,14 +41,18 @@ class _Direction:
         self._source.resume()
 
     def count(self, size: int) -> None:
+        """Record in the room that this direction now holds `size` bytes."""
         self._room.used += size - self._counted
         self._counted = size
         self._room.on_space()
 
 
 async def copy_both_ways(host: Host, client: trio.abc.Stream, broker: trio.abc.Stream, room: Room) -> bool:
-    """Returns when the broker has ended, or when a connection breaks; True if that was the broker's doing. The client's end is passed on
-    to the broker, after its last requests. A side that does not read stops the reading from the other."""
+    """Copy bytes in both directions, until the broker has ended or a connection breaks. Returns True if that was the broker's doing.
+
+    The end of the client's stream is passed on to the broker, after its last requests. A side that does not read stops the reading from the
+    other.
+    """
     assert isinstance(broker, trio.abc.HalfCloseableStream)
     to_client = channel_of(host, client)
     to_broker = channel_of(host, broker)

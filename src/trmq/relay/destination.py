@@ -20,10 +20,16 @@ from .directory import Patience
 log = logging.getLogger("trmq.relay")
 
 DIAL_S = client_times.master_wait_s()
-"""For one dial. A longer send timeout allows more dials, not longer ones: TCP would repeat a lost SYN ever more rarely."""
+"""The timeout of one dial.
+
+A longer send timeout allows more dials, not longer ones: TCP would repeat a lost SYN ever more rarely.
+"""
 DIAL_AGAIN_S = 0.25
 LAST_ANSWERS_S = 0.1
-"""A master that has handed over passes the waiting sends on to its successor. With their answers, they need no repeat."""
+"""How long a copied link stays open after `end_copying`.
+
+A master that has handed over passes the waiting sends on to its successor. With their answers, they need no repeat.
+"""
 DOUBT_S = 0.25
 """A master that is reached again after it was lost may be a slave by now. New connections wait this long for the name servers to tell of
 it. Otherwise that slave's refusals would use up all tries of a send."""
@@ -34,7 +40,10 @@ Connect = Callable[[Address], Awaitable[trio.abc.Stream]]
 
 @attrs.define(eq=False)
 class Destination:
-    """`address` is "" while none is known."""
+    """The broker to which one port of the proxy leads now. `address` is "" while none is known.
+
+    Dials and links run in cancel scopes of this object, so that a change of the broker can end them.
+    """
 
     group: str
     broker_id: int
@@ -42,11 +51,13 @@ class Destination:
     address: str = ""
     patience: Patience = Patience.NONE
     expects_master: bool = False
+    """This is the master's port, and its group has a master or awaits an election."""
     is_shadow: bool = False
     """This is a slave's port, and the master's port leads to the same broker."""
     is_stand_in: bool = False
     """This is the master's port, and it leads to a slave."""
     doubted_until: float = -math.inf
+    """New connections wait until this time; see `DOUBT_S`."""
     was_lost: bool = False
     """The master has ended a connection, or a dial has failed."""
     is_unreachable: bool = False
@@ -57,6 +68,7 @@ class Destination:
     _warned_at: dict[str, float] = attrs.Factory(dict)
 
     def lead_to(self, address: str, patience: Patience) -> None:
+        """Set the port's broker and its patience. Any change restarts the dials, and a new address also ends the links to the old one."""
         if (address, patience) == (self.address, self.patience):
             return
         moved = address != self.address
@@ -88,26 +100,31 @@ class Destination:
             scope.cancel()
 
     def end_copying(self) -> None:
+        """Let the links in `while_copying` end within `LAST_ANSWERS_S`."""
         for scope in self._copying:
             scope.deadline = min(scope.deadline, trio.current_time() + LAST_ANSWERS_S)
 
     def lost(self, address: str) -> None:
-        """The broker at this address has ended a connection, or has refused to be the master."""
+        """Note that the broker at this address has ended a connection, or has refused to be the master. Only the present master counts."""
         self.was_lost |= (self.address, self.patience) == (address, Patience.AFTER_FAILURE)
 
     def until_changed(self) -> AbstractContextManager[trio.CancelScope]:
-        """For a wait or a dial."""
+        """A scope for a wait or a dial. It is cancelled when the address or the patience changes."""
         return _scope_in(self._dialling)
 
     def until_moved(self) -> AbstractContextManager[trio.CancelScope]:
-        """For a kept link. An election alone does not end this: a master that hands over still serves."""
+        """A scope for a kept link's connection to its broker. It is cancelled when the address or `is_shadow` changes.
+
+        An election alone does not end it: a master that hands over still serves.
+        """
         return _scope_in(self._kept)
 
     def while_copying(self) -> AbstractContextManager[trio.CancelScope]:
-        """For a link whose frames the proxy cannot read."""
+        """A scope for a link whose frames the proxy cannot read. `end_copying` ends it."""
         return _scope_in(self._copying)
 
     def warn(self, kind: str, cause: str) -> None:
+        """Log why a connection is closed, at most once in `WARN_EVERY_S` for each `kind`."""
         if (now := trio.current_time()) >= self._warned_at.get(kind, -math.inf) + WARN_EVERY_S:
             self._warned_at[kind] = now
             log.warning("port %d closes a connection, because %s", self.port, cause)
@@ -115,6 +132,7 @@ class Destination:
 
 @contextmanager
 def _scope_in(scopes: dict[trio.CancelScope, None]) -> Iterator[trio.CancelScope]:
+    """Enter a new cancel scope, which is in `scopes` while the block runs."""
     with trio.CancelScope() as scope:
         scopes[scope] = None
         try:
@@ -124,9 +142,10 @@ def _scope_in(scopes: dict[trio.CancelScope, None]) -> Iterator[trio.CancelScope
 
 
 class Dialler:
-    """`failed(group, address)` is told of each dial that fails. `hurry(seconds)` asks for quick polls.
+    """Connects to the broker of a `Destination`. A master that cannot be reached is dialled again for `election_s`.
 
-    A master that cannot be reached is dialled again for `election_s`."""
+    `failed(group, address)` is told of each dial that fails. `hurry(seconds)` asks for quick polls of the name servers.
+    """
 
     def __init__(self, host: Host, failed: Callable[[str, str], None], hurry: Callable[[float], None], election_s: float) -> None:
         self._host = host
@@ -135,7 +154,10 @@ class Dialler:
         self._election_s = election_s
 
     async def reach(self, destination: Destination, connect: Connect) -> trio.abc.Stream | None:
-        """A connection to the destination's present address, or None."""
+        """Return a connection to the destination's present address, or None if it cannot be reached.
+
+        It waits during an election, and begins again whenever the destination changes.
+        """
         deadline = trio.current_time() + self._election_s
         if destination.was_lost:
             self._hurry(DOUBT_S)
@@ -163,9 +185,11 @@ class Dialler:
                 is_doubted_anew = destination.doubted_until > doubted_until and trio.current_time() < deadline
                 if address == destination.address and not is_doubted_anew:
                     return stream
+                # The port has moved during the dial, or this master may be a slave by now. Dial again, after the wait for the name servers.
                 self._host.reset(stream)
 
     def _doubt(self, destination: Destination) -> None:
+        """Make new connections wait for `DOUBT_S`, and poll the name servers quickly meanwhile."""
         destination.doubted_until = trio.current_time() + DOUBT_S
         destination.was_lost = False
         self._hurry(DOUBT_S)

@@ -36,16 +36,19 @@ class Patience(Enum):
     AFTER_FAILURE = auto()
     """A master that cannot be reached may just have died, and have a successor in a moment."""
     FOR_ELECTION = auto()
+    """The group is without a master. The connection waits for the next one, and does not dial meanwhile."""
 
 
 @attrs.define
 class Group:
+    """What the proxy believes about one broker group. `slaves` has their addresses by broker id."""
+
     election_s: float
     master: str = ""
     """The present master, or else the last one."""
     slaves: dict[int, str] = attrs.Factory(dict)
     lost_at: float | None = None
-    """Since when it is without a master."""
+    """Since when the group is without a master. None while it has one."""
     replaced: set[str] = attrs.Factory(set)
     """Former masters that a name server still lists."""
     unlisted_at: float | None = None
@@ -57,6 +60,7 @@ class Group:
         return self.lost_at is not None and now < self.lost_at + self.election_s
 
     def takes_sends(self, now: float) -> bool:
+        """Whether the group has a master, or may still get one in time."""
         return self.lost_at is None or self.awaits_election(now)
 
     def patience(self, broker_id: int, now: float) -> Patience:
@@ -65,6 +69,7 @@ class Group:
         return Patience.FOR_ELECTION if self.awaits_election(now) else Patience.AFTER_FAILURE
 
     def stand_in(self, now: float) -> str:
+        """The address of the slave to which the master's port leads, after no master was elected in time. Otherwise it is empty."""
         return self.slaves[min(self.slaves)] if self.slaves and not self.takes_sends(now) else ""
 
     def addresses(self, now: float) -> dict[int, str]:
@@ -83,6 +88,8 @@ class Group:
 
 @attrs.define
 class Directory:
+    """Merges the reports of all name servers into one `Group` for each broker group. It does no I/O."""
+
     election_s: float = ELECTION_S
     groups: dict[str, Group] = attrs.Factory(dict)
     _reports: dict[Address, Report] = attrs.Factory(dict)
@@ -95,6 +102,7 @@ class Directory:
         return self._reports.keys()
 
     def report(self, server: Address, report: Report, now: float) -> None:
+        """Take a name server's latest report, and update all groups. Forgets a group that has been unlisted for `FORGET_S`."""
         before = self._reports.get(server)
         self._reports[server] = report
         self._groups_at = {}
@@ -104,18 +112,24 @@ class Directory:
             if addresses and name not in self.groups:
                 self.groups[name] = Group(self.election_s, lost_at=now)
         for name, group in list(self.groups.items()):
+            # A name server's first report shows no change, so it is compared with itself.
             was, is_now = (_master(one, name) for one in (report if before is None else before, report))
             self._update(name, group, now, arrived=is_now if is_now != was else "", removed=bool(was) and not is_now)
             if group.unlisted_at is not None and now > group.unlisted_at + FORGET_S:
                 del self.groups[name]
 
     def begin_generation(self, name: str, now: float) -> None:
-        """A forced switch has replaced all brokers of this group that were reported so far."""
+        """Forget all brokers of this group that were reported so far, because a forced switch has replaced them."""
         self._reports = {server: {**report, name: {}} for server, report in self._reports.items()}
         if name in self.groups:
             self.groups[name] = Group(self.election_s, lost_at=now, is_switched=True)
 
     def _update(self, name: str, group: Group, now: float, *, arrived: str, removed: bool) -> None:
+        """Choose a group's master and slaves after a report.
+
+        `arrived` is the master that this report newly lists, or "". `removed` says that the report has dropped a master, and lists no
+        other.
+        """
         listed = [report[name] for report in self._reports.values() if report.get(name)]
         group.replaced &= set(self._masters(name))
         if arrived:
@@ -139,18 +153,23 @@ class Directory:
         return [master for report in self._reports.values() if (master := _master(report, name))]
 
     def _candidates(self, name: str) -> list[str]:
+        """The masters that name servers list for this group, except those that are known to be replaced."""
         return [master for master in self._masters(name) if master not in self.groups[name].replaced]
 
     def is_of_another_group(self, name: str, address: str) -> bool:
-        """A pod of another group may get the address that a broker of this group had."""
+        """Whether the name servers list `address` only under other groups. A pod of another group may get the address that a broker had."""
         return name not in self._groups_at.get(address, (name,))
 
     def server_lost(self, server: Address) -> None:
-        """The groups stay as they are, until a name server reports."""
+        """Drop the report of a name server that does not answer. The groups stay as they are, until a name server reports."""
         self._reports.pop(server, None)
 
     def unreachable(self, name: str, address: str, now: float) -> None:
-        """A connection to this broker failed. That tells of a change that the proxy has not seen, because it or a name server started."""
+        """Note that a connection to this broker has failed. If it is the master, choose another listed master.
+
+        If no name server lists any, the group is without a master. The failure tells of a change that the proxy has not seen, because the
+        proxy or a name server has started since.
+        """
         group = self.groups.get(name)
         if group is None or group.master != address or group.lost_at is not None:
             return
@@ -162,10 +181,11 @@ class Directory:
             group.lost_at = now
 
     def refused(self, name: str, address: str) -> bool:
-        """This broker has said that it is not the master. Returns whether a name server lists another, which now gets its turn.
+        """Note that this broker has said that it is not the master. Returns whether a name server lists another, which now gets its turn.
 
         A proxy that starts while the name servers disagree has seen no change to go by. The broker stays a candidate, because the true
-        master also refuses for a moment, for example without its lease."""
+        master also refuses for a moment, for example without its lease.
+        """
         group = self.groups.get(name)
         if group is None or group.master != address or group.lost_at is not None:
             return False

@@ -17,7 +17,7 @@ BINARY_FIXED_BYTES = 21
 
 
 class Frame(msgspec.Struct, gc=False, eq=False):
-    """The kernel knows the order and the names of these fields."""
+    """One undecoded frame, with the proxy's notes on it. The kernel knows the order and the names of these fields."""
 
     code: int
     opaque: int
@@ -27,11 +27,14 @@ class Frame(msgspec.Struct, gc=False, eq=False):
     number: int = 0
     """A request's place among those of its link."""
     came_at: float = 0.0
+    """When a request arrived from its client."""
     was_passed_on: bool = False
+    """The request was sent to a broker, which may have carried it out."""
     was_refused: bool = False
+    """A broker has refused the request, and the next master is to get it."""
 
     def command(self) -> Command:
-        """Raises `RemoteProtocolError`."""
+        """Decode the whole frame. Raises `RemoteProtocolError`."""
         return decoded(self.data)
 
 
@@ -47,7 +50,7 @@ _json_head = msgspec.json.Decoder(_Head).decode
 
 
 def decoded(data: bytes) -> Command:
-    """Raises `RemoteProtocolError`."""
+    """Decode the bytes of one whole frame. Raises `RemoteProtocolError`."""
     decoder = FrameDecoder(len(data))
     for command in decoder.feed(data):
         return command
@@ -55,18 +58,24 @@ def decoded(data: bytes) -> Command:
 
 
 def _odd_frame(data: bytes) -> Frame:
-    """Brokers also take a header with a null, or with a number in quotes."""
+    """Read a frame with the full decoder, after the quick way has failed. Raises `RemoteProtocolError`.
+
+    Brokers also take a header with a null, or with a number in quotes.
+    """
     command = decoded(data)
     return Frame(command.code, command.opaque, command.flag, data)
 
 
 class FrameCutter(FrameBuffer[Frame]):
+    """Cuts the bytes of one direction of a connection into `Frame`s."""
+
     def _cut(self, data: bytes, frames: list[Frame]) -> int:
         at = 0
         size = len(data)
         if kernel.compiled:
             at = kernel.native.cut_frames(data, (self.frame_bytes_max, self.header_bytes_max), Frame, frames)
         while size - at >= 8:
+            # A frame begins with its length (4 bytes), the form of its header (1), and the size of the header (3).
             length, mark = _start(data, at)
             kind = mark >> 24
             header_size = mark & 0xFFFFFF
@@ -89,6 +98,7 @@ class FrameCutter(FrameBuffer[Frame]):
                 frames.append(Frame(code, opaque, flag, whole))
             else:
                 frames.append(_odd_frame(whole))
+        # An impossible length is refused as soon as its four bytes have come.
         if size - at >= 4 and not 4 <= int.from_bytes(data[at : at + 4]) <= self.frame_bytes_max:
             raise self._refusal(data[at : at + 4])
         self.size = 8

@@ -1,4 +1,4 @@
-"""`Memberships`: what a broker knows of one client, as the requests that tell it to the next broker.
+"""`Memberships`: keeps a client's heartbeats and unregistrations, so that the proxy can repeat them to the next broker.
 
 A signature covers the body, so the proxy cannot write a heartbeat. It keeps the client's own: for each group the last one with
 subscriptions. If that also names a group which the client has left since, the unregistration follows it.
@@ -46,23 +46,34 @@ class _Heartbeat(msgspec.Struct, rename="camel"):
 
 @attrs.define
 class _Member:
+    """The client's membership in one group.
+
+    `heartbeat` is the one to repeat. `heard_at` is the time of the latest heartbeat, which may be a short one. `unregistration` is set if
+    the client has left the group since.
+    """
+
     heartbeat: Frame
     heard_at: float
     unregistration: Frame | None = None
 
 
 class Memberships:
+    """The producer and consumer groups of the client of one link, as the requests that make it a member."""
+
     def __init__(self) -> None:
         self.size = 0
-        """In bytes."""
+        """The memory that is kept, in bytes."""
         self.are_known = True
-        """False if they were too large to keep."""
+        """False after `give_up`. The next broker cannot be told of the client's groups then."""
         self.unchecked: Frame | None = None
         """The last heartbeat that no broker has seen. Anybody can send one, so it is not read, and takes nothing of the shared memory."""
         self._members: dict[Key, _Member] = {}
 
     def note(self, request: Frame, answer_code: int | None) -> None:
-        """Take a request of `CODES`, with the code of a broker's answer. Apache's may answer them in another order than they came."""
+        """Take a request of `CODES`, with the code of a broker's answer, or None if no broker has answered.
+
+        Apache's broker may answer requests in another order than they came. So `Frame.number` decides which is the later one.
+        """
         if self.unchecked is not None and self.unchecked.number <= request.number:
             self.unchecked = None
         if answer_code == ResponseCode.NO_PERMISSION:
@@ -82,15 +93,17 @@ class Memberships:
             self.give_up()
 
     def give_up(self) -> None:
+        """Drop all memberships for good, because they are too large to keep."""
         self.size = 0
         self.are_known = False
         self._members = {}
 
     def requests(self, now: float) -> list[Frame]:
-        """What the next broker must get, in this order."""
+        """Return the requests that the next broker must get, in this order. It also forgets the memberships that have expired."""
         recent = {key: member for key, member in self._members.items() if now < member.heard_at + EXPIRES_S}
         heartbeats = {member.heartbeat for member in recent.values() if member.unregistration is None}
         oldest = min((frame.number for frame in heartbeats), default=float("inf"))
+        # An unregistration is needed only while a heartbeat that is repeated may still name its group.
         left = {key: one for key, one in self._members.items() if one.unregistration is not None and one.heartbeat.number >= oldest}
         self._members = {key: member for key, member in recent.items() if member.unregistration is None} | left
         unregistrations = {member.unregistration for member in left.values() if member.unregistration is not None}
@@ -99,6 +112,7 @@ class Memberships:
         return sorted(heartbeats | unregistrations, key=lambda frame: frame.number)
 
     def _note_heartbeat(self, request: Frame, command: Command) -> None:
+        """Renew each group of a heartbeat. A short heartbeat has no subscriptions, so it does not replace the one that is kept."""
         keys, is_short = _groups_of(command.body)
         for key in keys:
             known = self._members.get(key)
@@ -115,7 +129,7 @@ class Memberships:
 
 
 def _groups_of(body: bytes) -> tuple[list[Key], bool]:
-    """Also whether the heartbeat is a short one, which has only the fingerprint of the subscriptions."""
+    """Return the groups that a heartbeat's body names, and whether it is a short one, with only a fingerprint of the subscriptions."""
     try:
         data = msgspec.json.decode(body, type=_Heartbeat)
     except (ValueError, RecursionError):

@@ -45,10 +45,14 @@ HELD_BACK = (
 
 
 class Numbering:
-    """`apply` is called after each change of `numbers`. `run` must be running."""
+    """Gives each broker group the number that decides its ports, in agreement with the other proxies.
+
+    `apply` is called after each change of `numbers`. `run` must be running.
+    """
 
     def __init__(self, remoting: RemotingClient, names: NameServers, directory: Directory, apply: Callable[[], Awaitable[None]]) -> None:
         self.numbers: dict[str, int] = {}
+        """The numbers that this proxy uses now, by broker group."""
         self._remoting = remoting
         self._names = names
         self._directory = directory
@@ -56,6 +60,7 @@ class Numbering:
         self._due = Signal()
         self._servers: set[Address] = set()
         self._refusing: set[Address] = set()
+        """The name servers whose last write has failed with another refusal than NO_PERMISSION. Each is logged once."""
         self._forbidding: set[Address] = set()
         """The name servers that take no record from this proxy. They are not asked again until they return from an outage."""
         self._unrecorded: set[str] = set()
@@ -84,12 +89,16 @@ class Numbering:
             await trio.sleep(SETTLE_S)
 
     async def _compare(self) -> bool:
-        """Returns whether to compare again at once."""
+        """Read the records of all name servers, update `numbers`, and write the missing records.
+
+        Returns whether to compare again at once.
+        """
         records, _ = await ask_each(await self._names.present(), self._read, patience=SOON)
         recorded = recorded_numbers(records.values())
         wanted = assign(self._directory.groups, recorded, self.numbers)
         only_reads = bool(records) and records.keys() <= self._forbidding
         by_name = numbers_by_name(self._directory.groups) if only_reads else {}
+        # A new number is not used until it has been read back. A proxy that may not write also uses the number that a name gives.
         settled = {
             name: number for name, number in wanted.items() if number in (recorded.get(name), self.numbers.get(name), by_name.get(name))
         }
@@ -104,7 +113,7 @@ class Numbering:
     def _without_reused(self, settled: Mapping[str, int]) -> dict[str, int]:
         """Leave out the groups whose number this proxy has used for another group, as long as a client may have such a route.
 
-        It had served `shop-a` by that name's number. Then `orders-a` came, and another proxy recorded the same number for that."""
+        For example, this proxy served `shop-a` by the number of that name. Then another proxy recorded the same number for `orders-a`."""
         now = trio.current_time()
         for name in self._unrecorded:
             if settled.get(name) != self.numbers[name]:
@@ -133,6 +142,7 @@ class Numbering:
         return bool(written or forbidding)
 
     def _note_unnumbered(self, groups: set[str]) -> None:
+        """Set the groups that wait for another proxy's record, and warn of each new one."""
         for name in sorted(groups - self._unnumbered):
             log.warning(
                 "broker group %s has no ports at this proxy yet, because the name servers check users: run one proxy with "
@@ -144,6 +154,7 @@ class Numbering:
         self._unnumbered = groups
 
     async def _read(self, server: Address) -> Mapping[str, str]:
+        """Fetch one name server's records: the number of each group, as text."""
         try:
             answer = await call(
                 self._remoting,

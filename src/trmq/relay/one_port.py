@@ -1,5 +1,6 @@
-"""`OnePortRelay`: its name server port also serves gRPC, and the master of group number 0. Apache's proxy has only that port, so
-containers publish no other.
+"""`OnePortRelay`: a proxy whose name server port also serves gRPC, and the master of group number 0.
+
+Apache's proxy has only that port, so containers publish no other.
 
 A client may ask for routes and send on one connection. So each frame goes where its code belongs: to the name port, or to the proxy's own
 port for that master. Further groups keep their ports, because not every request names its group.
@@ -36,20 +37,25 @@ from .service import Relay
 OF_NAME_SERVERS = OF_BROKERS | {*READS, *CHANGES, RequestCode.GET_ROUTEINFO_BY_TOPIC, RequestCode.GET_BROKER_CLUSTER_INFO}
 OF_NAME_SERVERS |= {RequestCode.GET_BROKER_MEMBER_GROUP, RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_NS}
 OF_GRPC = (b"PRI ", bytes([HANDSHAKE_RECORD]))
-"""Without a configured certificate, only the gRPC port takes TLS."""
+"""The first bytes of a gRPC connection: HTTP/2's preface, or TLS. Without a configured certificate, only the gRPC port takes TLS."""
 PREFIX = struct.Struct(">II")
 SMALL_BYTES = 4096
-"""What a connection may always hold."""
+"""The size of a header, or of a piece of a body, that a connection may hold even while memory is short."""
 ENDED = (EOFError, OSError, RemoteProtocolError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
 
 
 class _Shared(Advertised):
+    """Advertises the name server port itself as the address of the master of group number 0."""
+
     def address(self, dialled: Address, step: int) -> str:
         return super().address(dialled, 0 if step == FIRST_MASTER else step)
 
 
 class OnePortRelay(Relay):
+    """A `Relay` that sorts the traffic of its name server port by protocol and by request code."""
+
     async def _serve_name_port(self, *, task_status: trio.TaskStatus[Address]) -> None:
+        """Listen on the shared port. The name port's own service runs behind it, at a `LocalPort`."""
         config = self._config
         host = without_tls(self.host)
         self._advertised = _Shared(*self._advertised)
@@ -64,6 +70,7 @@ class OnePortRelay(Relay):
             await trio.serve_listeners(serve, listeners, handler_nursery=nursery)
 
     async def _serve(self, host: Host, admission: Admission, stream: trio.abc.Stream) -> None:
+        """Serve one connection: copy it to the gRPC port if its first bytes are gRPC's, or else pass each frame to its server."""
         if (link := admission.admit(stream, Link)) is None:
             return
         idle_s = self._config.server_channel_max_idle_time_seconds
@@ -84,10 +91,14 @@ class OnePortRelay(Relay):
 
     @property
     def _serves_grpc(self) -> bool:
-        """The gRPC port would see this proxy's address, so a client could pass a policy that excludes its own."""
+        """Whether gRPC connections are passed on. They are not with authorization.
+
+        The gRPC port would see this proxy's address, so a client could pass a policy that excludes its own.
+        """
         return self._config.grpc_server_port > 0 and not self._config.authorization_enabled
 
     async def _dial(self, host: Host, link: Link, for_names: bool) -> trio.abc.Stream:
+        """Connect to the name port if `for_names`, or else to this proxy's own port for the master of group number 0."""
         if not for_names:
             return await host.connect((link.local[0], link.local[1] + FIRST_MASTER))
         self._dialled = link.local  # the routes depend on it
@@ -95,7 +106,10 @@ class OnePortRelay(Relay):
 
 
 class _Fork:
-    """One client and its two servers. It holds no whole frame, and ends with either server. These have the limits."""
+    """Passes one client's frames to two servers, the name port and the master's port, and their frames back.
+
+    It copies in pieces, and holds no whole frame. It ends when either server ends. The servers enforce the limits.
+    """
 
     def __init__(self, client: trio.abc.Stream, dial: Callable[[bool], Awaitable[trio.abc.Stream]], room: Room, idle_s: float) -> None:
         self._client = client
@@ -103,9 +117,12 @@ class _Fork:
         self._room = room
         self._idle_s = idle_s
         self._servers: dict[bool, trio.abc.Stream] = {}
+        """The connections that were needed so far. The key is True for the name port, and False for the master's port."""
         self._answering = trio.Lock()
+        """Held while one frame goes to the client, so that the frames of the two servers do not mix."""
 
     async def run(self, prefix: bytes) -> None:
+        """Serve the client until either side ends. `prefix` has the first bytes of its first frame, which have been read already."""
         try:
             async with trio.open_nursery() as nursery:
                 with suppress(*ENDED):
@@ -122,6 +139,7 @@ class _Fork:
                 await trio.aclose_forcefully(server)
 
     async def _pass_request(self, prefix: bytes, nursery: trio.Nursery) -> None:
+        """Read the header of the frame that begins with `prefix`, and copy the frame to the server for its code."""
         length, mark = PREFIX.unpack(prefix)
         size = mark & 0xFFFFFF
         if size > min(length - 4, SMALL_BYTES if self._room.is_tight else HEADER_BYTES_MAX):
@@ -162,6 +180,7 @@ class _Fork:
 
 
 async def _exactly(stream: trio.abc.Stream, size: int) -> bytes:
+    """Read exactly `size` bytes. Raises `EOFError` if the stream ends before."""
     data = bytearray()
     while len(data) < size:
         if not (more := await stream.receive_some(size - len(data))):

@@ -19,6 +19,7 @@ from collections.abc import Collection, Iterable, Mapping
 from itertools import count
 
 FIRST_MASTER = 10
+"""The distance from the name server port to the port of the master of group number 0."""
 GROUP_PORTS = 20
 VIP_STEP = 2
 MEMBER_STEPS = (0, 1, 4, 5, 8, 9, 12, 13, 16, 17)
@@ -69,7 +70,11 @@ def recorded_numbers(records: Iterable[Mapping[str, str]]) -> dict[str, int]:
 
 
 def assign(names: Collection[str], recorded: Mapping[str, int], in_use: Mapping[str, int]) -> dict[str, int]:
-    """A number for each name. `in_use` are those that this proxy serves: they outlast a name server's loss of its records."""
+    """Return a number for each broker group in `names`.
+
+    A group keeps its `recorded` number. Else it gets the first free one of these: its number `in_use` at this proxy, the number that its
+    name gives, and the lowest number. So the numbers in use outlast a name server's loss of its records.
+    """
     numbers = dict(recorded)
     taken = set(recorded.values())
     lowest = count()

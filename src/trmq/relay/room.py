@@ -1,4 +1,4 @@
-"""The memory of all links. A full budget closes no connection: the proxy stops reading, and so slows the senders.
+"""Limits the memory of all links of a proxy. A full budget closes no connection: the proxy stops reading, and so slows the senders.
 
 Requests and answers have a `Room` each, because only an answer frees a request. A link may read
 
@@ -22,14 +22,17 @@ READ_BYTES = 64 * 1024
 
 @attrs.define(eq=False)
 class Room:
+    """A budget of `size` bytes that many links share. `links` counts its intakes."""
+
     size: int
     on_space: Callable[[], None] = lambda: None
-    """Called when `next_reader` may have one."""
+    """Called when memory was freed, so that `next_reader` may return an intake."""
     used: int = 0
     links: int = 0
     within_frames: dict[Intake, None] = attrs.Factory(dict)
+    """The intakes that wait to read the rest of a frame, the oldest first."""
     between_frames: dict[Intake, None] = attrs.Factory(dict)
-    """The intakes that wait, the oldest first."""
+    """The intakes that wait to begin a frame, the oldest first."""
 
     @property
     def is_tight(self) -> bool:
@@ -40,7 +43,7 @@ class Room:
         return self.used * 4 < self.size * 3
 
     def next_reader(self) -> Intake | None:
-        """Take an intake that need wait no longer."""
+        """Remove and return an intake that need wait no longer, or None. Those within a frame go first."""
         for waiting, may_read in (self.within_frames, self.lets_frames_end), (self.between_frames, not self.is_tight):
             if waiting and may_read:
                 del waiting[intake := next(iter(waiting))]
@@ -49,7 +52,7 @@ class Room:
 
 
 class Rooms:
-    """The parts of bufferBytesMax."""
+    """Divides the setting bufferBytesMax, which is `size`, among requests, answers and kept heartbeats."""
 
     def __init__(self, size: int, on_space: Callable[[], None]) -> None:
         self.requests = Room(size // 2, on_space)
@@ -58,7 +61,7 @@ class Rooms:
 
 
 class Intake:
-    """One direction of a link in its room. `resume` makes its reader ask `wanted` again."""
+    """Counts the memory of one direction of a link in its room, and limits its reads. `resume` makes the reader ask `wanted` again."""
 
     def __init__(self, room: Room, cutter: FrameCutter, resume: Callable[[], None]) -> None:
         self.cutter = cutter
@@ -70,7 +73,10 @@ class Intake:
         room.links += 1
 
     def wanted(self) -> int:
-        """How many bytes may be read now."""
+        """Return how many bytes may be read now, by the rules in the module's docstring.
+
+        With 0, the intake joins the room's waiting ones.
+        """
         room = self._room
         cutter = self.cutter
         if room.used * 2 < room.size and not self.is_reserved:
@@ -87,7 +93,7 @@ class Intake:
         return 0
 
     def count(self, kept: int) -> None:
-        """Call this after each change of the cutter. `kept` are the bytes of complete frames."""
+        """Update this intake's part of `Room.used`. Call this after each change of the cutter. `kept` are the bytes of complete frames."""
         room = self._room
         begun = self.cutter.pending
         if self.is_reserved:
@@ -107,4 +113,4 @@ class Intake:
         room.links -= 1
         self.cutter.give_up("the link has ended")
         self.count(0)
-        del self.resume  # a server's collector does not free old cycles
+        del self.resume  # this breaks a reference cycle: a server's garbage collector does not free old ones

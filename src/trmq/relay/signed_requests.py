@@ -37,13 +37,16 @@ Ask = Callable[[RemotingClient, Command], Awaitable[bytes]]
 
 @attrs.define
 class Turn:
-    """The state of a client's connection. Its requests take one place at a time, so that a burst of them delays no other client."""
+    """The state of a client's connection. Only one of its requests at a time takes a pool, so that a burst delays no other client."""
 
     lock: trio.Lock = attrs.Factory(trio.Lock)
 
 
 class SignedRequests:
-    """`unsigned` is the proxy's pool for lookups. `nobody_checks` says whether all name servers are known to serve anyone."""
+    """Passes clients' requests on to the name servers: on shared connections, signed again, or on connections of their own.
+
+    `unsigned` is the proxy's pool for lookups. `nobody_checks` says whether all name servers are known to serve anyone.
+    """
 
     def __init__(
         self, host: Host, nursery: trio.Nursery, config: BrokerConfig, unsigned: RemotingClient, nobody_checks: Callable[[], bool]
@@ -71,6 +74,10 @@ class SignedRequests:
         return Job(partial(self._pass_unchanged, conn.state_of(Turn), command, ask))
 
     async def _pass_unchanged(self, turn: Turn, command: Command, ask: Ask) -> bytes:
+        """Pass a request on with its own signature, on connections that no other request uses.
+
+        Raises `RemoteRefused` with SYSTEM_BUSY if no pool becomes free in time, or the answer takes too long.
+        """
         with trio.move_on_after(client_times.given_up_s()) as waiting:  # a change must not take effect long after its tool has given up
             async with turn.lock, self._places:
                 waiting.deadline += client_times.TIMEOUT_S + client_times.WORK_MARGIN_S
@@ -85,7 +92,10 @@ class SignedRequests:
 
 
 async def _with_advice(ask: Ask, pool: RemotingClient, command: Command) -> bytes:
-    """The operator may run `trmq ha retire` through the proxy of an application, and would look only for a mistake in the password."""
+    """Call `ask`. If a name server refuses the signature of trmq's client, add the advice to bypass this proxy.
+
+    The operator may run `trmq ha retire` through the proxy of an application, and would look only for a mistake in the password.
+    """
     try:
         return await ask(pool, command)
     except RemoteRefused as error:

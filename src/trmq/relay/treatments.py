@@ -17,6 +17,8 @@ VERSION_GO_AWAY = 476
 
 
 class Treatment(Enum):
+    """What the proxy does with a request whose broker was lost before it answered."""
+
     STORE_ONCE = auto()
     """It is repeated with the mark of `wire.repeat`."""
     REPEAT = auto()
@@ -58,9 +60,10 @@ def treatment_of(code: int) -> Treatment:
 
 
 def empty_answer(poll: Command) -> bytes | None:
-    """None for a pull that does not wait: its caller may rely on the queue's ends, which the proxy does not know.
+    """Encode the answer "no messages" to a pull, a pop or a notification. Raises `RemoteProtocolError`.
 
-    Raises `RemoteProtocolError`."""
+    Returns None for a pull that does not wait: its caller may rely on the queue's ends, which the proxy does not know.
+    """
     if poll.code == RequestCode.NOTIFICATION:
         return encode_response(poll, ResponseCode.SUCCESS, {"hasMsg": "false"})
     if poll.code in POPS:
@@ -72,20 +75,25 @@ def empty_answer(poll: Command) -> bytes | None:
 
 
 def may_be_one_way(request: Command) -> bool:
-    """Go sends without the flag, and just does not wait."""
+    """Whether the client may expect no answer. Go's client sends one-way requests without the flag, and just does not wait."""
     return request.is_oneway or (request.language == "GO" and request.code in CONFIRMED)
 
 
 def can_go_away(request: Command) -> bool:
+    """Whether the client understands the answer GO_AWAY."""
     return request.language == "JAVA" and request.version >= VERSION_GO_AWAY
 
 
 def error_answer(request: Command, cause: str, *, was_passed_on: bool, link_ends: bool) -> bytes:
-    """The form in which the client's own retries work best. It is empty where that is silence."""
+    """Encode an error answer, in the form in which the client's own retries work best. The result is empty if no answer is best.
+
+    `was_passed_on` says that a broker has got the request, and `link_ends` that the proxy will close the client's connection.
+    """
     # Go takes an error for an empty list of members, and drops its queues.
     is_misread = request.language == "GO" and request.code == RequestCode.GET_CONSUMER_LIST_BY_GROUP
     if request.is_oneway or is_misread:
         return b""
+    # After GO_AWAY, the client sends the request again by itself. So a request that may have had an effect must not get it.
     may_have_effect = was_passed_on and request.code not in POLLS
     goes_away = link_ends and can_go_away(request) and not may_have_effect
     outcome = "a broker may have carried the request out" if was_passed_on else "no broker has got the request"

@@ -45,11 +45,14 @@ class Notices:
     asked: bool = False
     """The name server was asked to announce new masters on it."""
     refuses_entry: bool = False
-    """It does not accept the user with which this proxy enters itself."""
+    """The name server does not accept the user with which this proxy enters itself into the list of proxies."""
 
 
 class Watch:
-    """`apply` is called after each poll, also a failed one. `run` must be running."""
+    """Polls each name server, and passes its reports to the directory and to `peers`.
+
+    `apply` is called after each poll, also a failed one. `run` must be running.
+    """
 
     def __init__(
         self, remoting: RemotingClient, names: NameServers, directory: Directory, peers: Peers, apply: Callable[[], Awaitable[None]]
@@ -60,6 +63,7 @@ class Watch:
         self._directory = directory
         self._apply = apply
         self._polls: dict[Address, tuple[Signal, trio.CancelScope]] = {}
+        """For each name server: the signal that asks its task for a poll, and the scope that ends the task."""
         self._failures: dict[Address, str] = {}
         self._serving_anyone: set[Address] = set()
         """The name servers that have said on their present connection that they check no users."""
@@ -72,7 +76,7 @@ class Watch:
         return "" if self._answered else next(iter(self._failures.values()), "no name server has answered yet")
 
     def nobody_checks_users(self) -> bool:
-        """False while a name server has not answered."""
+        """Whether every name server has said that it checks no users. False while one has not answered."""
         return bool(self._polls) and self._polls.keys() <= self._serving_anyone
 
     def poll_now(self) -> None:
@@ -104,6 +108,7 @@ class Watch:
                 await trio.sleep(LIST_AGAIN_S)
 
     async def _keep_polling(self, server: Address, due: Signal, scope: trio.CancelScope) -> None:
+        """Poll one name server every `POLL_S`, or when `due` is set. After the loss of a master or a `hurry`, poll every `QUICK_POLL_S`."""
         with scope:
             while True:
                 await self._poll(server)
@@ -118,7 +123,10 @@ class Watch:
                 due.clear()
 
     async def _wait_for_others(self) -> None:
-        """After a start, the nearest name server answers first. It may have missed a forced switch."""
+        """Before the first report is applied, wait up to `HEAD_START` until each name server has answered or failed.
+
+        After a start, the nearest name server answers first. It may have missed a forced switch.
+        """
         if self._polls.keys() - {*self._directory.servers, *self._failures}:
             with trio.move_on_after(HEAD_START):
                 await self._all_asked.wait()
@@ -136,6 +144,10 @@ class Watch:
         self._directory.report(server, report, trio.current_time())
 
     async def _ask(self, server: Address) -> Report:
+        """Fetch one name server's broker groups, except those of earlier generations.
+
+        On a new connection, it first asks the name server to announce new masters.
+        """
         conn = await self._remoting.connection(server)
         if not (notices := conn.state_of(Notices)).asked:
             fields = {"topic": AUTO_CREATE_TOPIC, TELL_NEW_MASTERS: "true"}
@@ -152,7 +164,7 @@ class Watch:
         return {name: group.broker_addrs for name, group in groups.items() if name not in stale}
 
     async def _ask_for_cluster(self, server: Address, notices: Notices) -> Command:
-        """With this request, the proxy also enters itself into the list of proxies."""
+        """Send GET_BROKER_CLUSTER_INFO. With this request, the proxy also enters itself into the list of proxies, if it may."""
         code = RequestCode.GET_BROKER_CLUSTER_INFO
         if self._peers.own is not None and not notices.refuses_entry:
             body = encode_body(ProxyPoll(self._peers.announced))

@@ -2,8 +2,8 @@
 
     request=DELETE_TOPIC_IN_BROKER user="alice" address=127.0.0.1:50312 result=SUCCESS topic="orders"
 
-A server passes only such requests through `audited`, so all others pay nothing. It names the details itself. So no signature and no
-password gets here. Values are JSON strings in ASCII: a client's text cannot begin a line, or pass for another field.
+A server passes only such requests through `audited`, so all others pay nothing. The server chooses the details to log. So no
+signature and no password gets here. Values are JSON strings in ASCII: a client's text cannot begin a line, or pass for another field.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ _RESULTS = {int(code): code.name for code in ResponseCode}
 
 
 class Change(NamedTuple):
-    """`user` has signed the request. It is None where the server checks no signature."""
+    """One administrative request, whose line is written when its result is known.
+
+    `user` has signed the request. It is None where the server checks no signature. `details` are the further fields of the line.
+    """
 
     conn: Connection
     command: Command
@@ -41,6 +44,7 @@ class Change(NamedTuple):
     details: Mapping[str, str]
 
     def ended(self, result: str) -> None:
+        """Write the line, with this result."""
         request = RequestCode(self.command.code).name
         user = "-" if self.user is None else _quoted(self.user)
         details = "".join(f" {name}={_quoted(value)}" for name, value in self.details.items())
@@ -55,7 +59,7 @@ class Change(NamedTuple):
 
 
 def audited(change: Change, handle: Callable[[], Answer]) -> Answer:
-    """The answer of `handle`. The line is written when the handler, its steps and its job have ended."""
+    """Call `handle`, and return its answer. The line of `change` is written when the handler, its steps and its job have ended."""
     try:
         answer = handle()
     except BaseException as error:
@@ -69,7 +73,7 @@ def fields_in(command: Command, names: Iterable[str]) -> dict[str, str]:
 
 
 def settings_in(command: Command, updatable: Container[str]) -> dict[str, str]:
-    """The `key=value` lines of the body, if the key can change. No such key is a secret, but a refused line may hold one."""
+    """Return the body's `key=value` lines whose keys are `updatable`. No such key is a secret, but a refused line may hold one."""
     with suppress(ConfigError):
         entries = parse_properties(bytes(command.body[:CHANGE_CHARS_MAX]).decode(errors="replace"))
         return {key: entry.value for entry in entries if (key := ALIASES.get(entry.key, entry.key)) in updatable}

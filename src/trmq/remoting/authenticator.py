@@ -53,7 +53,7 @@ class Proofs(Stamps):
 
 
 class Authenticator:
-    """With `needs_stamp`, it refuses the signatures that can be replayed."""
+    """Checks signatures, and delays clients that guess passwords. With `needs_stamp`, it refuses signatures that can be replayed."""
 
     def __init__(self, host: Host, *, needs_stamp: bool = False) -> None:
         self._host = host
@@ -61,15 +61,17 @@ class Authenticator:
         self._guesses = Guesses()
 
     def nonce(self, conn: Connection) -> str:
+        """Return the connection's nonce. The first call chooses it."""
         proofs = conn.state_of(Proofs)
         if not proofs.nonce:
             proofs.nonce = new_nonce(self._host)
         return proofs.nonce
 
     def problem(self, conn: Connection, command: Command, passwords: Sequence[bytes]) -> str | None:
-        """Check the request against its user's passwords. Returns the reason for the log if it is not valid.
+        """Check the request's signature against its user's passwords. Returns None if it is valid, or else the reason for the log.
 
-        An unknown user has no passwords. A second call gives the same result."""
+        An unknown user has no passwords. A valid signature is replaced by `CHECKED`, so a second call gives the same result.
+        """
         fields = command.ext
         given = fields.get(SIGNATURE, "")
         if given is CHECKED:
@@ -95,13 +97,17 @@ class Authenticator:
         return None
 
     def slow_down_guesses(self, conn: Connection, command: Command, identify: Callable[[Connection, Command], User | str]) -> User | str:
-        """The result of `identify`: the request's user, or the reason why it has none. `common/guesses.py` explains the delays.
+        """Call `identify`, with delays for a client that may be guessing. Returns the request's user, or the reason why it has none.
 
-        Raises `WouldBlock` for a delay. The reader then handles the same request again, and no other one of its connection before.
-        Raises `RemoteProtocolError` for the later requests of the same read, unless their user is proved."""
+        `common/guesses.py` explains the delays.
+
+        Raises `WouldBlock` for a delay. The reader then handles the same request again, and no other one of its connection before. Raises
+        `RemoteProtocolError` for the later requests of the same read, unless their user is proved.
+        """
         proofs = conn.state_of(Proofs)
         has_waited = proofs.delayed is command
         proofs.delayed = None
+        # The request was checked before its delay, and only its refusal has waited.
         if has_waited and proofs.delayed_refusal is not None:
             proofs.delayed_read = conn.heard
             return proofs.delayed_refusal
@@ -128,7 +134,10 @@ class Authenticator:
 
 
 def _delay(conn: Connection, command: Command, delay_s: float, *, refusal: str | None) -> None:
-    """Raises `WouldBlock`, unless the delay is zero."""
+    """Make the request wait for `delay_s`, by raising `WouldBlock`. It does nothing if the delay is zero.
+
+    `refusal` is the result that the request gets afterwards. None lets it be checked then.
+    """
     if delay_s:
         proofs = conn.states[Proofs]
         proofs.delayed = command
@@ -147,7 +156,10 @@ def checked_user(command: Command) -> str | None:
 
 
 def _matching_password(given: str, values: bytes, command: Command, passwords: Sequence[bytes]) -> bytes | None:
-    """A refusal always takes two digests. So its time does not tell whether the user exists, or is changing its password."""
+    """Return the password that gives the signature `given`, or None.
+
+    A refusal always takes two digests. So its time does not tell whether the user exists, or is changing its password.
+    """
     candidates = passwords if len(passwords) > 1 else [*(passwords or [b""])] * 2
     for password in candidates:
         if hmac.compare_digest(given.encode(), signature(password, values, command.body)) and passwords:

@@ -33,7 +33,11 @@ TURN_BYTES = 64 * 1024
 
 
 class Budget(Generic[C]):
-    """Pure: the caller closes the connections that are returned. Sizes are bytes."""
+    """Counts the connections of a server and their memory, and decides which may read and which must close.
+
+    It does no I/O: the caller closes the connections that are returned. Sizes are bytes. A connection that holds memory is in `_held` or in
+    `_paused`, never in both, and `bytes_held` is the sum of the two.
+    """
 
     def __init__(self, *, bytes_max: int = 1 << 62, connections_max: int = 1 << 62) -> None:
         self.bytes_max = bytes_max
@@ -85,28 +89,35 @@ class Budget(Generic[C]):
             self._tell()
 
     def _tell(self) -> None:
+        """Call and forget the functions of `when_released`."""
         waiting = self._waiting
         self._waiting = []
         for tell in waiting:
             tell()
 
     def may_read(self, conn: C, to_come: int, now: float) -> bool:
-        """Whether to read more of a large frame that lacks `to_come` bytes. If not, ask again `when_released` or after `TURN_S`."""
+        """Whether to read more of a large frame that lacks `to_come` bytes. If not, ask again `when_released` or after `TURN_S`.
+
+        While memory is plentiful, the frame needs no turn. Otherwise it gets or renews a turn, or its connection is paused.
+        """
         moved = conn not in self._lacked or self._lacked[conn] - to_come >= TURN_BYTES
         if moved:
             self._lacked[conn] = to_come
+        # The frame has grown too little. It may read on, but its turn is not renewed, so that another frame can take it.
         elif conn in self._turns:
             return True
         if conn not in self._turns:
             if moved:
                 self._reading.pop(conn, None)
                 self._reading[conn] = now
+            # Frames that have stalled lose the memory that is reserved for their next read.
             while self._reading and now - next(iter(self._reading.values())) >= TURN_S:
                 del self._reading[next(iter(self._reading))]
             if self.bytes_held + len(self._reading) * READ_BYTES < self._free_bytes:
                 self.waits_for_peer(conn)
                 return True
             self._reading.pop(conn, None)
+            # Frames that have stalled lose their turn.
             while self._turns and now - next(iter(self._turns.values()))[1] >= TURN_S:
                 self._end_turn(next(iter(self._turns)))
             if not self._has_room(conn, to_come):
@@ -127,7 +138,11 @@ class Budget(Generic[C]):
                 self._tell()
 
     def _has_room(self, conn: C, to_come: int) -> bool:
-        """Whether one more turn fits. A single turn may close stalled connections. If that frees too little, it waits for handlers."""
+        """Whether a frame that lacks `to_come` bytes can get a turn.
+
+        The only turn may exceed the budget, and so close stalled connections. If that would free too little, and complete requests wait,
+        the frame waits until their handlers have freed memory.
+        """
         if self._turns:
             return self._to_come + to_come <= min(self.bytes_max // 8, self.bytes_max - self.bytes_held)
         return not self._complete or sum(self._paused.values()) + self._held.get(conn, 0) + to_come <= self.bytes_max
@@ -195,4 +210,5 @@ class Budget(Generic[C]):
         self.release(conn)
 
     def _share(self) -> None:
+        """Compute `ahead_bytes` for the present number of connections."""
         self.ahead_bytes = max(AHEAD_BYTES_MIN, min(READ_BYTES, self.bytes_max // 4 // max(1, len(self._connections))))

@@ -30,7 +30,10 @@ ONLY_STAMPED = frozenset({RequestCode.TRMQ_RAFT_MESSAGE, RequestCode.TRMQ_CHANGE
 
 
 class ConfiguredUsers:
-    """A name comes twice in `users` while its password changes. `advice` ends each refusal, and says who may send the request."""
+    """Checks that one of the configured `users` has signed a request.
+
+    A name comes twice in `users` while its password changes. `advice` ends each refusal, and says who may send the request.
+    """
 
     def __init__(self, host: Host, users: Sequence[Credentials], *, advice: str = "", needs_stamp: bool = False) -> None:
         self._authenticator = Authenticator(host, needs_stamp=needs_stamp)
@@ -75,7 +78,7 @@ class ConfiguredUsers:
 
 
 class OnlyUsers:
-    """A `Service` around `service`, for a port that serves no other request than those of `users`."""
+    """A `Service` that passes only the signed requests of `users` on to `service`. It answers TRMQ_NONCE itself, for anybody."""
 
     def __init__(self, service: Service, users: ConfiguredUsers) -> None:
         self._service = service

@@ -14,14 +14,15 @@ import trio
 
 BUCKETS = 40
 
-# The bucket for all rounds below `SHORT_S`. Most rounds are that short, so they have a fast path.
 SHORT = 10
+"""The bucket for all rounds below `SHORT_S`. Most rounds are that short, so they have a fast path."""
 SHORT_S = 1024e-6
 
 
-# The interval of that timer, and the delay from which it counts as a freeze.
 TICK_S = 0.4
+"""The interval of the timer of `count_freezes`."""
 FROZEN_S = 0.05
+"""If that timer is at least this late, the process was frozen."""
 
 _here: trio.lowlevel.RunVar[LoopDelay] = trio.lowlevel.RunVar("trmq.loop_delay")
 
@@ -62,6 +63,7 @@ class LoopDelay(trio.abc.Instrument):
         return self._now() - self._began
 
     def add(self, seconds: float) -> None:
+        """Count one long round or freeze in its bucket. The caller adds it to `total_s`."""
         self.counts[min(int(seconds * 1_000_000).bit_length(), BUCKETS - 1)] += 1
         if seconds > self.longest_s:
             self.longest_s = seconds

@@ -22,7 +22,10 @@ from trmq.wire.frame import FrameDecoder, FrameRun, in_turn
 
 
 class DirectReader:
-    """`failed` and `start_job` are those of the connection's reader."""
+    """Handles the input of one end of an in-process connection, when the other end calls it.
+
+    `failed` turns a handler's error into an answer, and `start_job` starts a `Job`. Both belong to the connection's reader.
+    """
 
     __slots__ = ("_decoder", "_failed", "_hub", "_service", "_start_job", "answers", "conn")
 
@@ -46,11 +49,15 @@ class DirectReader:
     # --- at the server
 
     def has_time(self) -> bool:
-        """The first request is left to the reader, which notes that the peer has spoken. In a long round, the reader takes turns."""
+        """Whether the server takes a request directly now.
+
+        The first request is left to the reader, which notes that the peer has sent one. So are requests in a long round of the event loop,
+        because the reader lets other tasks run.
+        """
         return bool(self.conn.language) and not self._hub.is_late
 
     def take_request(self, command: Command) -> bool:
-        """False if the client must send the request again, to the reader."""
+        """Handle one request in the client's task. Returns False if the client must send the request again, to the reader."""
         conn = self.conn
         conn.used = True
         conn.heard += 1
@@ -73,13 +80,14 @@ class DirectReader:
         elif isinstance(answer, Job):
             self._start_job(answer, command)
         else:
+            # A handler in steps needs a task that can wait. Its generator has not started, so the reader can handle the request anew.
             assert isinstance(answer, GeneratorType)
             answer.close()
             return False
         return True
 
     def take_sends(self, data: bytes, leave: Callable[[bytes], None]) -> None:
-        """Store the first frames, as far as the kernel takes them. `leave` gets the others, before any is answered."""
+        """Store the first frames of `data`, as far as the kernel takes them. `leave` gets the others, before any is answered."""
         conn = self.conn
         cut_run = self.conn.decoder.cut_run
         if cut_run is None or conn.take_run is None or (frames := cut_run(data, 0)) is None:
@@ -100,6 +108,7 @@ class DirectReader:
             self._finish(deferred)
 
     def _finish(self, deferred: list[Deferred]) -> None:
+        """Let the service finish deferred answers, as at the end of a read batch, and post the frames that are ready."""
         try:
             frames = b"".join(self._service.finish(self.conn, deferred))
         except Exception as error:
@@ -109,7 +118,10 @@ class DirectReader:
             self.conn.post(frames)
 
     def _stop_server(self, error: Exception) -> None:
-        """A failed disk or a bug must be raised in a task of the server. The client's task would only log it, and the server go on."""
+        """Close the connection, and raise `error` in a task of the server.
+
+        The error is a failed disk or a bug. The client's task would only log it, and the server would go on.
+        """
 
         async def fail() -> None:
             raise error
@@ -120,7 +132,11 @@ class DirectReader:
     # --- at the client
 
     def take_frames(self, data: Buffer) -> bool:
-        """Take whole frames. False if one is a request of the server: then all go to the reader, which keeps their order."""
+        """Decode whole frames of the server, and deliver them as answers.
+
+        Returns False, and delivers none, if one is a request of the server or cannot be decoded. Then all go to the reader, which keeps
+        their order.
+        """
         self._decoder.cut_run = self.conn.decoder.cut_run
         commands = self._decoder.feed(bytes(data))
         if self._decoder.failed is not None:
@@ -132,6 +148,7 @@ class DirectReader:
         return True
 
     def take_answers(self, commands: list[Command]) -> None:
+        """Deliver the server's answers to the requests that wait for them."""
         conn = self.conn
         take_run = self.conn.take_run
         conn.used = True

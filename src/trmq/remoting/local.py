@@ -1,6 +1,6 @@
 """`LocalPort`: a server's port for clients in its own process. Its connections need no socket, no TLS, and no reachable address.
 
-A connection is a `Pipe` of bytes with a reader at each end. Frequent requests and most answers pass the readers by (`direct`).
+A connection is a `Pipe` of bytes with a reader at each end. Frequent requests and most answers bypass the readers (`direct`).
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ from trmq.runtime.signals import Broadcast
 
 
 class Pipe(trio.abc.Stream):
-    """One end of a connection."""
+    """One end of an in-process connection. It buffers at most `READ_BYTES` that its reader has not read yet."""
 
     other: Pipe
+    """The other end. The attribute is deleted when the connection closes."""
     is_in_process = True
 
     def __init__(self, local: Address, peer: Address, *, is_server: bool) -> None:
@@ -35,18 +36,23 @@ class Pipe(trio.abc.Stream):
         self._direct: DirectReader | None = None
 
     def attach_reader(self, direct: DirectReader) -> None:
+        """Let the other end call `direct`, instead of sending bytes to this end's reader."""
         if not self._closed:
             self._direct = direct
             if not self._is_server:
                 direct.conn.direct_server = self._direct_server
 
     def _direct_server(self) -> DirectReader | None:
+        """At the client's end: return the server's `DirectReader` if it can take a request now, or else None."""
         if self._closed or (server := self.other._direct) is None:
             return None
         return server if self.other._waiting and server.has_time() else None
 
     def send_now(self, data: Buffer, *, is_whole: bool = False) -> int:
-        """`is_whole` says that the data begins and ends with a frame."""
+        """Send without waiting, and return the number of bytes taken. `is_whole` says that the data has only whole frames.
+
+        The server's end first delivers its `DirectReader.answers`. It also delivers whole frames directly, if the client's reader is idle.
+        """
         if self._closed:
             raise trio.BrokenResourceError("the connection is closed")
         other = self.other
@@ -84,6 +90,7 @@ class Pipe(trio.abc.Stream):
         return data
 
     def close(self, *, reset: bool = False) -> None:
+        """Close both ends. The other end can still read the bytes that it has received, unless `reset` is set."""
         self._unread.clear()
         for end in () if self._closed else (self, self.other):
             del end.other
@@ -100,7 +107,10 @@ class Pipe(trio.abc.Stream):
 
 
 class LocalPort(trio.abc.Listener[trio.abc.Stream]):
-    """It stands in for the server's `address`. It can be closed and opened again, like the server's other ports."""
+    """A listener for clients in the same process. It stands in for the server's `address`.
+
+    It can be closed and opened again, like the server's other ports.
+    """
 
     def __init__(self, address: Callable[[], str]) -> None:
         self.address = address
@@ -113,6 +123,7 @@ class LocalPort(trio.abc.Listener[trio.abc.Stream]):
         return _LocalHost(below, self, client)
 
     def connect(self, client: Address) -> Pipe:
+        """Open a connection, and return the client's end. Raises `ConnectionRefusedError` while the port does not listen."""
         if not self.listens:
             raise ConnectionRefusedError("the broker of this process does not serve now")
         server = parse_address(self.address())
@@ -138,6 +149,8 @@ class LocalPort(trio.abc.Listener[trio.abc.Stream]):
 
 
 class _LocalHost:
+    """A `Host` that listens at a `LocalPort`, and connects to it for the server's address. All else goes to the host `below`."""
+
     def __init__(self, below: Host, port: LocalPort, client: Address) -> None:
         self._below = below
         self._port = port

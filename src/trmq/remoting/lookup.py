@@ -1,4 +1,4 @@
-"""Host names. A connection looks its name up by itself. These are for code that needs the IP addresses, or every server behind a name."""
+"""Looks up host names, for code that needs the IP addresses, or every server behind a name. A connection looks its name up by itself."""
 
 from __future__ import annotations
 
@@ -46,10 +46,12 @@ class ServerNames:
     def __init__(self, host: Host) -> None:
         self._host = host
         self._first: dict[str, str] = {}
+        """The first IP address that each name had. Another result means that the name has moved, or has several servers."""
         self._ips: dict[str, list[str]] = {}
+        """The latest IP addresses of the names that are replaced."""
 
     def servers(self, addresses: Iterable[Address]) -> list[Address]:
-        """By the last lookup."""
+        """Return the servers behind `addresses`, by the last lookup and without duplicates. Tells TLS which name to expect at each."""
         found: dict[Address, None] = {}
         for name, port in addresses:
             for ip in self._ips.get(name, [name]):
@@ -59,6 +61,7 @@ class ServerNames:
         return list(found)
 
     async def look_up(self, addresses: Iterable[Address]) -> None:
+        """Look up all host names in `addresses` at the same time, for later calls of `servers`."""
         async with trio.open_nursery() as nursery:
             for name in dict.fromkeys(name for name, _ in addresses if fixed_ip(name) is None):
                 nursery.start_soon(self._look_up, name)

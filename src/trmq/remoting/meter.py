@@ -26,7 +26,10 @@ _JSON_CODE = re.compile(rb'"code":(-?\d+)')
 
 
 class Histogram:
-    """`counts[n]` has the values up to `bounds[n]` and above the bound before. The last count has those above all bounds."""
+    """Counts values in buckets, and sums them.
+
+    `counts[n]` has the values up to `bounds[n]` and above the bound before. The last count has those above all bounds.
+    """
 
     __slots__ = ("bounds", "counts", "sum")
 
@@ -40,7 +43,7 @@ class Histogram:
         self.sum += value * count
 
     def absorb(self, finer: Histogram, scale: float = 1) -> Histogram:
-        """Add a histogram whose bounds, times `scale`, include these."""
+        """Add the counts of `finer` to this histogram, and return it. The bounds of `finer`, times `scale`, must include these bounds."""
         for bound, count in zip((*finer.bounds, float("inf")), finer.counts, strict=True):
             self.counts[bisect_left(self.bounds, bound * scale)] += count
         self.sum += finer.sum * scale
@@ -48,14 +51,17 @@ class Histogram:
 
 
 class RequestMeter(dict[tuple[int, int], Histogram]):
-    """(request code, response code) -> times in ms. `now` gives seconds."""
+    """The times of requests in ms, by (request code, response code). A missing histogram is created at its first use.
+
+    `now` is a clock in seconds.
+    """
 
     __slots__ = ("now", "successes")
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.now = now
         self.successes: dict[int, Histogram] = {}
-        """Those with response code 0, by request code. Requests that are answered at once add to them directly."""
+        """The histograms with response code 0, by request code. Requests that are answered at once add to them directly."""
 
     def __missing__(self, codes: tuple[int, int]) -> Histogram:
         request = codes[0] if codes[0] in _KNOWN else NO_CODE
@@ -67,11 +73,13 @@ class RequestMeter(dict[tuple[int, int], Histogram]):
 
 
 def metered(service: Service, meter: RequestMeter | None) -> Service:
-    """The service itself must time its deferred answers."""
+    """Wrap `service`, so that its requests are timed in `meter`, if there is one. The service itself must time its deferred answers."""
     return service if meter is None else _Metered(service, meter)
 
 
 class _Metered:
+    """A `Service` that times the handlers of another one."""
+
     def __init__(self, service: Service, meter: RequestMeter) -> None:
         self._handle = service.handle
         self._meter = meter
@@ -92,7 +100,7 @@ class _Metered:
             return answer
         if (
             type(answer) is bytes and (answer[8:18] == b'{"code":0,' or answer[8:10] == b"\0\0") and not command.flag
-        ):  # in either header form
+        ):  # the fast path: the answer's code is 0, in either header form
             ms = (self._now() - began) * 1000
             times = self._meter.successes.get(command.code)
             if times is not None and ms <= QUICK_MS:
@@ -102,6 +110,7 @@ class _Metered:
         return self._follow(command, began, answer)
 
     def _follow(self, command: Command, began: float, answer: Answer) -> Answer:
+        """Record the request's time, now or when its steps or its job have ended. Returns the answer to use instead of `answer`."""
         if answer is None or type(answer) is bytes:
             if type(command) is LocalCommand and answer == b"":  # see `succeed`
                 self._meter[command.code, 0].add((self._now() - began) * 1000)
@@ -119,6 +128,6 @@ class _Metered:
 
 
 def code_of(frame: bytes) -> int:
-    """Decodes no more of the header than that."""
+    """Return the code in a frame's header, without decoding the rest."""
     found = None if frame[4] else _JSON_CODE.search(frame, 8)
     return int(found[1]) if found else int.from_bytes(frame[8:10])

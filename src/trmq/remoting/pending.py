@@ -13,9 +13,10 @@ import trio
 from trmq.runtime.signals import Signal
 from trmq.wire.command import Command
 
-# Seconds. If the event loop notices a deadline more than `LATE` after it, the request waits up to `CATCH_UP` longer.
 LATE = 0.01
+"""The event loop is late if it notices a deadline more than this many seconds after it."""
 CATCH_UP = 1.0
+"""The most seconds that a request waits longer if the event loop is late."""
 
 
 class Pending:
@@ -30,13 +31,13 @@ class Pending:
         self.is_over = False
 
     def end(self) -> None:
-        """Its `answer` has come, or its connection has ended."""
+        """Wake the waiting task for good: the `answer` has come, or the connection has ended."""
         self.is_over = True
         self.woken.set()
 
 
 class SharedTimer:
-    """It expires no later than the deadline of any request that waits for it. One task must be in `run`."""
+    """One timer for many requests. It expires no later than the deadline of any request that waits for it. One task must be in `run`."""
 
     def __init__(self) -> None:
         self._waiting: dict[Pending, None] = {}
@@ -53,6 +54,7 @@ class SharedTimer:
         finally:
             del self._waiting[pending]
         if not pending.is_over:
+            # The shared timer has expired, perhaps for another request's deadline. Wait for the rest of this one's time.
             pending.woken = trio.Event()
             with trio.move_on_at(deadline):
                 await pending.woken.wait()
@@ -60,6 +62,7 @@ class SharedTimer:
                 await catch_up(pending.woken, deadline)
 
     async def run(self) -> None:
+        """Wake all waiting requests each time that the timer expires, until cancelled."""
         while True:
             with self._sleep:
                 await trio.sleep_forever()

@@ -54,7 +54,9 @@ class Admission:
     def admit(
         self, stream: trio.abc.Stream, make: Callable[[trio.abc.Stream, Address, Address], T], proxied: Callable[[T], None] | None = None
     ) -> T | None:
-        """The connection that `make` builds from the stream and its two ends. After None, the caller closes the stream.
+        """Count a new stream in the budget, and return the connection that `make` builds from it and its two ends.
+
+        Returns None if the budget is full, or the peer has disconnected. The caller then closes the stream.
 
         A header of the PROXY protocol changes the connection's ends in its first read. Then `proxied` is called.
         """

@@ -23,7 +23,10 @@ class Deferred(msgspec.Struct, gc=False, eq=False):
 
 
 class Job:
-    """The rare handler that has to wait: `run` gives the answer's frame, or None; an error becomes an error answer."""
+    """The answer of the rare handler that has to wait. `run` runs in a task of its own, and returns the answer's frame or None.
+
+    An error of `run` becomes an error answer.
+    """
 
     __slots__ = ("run",)
 
@@ -53,7 +56,7 @@ class Service(Protocol):
     """Handles the requests of a connection. A service that defers no answer, or uses no disk, may inherit `finish` or `disk_failed`."""
 
     def handle(self, conn: Connection, command: Command, /) -> Answer:
-        """Synchronous. A `TrmqError` becomes an error answer; an AssertionError is a bug of ours and stops the server."""
+        """Serve one request, without `await`. A `TrmqError` becomes an error answer; an AssertionError is a bug and stops the server."""
         ...
 
     def finish(self, conn: Connection, deferred: list[Any], /) -> Iterable[bytes]:
@@ -71,6 +74,7 @@ class Service(Protocol):
 
 
 def error_code(error: Exception) -> int:
+    """The response code for a request that has failed with `error`."""
     if isinstance(error, RemoteProtocolError):
         return error.response_code
     if isinstance(error, RemoteRefused):
@@ -90,7 +94,11 @@ def failure(command: Command, error: Exception) -> bytes | None:
 
 
 def followed(answer: Answer, ended: Callable[[Answer], object], failed: Callable[[BaseException], None]) -> Answer:
-    """The same answer. When its steps and its job have ended, `ended` gets the result, or `failed` gets the error."""
+    """Return an answer that acts like `answer`, and reports its end.
+
+    When its steps and its job have ended, `ended` gets the result, or `failed` gets the error. Any other kind of answer goes to `ended` at
+    once.
+    """
     if isinstance(answer, Generator):
         return _followed_steps(answer, ended, failed)
     if isinstance(answer, Job):

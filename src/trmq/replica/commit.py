@@ -18,7 +18,10 @@ HANDING_OVER = "this master is handing over to another broker"
 
 
 class CommitRule(ABC):
-    """The rule of one master in one epoch. `own_end` gives the end of the master's own copy: under SYNC_FLUSH, of the flushed part."""
+    """Decides how far the log is committed, and when sends are refused, for one master in one epoch.
+
+    `own_end` gives the end of the master's own copy: under SYNC_FLUSH, of the flushed part.
+    """
 
     connected = True
     """For `PendingAcks`: a send waits for its replicas even if none is connected now."""
@@ -26,6 +29,7 @@ class CommitRule(ABC):
     def __init__(self, own_end: Callable[[], int]) -> None:
         self.replicas = Replicas()
         self.committed = 0
+        """The log is committed up to this offset."""
         self.copied = 0
         """The committed log has `inSyncReplicas` copies up to here."""
         self.start = EVERYTHING
@@ -39,20 +43,22 @@ class CommitRule(ABC):
         self.transferring = False
         """Another broker is about to take over, and must catch up first."""
         self.began_transfer = False
+        """Whether `transferring` has ever been set in this epoch."""
         self.draining = self._electing = False
         self._own_end = own_end
 
     def set_transferring(self, transferring: bool) -> None:
-        """The elector says whether it is moving the role."""
+        """Note whether the elector is moving the master's role to another broker."""
         self._electing = transferring
         self._note_transfer()
 
     def set_draining(self, draining: bool) -> None:
-        """The master says whether it takes no sends, because it will ask the elector to move the role."""
+        """Note whether the master takes no sends, because it will ask the elector to move its role."""
         self.draining = draining
         self._note_transfer()
 
     def _note_transfer(self) -> None:
+        """Update `transferring` from its two causes, and tell `on_transfer` of a change."""
         if (transferring := self._electing or self.draining) != self.transferring:
             self.transferring = transferring
             self.began_transfer = True
@@ -66,6 +72,7 @@ class CommitRule(ABC):
         return self.committed
 
     def held(self, _quorum: Quorum) -> int:
+        """Like `Replicas.held`, but returns the committed offset, whatever the quorum is."""
         return self.advance()
 
     def refusal(self) -> str | None:
@@ -123,7 +130,10 @@ class Majority(CommitRule):
 
     @property
     def is_cut_off(self) -> bool:
-        """Not at the start of an epoch: its first sends wait, because the followers are about to connect."""
+        """Whether too few voters are connected.
+
+        It is False until the epoch's first commit: the first sends wait, because the followers are about to connect.
+        """
         return self.committed > 0 and not self.has_majority
 
     def _refusal(self) -> str | None:

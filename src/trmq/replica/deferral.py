@@ -1,4 +1,4 @@
-"""When a slave may defer dispatch. No Trio.
+"""Decides when a slave may defer dispatch. It uses no Trio; `dispatcher` carries out its decisions.
 
 A step of dispatch costs time for each queue that it touches. One read has a few records, each for another queue. So a busy slave lets
 hundreds of records gather for one step. A slave with little load defers nothing.
@@ -15,10 +15,12 @@ from trmq import kernel
 from trmq.message import MEMBER_TOPIC_PREFIX
 
 DEFERRED_S_MAX = 0.15
+"""The longest time for which a record is deferred."""
 
-# A request or the next report may wait for one step of this size.
 DEFERRED_BYTES_MAX = 384 << 10
+"""The most deferred bytes. A request or the next report may wait for one step of this size."""
 DEFERRED_BYTES_MAX_IN_PYTHON = 32 << 10
+"""The same limit without the kernel."""
 
 
 # A leaky bucket: the slave is busy when its reads are `BURST_READS` ahead of this rate.
@@ -26,14 +28,17 @@ READS_A_SECOND = 50
 BURST_READS = 50
 
 LOAD_MAX = BURST_READS + 5
-"""So a pause of about 0.1 s ends a busy time, however long that was."""
+"""The capacity of that bucket. So a pause of about 0.1 s ends a busy time, however long that was."""
 ALONE_S = 0.25
-"""A reader of a backlog is never held, so only its last request shows it. Its next one is expected for this long."""
+"""After a request for the newest records, the next one is expected for this long.
+
+A reader of a backlog is never held, so only its last request shows that it is there.
+"""
 _CHANGES_TOPIC = MEMBER_TOPIC_PREFIX.encode()
 
 
 class Deferral:
-    """`has_readers` says whether a held request waits for messages."""
+    """Measures a slave's load, and tracks its deferred records. `has_readers` says whether a held request waits for messages."""
 
     def __init__(self, segment_size: int, has_readers: Callable[[], bool]) -> None:
         self.due_at = inf
@@ -43,6 +48,7 @@ class Deferral:
         self.asked_at = -inf
         """When somebody last needed the newest records."""
         self._size = 0
+        """The number of deferred bytes."""
         self._size_max = DEFERRED_BYTES_MAX if kernel.compiled else DEFERRED_BYTES_MAX_IN_PYTHON
         self._segment_size = segment_size
         self._has_readers = has_readers
@@ -51,7 +57,7 @@ class Deferral:
         """Nothing is deferred until dispatch has reached this log offset."""
 
     def appended(self, offset: int, records: memoryview, now: float) -> None:
-        """Note the records of one read."""
+        """Note the records of one read, which begin at the log offset `offset`. Updates the load, and marks records that must not wait."""
         self._load = min(max(0.0, self._load - (now - self._appended_at) * READS_A_SECOND) + 1, LOAD_MAX)
         self._appended_at = now
         size = len(records)
@@ -62,7 +68,7 @@ class Deferral:
             self._urgent_end = offset + size
 
     def defer(self, dispatched: int, size: int) -> bool:
-        """Whether the `size` bytes after the log offset `dispatched` wait until `due_at`."""
+        """Defer the `size` bytes after the log offset `dispatched` until `due_at`, if that is allowed. Returns whether it is."""
         if self._load <= self.burst_reads or size > self._size_max or dispatched < self._urgent_end or self._has_readers():
             return False
         if size:

@@ -32,7 +32,10 @@ FLOOD_STEP_BYTES = 16 * 1024
 
 
 class Dispatcher:
-    """`run` must be running. Set `work` when there are records for it."""
+    """Dispatches a slave's records: at once, deferred, or in the steps of its own task.
+
+    `run` must be running. Set `work` when there are records for that task.
+    """
 
     def __init__(self, follower: Follower, deferral: Deferral) -> None:
         self.work = Signal()
@@ -61,12 +64,12 @@ class Dispatcher:
             self.work.set()
 
     def after_flush(self) -> None:
-        """Under SYNC_FLUSH, more records may be dispatched now."""
+        """Defer the waiting records, or wake the task. Under SYNC_FLUSH, a flush lets more records be dispatched."""
         if not self._defer(self._follower.waiting):
             self.work.set()
 
     def dispatch_deferred(self) -> None:
-        """Any task may call this. Its errors are raised by `run`."""
+        """Dispatch the deferred records now. Any task may call this. A needed truncation or a failed disk is raised by `run` instead."""
         if deferred := self._take_deferred():
             try:
                 self._step(deferred)
@@ -75,6 +78,7 @@ class Dispatcher:
                 self.work.set()
 
     def _defer(self, size: int) -> bool:
+        """Try to defer `size` bytes, and let the task wake when they are due. Returns whether they are deferred."""
         deferral = self._deferral
         due_at = self._deferral.due_at
         is_deferred = deferral.defer(self._follower.store.confirm, size)
@@ -88,6 +92,7 @@ class Dispatcher:
         return deferred
 
     def _step(self, size: int) -> None:
+        """Dispatch about `size` bytes now, and leave any rest to the task. Raises `TruncationNeeded` for a damaged record or index."""
         self.stepped.notify_all()
         try:
             if self._follower.dispatch(size):
@@ -98,7 +103,7 @@ class Dispatcher:
             raise self._repair(error) from error
 
     async def run(self) -> None:
-        """Never returns. Raises `TruncationNeeded`, `DiskFailed`."""
+        """Dispatch whenever `work` is set or deferred records are due. Never returns. Raises `TruncationNeeded`, `DiskFailed`."""
         while True:
             with trio.move_on_at(self._deferral.due_at) as self._idle:
                 await self.work.wait()
@@ -117,6 +122,7 @@ class Dispatcher:
                 self.work.set()
 
     async def _catch_up(self) -> None:
+        """Dispatch all waiting records, in steps. The steps are smaller while the slave is far behind and bytes keep arriving."""
         seen = -1
         while True:
             flooded = seen != self.bytes_received and self._follower.waiting > FAR_BEHIND_BYTES
@@ -137,6 +143,7 @@ class Dispatcher:
             await trio.lowlevel.checkpoint()
 
     def _repair(self, error: CorruptRecord | CorruptIndex) -> TruncationNeeded:
+        """Return the `TruncationNeeded` that repairs this damage, for the caller to raise."""
         if isinstance(error, CorruptIndex):
             logger.warning("a queue is damaged and will be built again from the log: %s", error)
         elif isinstance(error, Unreadable):

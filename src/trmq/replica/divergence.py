@@ -23,6 +23,7 @@ from trmq.message import StoredMessage
 STEP = 1024
 """The number of records that are read between two checkpoints."""
 Same = Callable[[int, bytes], Awaitable[bool]]
+"""Takes a log offset and this log's record there. Returns whether the other log has the same record."""
 
 
 class Records:
@@ -31,6 +32,7 @@ class Records:
     def __init__(self, log: CommitLog) -> None:
         self.log = log
         self._walked: dict[int, list[int]] = {}
+        """The results of `_steps` so far, by the base offset of the segment."""
 
     async def read(self, start: int) -> bytes:
         """The record at `start`. Raises `Unreadable` if it has expired."""
@@ -84,7 +86,7 @@ class Records:
         return None
 
     async def all_from(self, start: int, test: Callable[[StoredMessage], bool]) -> bool:
-        """Whether there are records from `start` on, and all pass the test. A damaged body does not."""
+        """Whether there are records from `start` on, and all pass the test. A damaged record fails it."""
         found = False
         for segment in list(self.log.segments):  # retention may remove some meanwhile
             at = max(start, segment.base)
@@ -112,7 +114,7 @@ class Records:
         return None
 
     async def _last_same(self, same: Same, starts: list[int]) -> int:
-        """The last of these records that both logs have. They must both have the first one."""
+        """Find, by binary search, the last of these records that both logs have. They must both have the first one."""
         known = 0
         other = len(starts)
         while other - known > 1:

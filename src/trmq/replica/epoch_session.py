@@ -35,7 +35,10 @@ def common_end(mine: EpochList, my_end: int, theirs: EpochList, their_end: int) 
 
 
 class EpochSession(SlaveSession):
-    """Begins after the handshake. `is_current` says whether `master` is still the newest master that this broker knows of."""
+    """A `SlaveSession` that also tracks how far the log is committed. It begins after the handshake.
+
+    `is_current` says whether `master` is still the newest master that this broker knows of.
+    """
 
     def __init__(
         self,
@@ -50,17 +53,21 @@ class EpochSession(SlaveSession):
         self._end: EpochSlaveEnd = EpochSlaveEnd(end, log.segment_size, master.epoch)
         self._is_current = is_current
         self._ends: deque[int] = deque([end or 0], maxlen=ENDS_MAX)
+        """The end offsets of the appends that are not known to be committed yet, the oldest first."""
         self.committed = 0
         """The received log is committed up to here. Unlike the master's confirm offset, this is always the end of a record."""
 
     @property
     def master_committed(self) -> int:
+        """The highest confirm offset that the master has sent. It may be beyond this slave's log."""
         return self._end.confirm
 
     def hello(self, flushed: int, marked: int) -> bytes:
+        """The first bytes to send, which are an ordinary report. The token has gone with the handshake."""
         return self.report(flushed, marked)
 
     def receive(self, data: Buffer) -> tuple[int, memoryview] | None:
+        """Like `SlaveSession.receive`. It also moves `committed` to the end of the last append that the master has confirmed."""
         found = super().receive(data)
         ends = self._ends
         if found is not None:
@@ -70,5 +77,6 @@ class EpochSession(SlaveSession):
         return found
 
     def report(self, flushed: int, marked: int) -> bytes:
+        """Like `SlaveSession.report`, in this protocol's form. The result is empty once this broker knows of a later election."""
         report = super().report(flushed, marked)
         return REPORT_PREFIX + report if report and self._is_current() else b""

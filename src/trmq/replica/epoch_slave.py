@@ -18,19 +18,26 @@ from .slave_session import CannotFollow, MasterAddress, SlaveSession
 from .standing.assignment import Failover
 from .transfer import Handshake
 
-# A new master needs a moment to open its ports, and its sends wait for this slave. So the pauses are short for a while.
 PROMOTION_S = 0.5
+"""For this long after an election, the slave tries to connect often.
+
+A new master needs a moment to open its ports, and its sends wait for this slave.
+"""
 PROMOTION_PAUSE_S = 0.02
+"""The pause between two attempts in that time."""
 
 
 @attrs.define(slots=False, eq=False)
 class EpochSlave(Slave):
+    """A `Slave` that compares epochs with its master before it copies, and dispatches only committed records."""
+
     _failover: Failover
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
         self._follower.committed = 0
         self._unlogged = False
+        """`problem` was set within `PROMOTION_S`, and has not been logged."""
         self._elected_at = self._clock()
 
     def change_master(self) -> None:
@@ -46,7 +53,7 @@ class EpochSlave(Slave):
 
     def _set_problem(self, problem: str) -> None:
         if self._clock() < self._elected_at + PROMOTION_S:
-            # it is usual, so it is logged only if it lasts
+            # A failed attempt is usual just after an election, so the problem is logged only if it lasts.
             self.problem = problem
             self._unlogged = True
             return
@@ -56,10 +63,12 @@ class EpochSlave(Slave):
         super()._set_problem(problem)
 
     async def finish(self) -> None:
+        """Like `Slave.finish`, but it first lifts the limit of dispatch, so that uncommitted records are dispatched too."""
         self._follower.committed = None
         await super().finish()
 
     async def _connect(self, master: MasterAddress) -> trio.abc.Stream:
+        """Connect and shake hands, and pass the master's epochs to `Failover.adopt`."""
         stream = await super()._connect(master)
         try:
             await self._failover.adopt(master.epoch, *await self._shake_hands(stream, master))
@@ -69,6 +78,7 @@ class EpochSlave(Slave):
         return stream
 
     async def _shake_hands(self, stream: trio.abc.Stream, master: MasterAddress) -> tuple[EpochList, int]:
+        """Send the handshake, and return the master's epochs and the end of its log. Raises `CannotFollow` if no answer comes."""
         config = self._config
         received = b""
         with trio.move_on_after(CONNECT_S) as self._link:

@@ -33,10 +33,12 @@ OTHER_MODE = "it does not speak the replication protocol of automatic failover: 
 
 
 def encode_hello(hello: Handshake, token: int | None) -> bytes:
+    """Encode the slave's handshake, behind its token if it has one."""
     return (b"" if token is None else REPORT.pack(token)) + HELLO.pack(HANDSHAKE, hello.from_last_file, hello.learner, hello.broker_id)
 
 
 def encode_welcome(epochs: EpochList, log_end: int) -> bytes:
+    """Encode the master's answer to the handshake."""
     entries = b"".join(ENTRY.pack(*epoch) for epoch in epochs.entries)
     return WELCOME.pack(HANDSHAKE, len(entries), log_end, epochs.last_number) + entries
 
@@ -67,6 +69,7 @@ class EpochMasterEnd(MasterEnd):
         self._committed = committed
 
     def receive(self, data: Buffer, max_phy: int) -> bool:
+        """Take bytes from the slave, and return whether they have completed a token, a handshake or a report. Raises `PeerRefused`."""
         if len(data) == EPOCH_REPORT.size and not self._rest and self.handshake is not None:
             state, offset = EPOCH_REPORT.unpack(data)
             if state == TRANSFER:  # the usual case: one whole report
@@ -80,8 +83,9 @@ class EpochMasterEnd(MasterEnd):
         return at > 0
 
     def _take(self, data: bytes, at: int, max_phy: int) -> int:
-        """Decode the word at `at`, and return its size. 0 if it is not complete."""
+        """Handle the token, handshake or report at `at`, and return its size. Returns 0 if it is not complete."""
         left = len(data) - at
+        # A token has its highest bit set, which no state has.
         if left >= REPORT.size and self.handshake is None and self.token is None and data[at] & 0x80:
             (self.token,) = REPORT.unpack_from(data, at)
             return REPORT.size
@@ -104,10 +108,14 @@ class EpochMasterEnd(MasterEnd):
         return HELLO.size
 
     def next_slice(self, max_phy: int, segment_size: int) -> tuple[int, int] | None:
+        """Like `MasterEnd.next_slice`, but the slice does not cross the end of an epoch."""
         return super().next_slice(min(max_phy, self._epochs.end_of(self.next_offset)), segment_size)
 
     def header(self, offset: int, size: int) -> bytes:
-        """A heartbeat names the epoch of the last byte. Apache's slave would keep an empty epoch, and drop the next (ref:ha#H15)."""
+        """Encode the header of a frame with `size` bytes from `offset` on. Size 0 is a heartbeat.
+
+        A heartbeat names the epoch of the last byte. Apache's slave would otherwise keep an empty epoch, and drop the next (ref:ha#H15).
+        """
         epoch = self._epochs.at(offset if size or not offset else offset - 1)
         return FRAME.pack(TRANSFER, size, offset, *epoch, self._committed())
 
@@ -126,6 +134,7 @@ class EpochSlaveEnd(SlaveEnd):
         self._decode_header = self._decode_frame
 
     def _decode_frame(self, data: Buffer, at: int = 0) -> tuple[int, int]:
+        """Decode a frame's header, note its confirm offset, and return the log offset and size of its body. Raises `PeerRefused`."""
         state, size, offset, epoch, _, confirm = FRAME.unpack_from(data, at)
         if state != TRANSFER:
             raise PeerRefused(f"the master was refused: {OTHER_MODE}")

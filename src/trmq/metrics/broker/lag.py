@@ -1,4 +1,4 @@
-"""How far each consumer group is behind in each topic, whether it is online or not, and whether it is stuck."""
+"""The metrics of consumer lag: how far each consumer group is behind in each topic, online or not, and whether it is stuck."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ STUCK = Family("gauge", "trmq_consumer_group_stuck", "1 for each cause that keep
 
 @attrs.define
 class Lag:
-    """One for each round."""
+    """Yields the lag metrics of a broker's consumer groups. `BrokerSource` makes a new one for each round."""
 
     _clients: Clients[Connection]
     _groups: GroupTable
@@ -39,9 +39,13 @@ class Lag:
     _topics: TopicTable
     _new_reader: Callable[[], StateReader]
     _first: str = ""
-    """The first group whose ages the last scrape could not read. The next one begins there."""
+    """The first group whose message ages the last scrape could not read, or "". The next scrape begins there, within each rank."""
 
     def points(self) -> Points:
+        """Yield the points of all consumer groups, in the order of `_rank`.
+
+        One scrape may read only a limited number of message ages from the store. So the groups of one rank take turns at being first.
+        """
         known = yield from known_topics(self._offsets, self._topics)
         reader = self._new_reader()
         first = self._first
@@ -57,7 +61,12 @@ class Lag:
             yield from _of_group((yield from reader.group(name, known.get(name, ()))))
 
     def _rank(self, group: str, topics: list[str]) -> int | None:
-        """A metric with too many series leaves out the highest ranks. None for a removed group that has no offsets."""
+        """Return the group's place in the order of a scrape. A metric with too many series leaves out the highest ranks.
+
+        Rank 0 has the online groups. Rank 2 has the automatic ones (`GroupTable.is_automatic`), and rank 3 the removed ones that still have
+        offsets. Rank 1 has all others, and each offline group for which a topic keeps its messages. Returns None for a removed group that
+        has no offsets.
+        """
         if group in self._clients.consumers:
             return 0
         if any(is_kept_for(self._topics, group, topic) for topic in topics):
@@ -68,6 +77,7 @@ class Lag:
 
 
 def _of_group(state: GroupState) -> Points:
+    """Yield one group's points for each of its topics, and the causes for which it is stuck."""
     is_system = is_system_group(state.group) or state.group.startswith(ONE_OFF_PREFIX)
     topics = {topic.topic: topic for topic in state.topics}
     retries = retry_topic(state.group)
@@ -82,6 +92,7 @@ def _of_group(state: GroupState) -> Points:
 
 
 def _of_topic(topic: TopicState, labels: tuple[str, ...], waiting_retries: int) -> Points:
+    """Yield one group's points for one topic, over all its queues. `waiting_retries` count as lag, but are neither ready nor in flight."""
     in_flight = sum(queue.in_flight for queue in topic.queues)
     ready = sum(queue.ready for queue in topic.queues)
     yield LAG, labels, in_flight + ready + waiting_retries

@@ -1,4 +1,4 @@
-"""A broker's place in its group: its readiness, its epoch, and the lag of its slaves."""
+"""The metrics and probes of a broker's role in its broker group: its readiness, its epoch, and the lag of its slaves."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ LAG_SECONDS = Family("gauge", "trmq_replication_lag_seconds", "The age of the ol
 
 
 class Probed(Protocol):
-    """The parts that can keep a broker from serving."""
+    """What the probes read of a broker: the parts that can keep it from serving."""
 
     batcher: WriteBatcher
     config: BrokerConfig
@@ -50,7 +50,11 @@ class Probed(Protocol):
 
 
 def problem_of(broker: Probed) -> str:
-    """A SYNC_MASTER without a slave is ready, if it stores sends. Otherwise a slave that starts after it could wait for ever."""
+    """Return why the broker is not ready, or "" if it is. The probe `/readyz` shows this.
+
+    A SYNC_MASTER without a slave is ready, if it stores sends. Otherwise a slave that starts only after the master is ready could wait for
+    ever.
+    """
     if broker.rounds.stopping.is_set() or (broker.failover is not None and broker.replica.holds(Condition.STOPPING)):
         return "the broker is stopping"
     if not broker.rounds.serving:
@@ -65,8 +69,10 @@ def problem_of(broker: Probed) -> str:
 
 
 def why_not_master(broker: Probed) -> str:
-    """Why a balancer must not lead the group's clients here, or "". A master that refuses sends, as with a full disk, still serves its
-    consumers, and no other broker could."""
+    """Return why a load balancer must not lead the group's clients here, or "". The probe `/master` shows this.
+
+    A master that refuses sends, as with a full disk, passes: it still serves its consumers, and no other broker could.
+    """
     if broker.rounds.stopping.is_set():
         return "the broker is stopping"
     if not broker.rounds.serving:
@@ -85,6 +91,7 @@ def why_not_master(broker: Probed) -> str:
 
 
 def _of_master(broker: Probed) -> str:
+    """Return why a master is not ready, or "" if it is."""
     if broker.replication.newer:
         return f"the master at {broker.replication.newer} has replaced this one"
     if (blocked_s := broker.batcher.blocked_s) > broker.config.sync_flush_timeout / 1000:
@@ -95,7 +102,11 @@ def _of_master(broker: Probed) -> str:
 
 
 def _of_slave(broker: Probed) -> str:
-    """A slave has caught up when it has the log that its master had at their connection, and is in sync with what it heard since."""
+    """Return why a slave is not ready, or "" if it has caught up.
+
+    The slave must have the log that its master had when they connected. With automatic failover, it must also be within haMaxGapNotInSync
+    of the committed offset that it has heard since.
+    """
     slave = broker.replication.slave
     if slave is None or slave.master is None:
         return f"the slave follows no master: {(slave and slave.problem) or 'not connected'}"
@@ -107,6 +118,7 @@ def _of_slave(broker: Probed) -> str:
 def replication_points(
     config: BrokerConfig, failover: Failover | None, fitness: FitnessCheck, replication: Replication, store_service: StoreService
 ) -> Points:
+    """Yield the broker's role, epoch and ailments. A master adds the number of its replicas and the lag of each slave."""
     store = store_service.store
     yield MASTER, (), int(is_master := not config.is_slave and not replication.newer)
     yield CLOCK_SKEW, (), store_service.clock.skew_ms() / 1000
@@ -118,8 +130,8 @@ def replication_points(
     if not is_master:
         return
     sites = None if failover is None or failover.sites is None else failover.sites.state()
-    # Both sites vote during a switch, and the alert would expect that number for a day.
     policy = replication.policy
+    # Both sites vote during a switch, and the alert would expect that number for a day. So only the voters of the goal count.
     voters = [] if sites is None else sites.goal or sites.voters
     yield IN_SYNC, (), policy.in_sync()
     yield EXPECTED, (), len(voters) or max(policy.size(), config.holders_needed * policy.sync, 1 + len(policy.registered))

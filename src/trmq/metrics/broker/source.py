@@ -1,4 +1,4 @@
-"""`BrokerSource`: joins the subjects, and reads a broker only while it serves in one role."""
+"""`BrokerSource`: gives the collector all metrics of one broker. The other modules of this package have one subject each."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def lag_of(broker: BrokerState) -> Lag:
 
 
 class BrokerSource:
-    """Make it before the broker runs."""
+    """Implements `Source` and `Member` for a broker. Make it before the broker runs, because it installs the request meter."""
 
     def __init__(self, broker: BrokerState) -> None:
         self._broker = broker
@@ -38,6 +38,7 @@ class BrokerSource:
         self._forecast = DiskForecast()
         self._lag = lag_of(broker)
         self._round = 0
+        """The number of the round to which `_lag` belongs."""
         self.labels = {
             "cluster": config.broker_cluster_name,
             "node_type": "broker",
@@ -52,6 +53,7 @@ class BrokerSource:
         return why_not_master(self._broker)
 
     def points(self) -> Points:
+        """Yield the broker's counters and, only while it serves in one role, the metrics of its store, clients and replicas."""
         broker = self._broker
         yield from request_points(self._meter)
         yield from table_points(broker.config, broker.groups, broker.topics, self._meter)
@@ -64,6 +66,7 @@ class BrokerSource:
         with suppress(DiskFailed):  # the broker stops, and says why
             for item in self._of_the_round():
                 yield item
+                # Other tasks have run during the `yield`, and the round has ended. The remaining points would read the state of that round.
                 if broker.rounds.serving != serving:
                     return
 
@@ -75,6 +78,6 @@ class BrokerSource:
         yield from client_points(broker.clients)
         yield from usage_points(usages(broker))
         yield from limit_points(broker.send_limits, broker.throttles, broker.topics, broker.users)
-        if not broker.is_slave:  # else a sum over the group would count them again
+        if not broker.is_slave:  # else a sum over the broker group would count timers, transactions and lag once for each replica
             yield from feature_points(broker.acks, broker.batcher, broker.timers, broker.transactions)
             yield from self._lag.points()

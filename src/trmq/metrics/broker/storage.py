@@ -1,4 +1,4 @@
-"""A broker's store and its disk."""
+"""The metrics of a broker's store and its disk, with a forecast of when the disk will be full."""
 
 from __future__ import annotations
 
@@ -34,15 +34,21 @@ FORECAST_S = 3600.0
 
 
 class DiskForecast:
-    """Each scrape gives a sample. Growth counts from the lowest one, so a deletion does not hide it for an hour."""
+    """Estimates when the disk's usage will reach a limit, from the samples of the last `FORECAST_S`.
+
+    Each scrape gives a sample. Growth counts from the lowest sample, so a deletion does not hide the growth for an hour.
+    """
 
     def __init__(self) -> None:
         self._lows: deque[tuple[float, float]] = deque()
-        """(time, usage), both rising."""
+        """The samples that no later one is below, as (time, usage). Both parts rise, so the first sample is the lowest."""
 
     def seconds_until(self, limit: float, usage: float, now: float, of_log: float = 0, kept_s: float = inf, age_s: float = 0) -> float:
-        """The share `of_log` expires after `kept_s`, and its oldest record has `age_s`. The limit never comes if the growth of
-        `kept_s` fits below it, and records begin to expire in time."""
+        """Add the sample `usage`, and return the seconds until it reaches `limit`: 0 if it has, and infinity if it never will.
+
+        `limit`, `usage` and `of_log` are shares of the disk. The log takes `of_log`. Its records expire after `kept_s`, and the oldest has
+        the age `age_s`. The limit is never reached if the growth of `kept_s` fits below it, and records begin to expire in time.
+        """
         lows = self._lows
         while lows and lows[-1][1] > usage:
             lows.pop()
@@ -83,7 +89,10 @@ def storage_points(
 
 
 def read_number(store: Store, read: Callable[[], int | None]) -> Generator[Wait, None, int | None]:
-    """One damaged queue must not cost the whole scrape."""
+    """Return the result of `read`, and yield a wait for each cold read.
+
+    Returns None if the disk is full or an index is unusable: one damaged queue must not cost the whole scrape.
+    """
     try:
         return (yield from read_in_steps(store.disk, read))
     except (DiskFull, *UNUSABLE):
@@ -91,4 +100,5 @@ def read_number(store: Store, read: Callable[[], int | None]) -> Generator[Wait,
 
 
 def age_ms(store: Store, stored_ms: int | None) -> int:
+    """The age of a record with this store time. 0 if the time is unknown or in the future."""
     return max(0, store.now_ms() - stored_ms) if stored_ms else 0

@@ -1,4 +1,4 @@
-"""What a broker has counted (`BrokerStats`), and the sizes of its tables and features."""
+"""The metrics of a broker's traffic, as `BrokerStats` has counted it, and the sizes of its tables and features."""
 
 from __future__ import annotations
 
@@ -54,7 +54,9 @@ CREATIONS: dict[int, tuple[Family, tuple[str, ...]]] = {
     RequestCode.UPDATE_AND_CREATE_TOPIC: (NEW_TOPIC, ("false",)),
     RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP: (NEW_GROUP, ()),
 }
+"""By request code: the histogram of that creation, and the values of its labels behind `invocation_status`."""
 WAITING_TYPES = {HALF_TOPIC: "TRANSACTION", TIMER_TOPIC: "DELAY", SCHEDULE_TOPIC: "DELAY"}
+"""The label `message_type` of the system topics in which messages wait."""
 CREATION_BOUNDS_MS = (10, 100, 1000, 3000, 5000)
 OBSERVED = {
     stats.Event.COMMITTED: (COMMITS, COMMIT_TIMES, ()),
@@ -62,9 +64,11 @@ OBSERVED = {
     stats.Event.TIMER_SET: (TIMERS_IN, DELAYS, LOCAL),
     stats.Event.TIMER_DUE: (TIMERS_OUT, None, LOCAL),
 }
+"""By event: its counter, the histogram of its seconds if it has one, and the values of the labels behind the topic."""
 
 
 def traffic_points(topics: TopicTable, counts: BrokerStats) -> Points:
+    """Yield the counts of stored and delivered messages, dead letters, transactions and timers."""
     yield DEAD_LETTERS, (), counts.dead_letters
     yield CORRECTIONS, (), counts.offset_corrections
     for topic, by_size in counts.topic_sizes.copy().items():
@@ -88,6 +92,7 @@ def traffic_points(topics: TopicTable, counts: BrokerStats) -> Points:
 
 
 def table_points(config: BrokerConfig, groups: GroupTable, topics: TopicTable, meter: RequestMeter) -> Points:
+    """Yield the broker's permission, its numbers of topics and consumer groups, and the times that their creation took."""
     yield PERMISSION, (), config.broker_permission
     yield TOPICS, (), len(topics.table)
     yield GROUPS, (), len(groups.table)
@@ -100,6 +105,7 @@ def table_points(config: BrokerConfig, groups: GroupTable, topics: TopicTable, m
 
 
 def feature_points(acks: AckService, batcher: WriteBatcher, timers: TimerService, transactions: Transactions) -> Points:
+    """Yield how many timers, open transactions and sends wait in a master."""
     report = timers.report()
     yield TIMERS, LOCAL, int(report["timerCongestNum"])
     yield UNSCANNED, LOCAL, int(report["timerOffsetBehind"])
