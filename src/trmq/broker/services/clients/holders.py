@@ -43,7 +43,7 @@ class Holders:
         self._inherited_until = now + ALIVE_MS / 1000
 
     def may_hold(self, group: str, holder: int, now: float) -> bool:
-        """Whether the holder may have kept leases: an endpoint has reported it, or it was inherited a short time ago."""
+        """Whether the holder may have kept leases: an endpoint has reported one of its leases, or it was inherited a short time ago."""
         key = group, holder
         return key in self._alive_until or (now < self._inherited_until and key in self._inherited)
 

@@ -45,7 +45,7 @@ class Age(NamedTuple):
 
 
 class Unwanted(NamedTuple):
-    """A range of a queue's offsets whose messages a subscription rejects. With `is_whole`, it selects the message behind the range."""
+    """A range of a queue's offsets whose messages a subscription rejects. With `is_whole`, it selects the message after the range."""
 
     queue_number: int
     subscription: Subscription
@@ -69,7 +69,7 @@ class Track(Struct, gc=False):
     ages: dict[tuple[int, bool], Age] = field(default_factory=dict)
     """By queue id, and by whether the message is the oldest unfetched one. So a group that stands still costs no reads."""
     unwanted: dict[int, Unwanted] = field(default_factory=dict)
-    """By queue id: the messages behind the group's offset that its filter rejects. They do not count as lag."""
+    """By queue id: the messages from the group's offset on that its filter rejects. They do not count as lag."""
     online_at: float = -inf
     resumed_at: float = -inf
     """When the group came back from its last stop."""

@@ -84,7 +84,7 @@ class Admission:
     def cover_log(self) -> int:
         """Return the log's end, as the offset for which an answer must wait if it confirms records of an earlier request.
 
-        It also tells the `AckService`, so that a new slave that skips the older log does not count for this answer.
+        It also tells the `AckService`, so that `AckService.answered` waits for this answer too, even if it is given a lower offset.
         """
         end = self._acks.repeats_end = self._service.store.log.next_phy
         return end

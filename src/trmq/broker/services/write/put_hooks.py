@@ -138,7 +138,7 @@ class PutHooks:
         self.rare |= properties
 
     def apply(self, request: PutRequest, but: PutHook | None = None) -> PutRequest:
-        """Offer the message to each hook except `but`. Returns the first replacement, or else the message itself."""
+        """Offer a message that asks for a hook to each hook except `but`. Returns the first replacement, or else the message itself."""
         if request.again and TIMER_OUT_MS in request.properties and DELAY not in request.properties:
             return request  # a timer has delivered it
         if not (self._of_copies if request.again else self.properties).isdisjoint(request.properties):

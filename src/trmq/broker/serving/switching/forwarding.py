@@ -99,8 +99,8 @@ class Forwarder:
             if conn in broker.rounds.forwarded:
                 raise WouldBlock(partial(self._wait_while, lambda: conn in broker.rounds.forwarded))
             return False
-        # A commit needs the right to its half message's topic, and the successor sees only this broker's user. So a commit is not
-        # forwarded if policies apply to it.
+        # The end of a transaction needs the right to its half message's topic, and the successor sees only this broker's user. So it is
+        # not forwarded if policies apply to it.
         return command.code != RequestCode.END_TRANSACTION or not broker.guard.limits(command)
 
     def forward(self, conn: Connection, command: Command) -> None:

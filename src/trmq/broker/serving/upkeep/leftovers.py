@@ -129,7 +129,7 @@ class Leftovers:
             self._start()
 
     def _state(self) -> object:
-        """A value that stands for all that a sweep depends on. While it stays the same, another sweep would find nothing."""
+        """A value to compare with that of the last sweep. While it stays the same, another sweep would find nothing."""
         broker = self._broker
         is_new_master = trio.current_time() < broker.rounds.serves_since + GRACE_S
         tables = broker.groups.version, broker.topics.version, broker.clients.changes, broker.deleted.changes

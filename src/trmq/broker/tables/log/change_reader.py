@@ -87,7 +87,7 @@ class ChangeReader:
         self._writing = trio.Lock()
 
     def move_to(self, end: int) -> None:
-        """Note that the tables have every change below `end`, and have `run` save that position. Call it only after a new change."""
+        """Note that the tables have every change below `end`, and have `run` save that position."""
         assert end <= self._store.max_phy
         self.position = end
         self._moved.set()

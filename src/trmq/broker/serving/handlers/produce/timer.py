@@ -57,8 +57,8 @@ class Recalling(Protocol):
 class RecallAnswer(AckAnswer, gc=False, eq=False):
     """The answer to a recall, which waits for the flush and the slaves.
 
-    If that wait fails, the answer is an error, as for a message that is sent back. Apache answers SUCCESS although a failover may undo the
-    recall.
+    If that wait times out, the answer is an error, as for a message that is sent back. Apache answers SUCCESS although a failover may undo
+    the recall.
     """
 
     late_remark = "the recall is stored, but a crash may undo it ({}): recall the message again"
