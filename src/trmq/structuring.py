@@ -1,4 +1,4 @@
-"""Converts the messages of typed topics between plain data and the application's types, with a strict cattrs converter.
+"""A strict cattrs converter between plain data from outside and Python types, for example for the messages of typed topics.
 
 Here *read* is cattrs's "structure" (plain data to a type), and *write* is its "unstructure". `kind` is a type annotation.
 

@@ -257,7 +257,7 @@ class SlaveEnd:
         assert self.end is not None
         start = self.end
         whole = self._whole(run)
-        # Otherwise `run` is `_tail` itself, and its record is still incomplete. So nothing needs to be copied.
+        # If `_tail` has bytes, `run` is `_tail` itself. While its record is incomplete, nothing needs to be copied.
         if whole or not self._tail:
             self._tail = bytearray(run[whole:])
         self.end += whole

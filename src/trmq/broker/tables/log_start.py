@@ -182,7 +182,8 @@ class LogStart:
     async def _unread(self, start: int, end: int) -> Counter[tuple[str, str]]:
         """(group, topic) -> how many messages between the log offsets `start` and `end` the consumer group had not consumed.
 
-        System topics and compacted topics do not count. Neither do topics that a running group has left, unless their retention names it.
+        System topics and compacted topics do not count. Neither does a topic that a running group has left, unless it is a retry topic or
+        its retention rule names the group.
         """
         unread = Counter[tuple[str, str]]()
         table = self._offsets.table

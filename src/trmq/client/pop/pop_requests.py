@@ -51,7 +51,7 @@ class PopRequests:
     async def _ask(self, topic: str, broker: str, code: int, fields: Header | None, body: bytes, timeout: float) -> Command:
         """Send one request to the broker group, and return its answer. Raises `TrmqError` for a refusal or a missing answer.
 
-        A failure also starts a refresh of the topic's route, because the master may have changed.
+        Each failure except NO_MESSAGE also starts a refresh of the topic's route, because the master may have changed.
         """
         instance = self.instance
         if instance.remoting.closed:

@@ -145,8 +145,8 @@ async def begin(
 ) -> AsyncIterator[Transaction]:
     """Send the half message, and yield its transaction. A normal end of the block commits, unless it is decided or left open.
 
-    If the block raises, nothing is sent: the broker asks the checker later. Raises `SendFailed` if the half message gets another status
-    than SEND_OK.
+    If the block raises before it has decided, the broker gets no outcome, and asks the checker later. Raises `SendFailed` if the half
+    message gets another status than SEND_OK.
     """
     checkers = sender.instance.feature(Checkers)
     key = half.unique_key
