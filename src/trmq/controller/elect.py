@@ -1,7 +1,7 @@
 """`Elector`: the rules by which a controller chooses the master of a broker group. No I/O.
 
-`decide` applies them to requests, and `watch` when a master fails. "The set" is the group's SyncStateSet. A *rebooted* broker may have lost
-acknowledged records in a power cut.
+`decide` applies them to requests, and `watch` when a master fails or should be relieved. "The set" is the group's SyncStateSet. A
+*rebooted* broker may have lost acknowledged records in a power cut.
 
 Source: ref:ha#5.4.
 """
@@ -85,11 +85,11 @@ class Elector:
     def compares_until(self, ids: Iterable[int]) -> float:
         """Return the time until which an election among `ids` waits to compare logs. -inf if it need not wait.
 
-        If all live brokers of `ids` have rebooted, each may have lost records. The election then waits up to `COMPARE_S` for each member of
-        the set to report its final log.
+        If all live brokers of `ids` have rebooted, each may have lost records. The election then waits until all members of the set have
+        reported their final logs. It gives up on the silent ones `COMPARE_S` after the first of those live brokers has connected.
 
         A heartbeat shows the final log only if its sender knew that the group has no master. After an earlier heartbeat, the sender may
-        have copied more. The result is inf while a live broker has not sent such a heartbeat.
+        have copied more. While a live broker of `ids` has not sent such a heartbeat, the wait has no limit (inf).
         """
         heard = self._heard(ids)
         group = self.group
@@ -103,7 +103,7 @@ class Elector:
         return self.alive(id) and (id in self._candidates(self.group.in_sync) or self.unclean or not self.group.in_sync)
 
     def has_joined(self, id: int) -> bool:
-        """Whether the master may add this slave to the set. That is in question only if the slave has replaced its store.
+        """Whether the master's view of this slave is of its present store. That is in question only if the slave has replaced its store.
 
         The master may still see the connection of the wiped store as open, and take its progress for that of the new store. So the slave's
         own heartbeat must show a record, unless the master's log is empty too.
@@ -145,7 +145,8 @@ class Elector:
         """Return for how many stores the first election must still wait.
 
         The group may have run before this controller knew it. Then any store that has not reported may be the last master's. `awaits` is
-        the number of stores according to the broker that asks. If it is 0, the election waits for none.
+        the number of stores according to the broker that asks. A higher number in a heartbeat replaces it, but with 0 the election waits
+        for none.
         """
         heard = self._heard(self.group.members).values()
         stores = 0 if awaits == 0 else max([awaits or 0, *(one.awaits for one in heard)])

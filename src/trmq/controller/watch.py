@@ -126,7 +126,7 @@ class MasterWatch:
 
 
 async def _notify(client: RemotingClient, address: str, group: BrokerGroup) -> None:
-    """Tell one broker about its group's new master. The notice may be lost, because each broker also asks the controller."""
+    """Tell one broker about its group's new master. A lost notice does no harm, because each broker also asks the controller."""
     header = NotifyBrokerRoleChanged(group.master_address, group.master_epoch, group.set_epoch, group.master)
     with trio.move_on_after(NOTICE_SECONDS):
         try:

@@ -187,8 +187,8 @@ class TrioThread:
         """
         if self.inherited:
             raise ConfigError(FORKED)
-        # The client has closed, and the interrupted post may hold the lock that Trio's thread needs to end. A wait for this call could
-        # hang.
+        # The client has closed, and a signal handler has interrupted another post. That post may hold the lock that Trio's thread needs to
+        # end, so a wait for this call could hang.
         if self.root.ended.is_set() and _interrupts_a_post():
             raise Closed
         ticket = object()
@@ -275,7 +275,7 @@ class TrioThread:
             call.cancel()
 
     def plain(self, function: Callable[[], Any]) -> Any:
-        """Call a function that does not wait in Trio's thread, and return its result.
+        """Call `function` in Trio's thread, and return its result. The function must not wait.
 
         After the client's end it is called in this thread, because Trio's thread cannot disturb it any more.
         """

@@ -100,7 +100,7 @@ async def _save_first_marks(durability: Durability, recovered: Recovered, found:
     try:
         await durability.checkpoint(write_back=how not in ("clean", "new"))
     except DiskFull:
-        # A store of trmq's own must start on a full disk too. Its index marks become 0 then, so that they claim nothing unwritten.
+        # After a crash of trmq, the store must start on a full disk too. Its index marks become 0, so they claim nothing unwritten.
         if found is None or how != "trmq":
             raise
         await start_from(durability, Marks())

@@ -29,7 +29,7 @@ _ACTIONS: dict[int, Any] = {action: action.name for action in Action}
 
 
 def sync_lite_subscription(session: ClientSession, call: Call, topic: Topic, request: pb.SyncLiteSubscriptionRequest) -> Flow[pb.Response]:
-    """Apply the change at each of the topic's broker groups that has a master, and then in the session."""
+    """Apply the change at each of the topic's broker groups that has a master (at each one, if none has), and then in the session."""
     if request.action not in _ACTIONS:
         raise Refused(Code.BAD_REQUEST, f"there is no action {request.action}: give 0 to {len(Action) - 1}")
     known = session.lite_topics or {}

@@ -74,7 +74,7 @@ def _is_whole_file(disk: Disk, path: str) -> bool:
 
 
 def _read(disk: Disk, path: str) -> bytes | None:
-    """Return the file's content. Raises `StoreMismatch` if the disk cannot read it.
+    """Return the file's content, or None if it is missing. Raises `StoreMismatch` if the disk cannot read it.
 
     Such a file must not be treated as half written: it may have changes that its `.bak` lacks.
     """

@@ -42,7 +42,7 @@ class Slices:
     checkpoints: Checkpoints
     marks: Marks
     foreign: bool
-    """Whether Apache's broker has used the store last."""
+    """Whether the store has no valid marks: they are missing, or Apache's broker has run on it since."""
     indexes: QueueIndexSet
     index: KeyIndex | None
     gathers = True

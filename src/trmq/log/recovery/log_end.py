@@ -18,7 +18,7 @@ _COPY_BYTES = 4 << 20
 class LogEnd:
     """Removes all bytes after the log's end, and writes the part again that the marks do not prove durable.
 
-    It syncs nothing itself: the caller syncs `files`, then `folders`. `foreign` says that Apache's broker has used the store last.
+    It syncs nothing itself: the caller syncs `files`, then `folders`. A `foreign` store has no valid marks (see `Checkpoints.foreign`).
     """
 
     def __init__(self, log: CommitLog, marks: Marks, *, foreign: bool) -> None:
