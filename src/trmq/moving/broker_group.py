@@ -272,7 +272,7 @@ class BrokerGroup:
     async def records(self, topic: str, queue_id: int, offset: int, count: int = PAGE) -> tuple[list[StoredMessage], int]:
         """Read up to `count` records from `offset` on, as they are stored. Returns them, and the offset at which to go on.
 
-        If the record at `offset` has expired, it returns no records and the queue's first offset. A topic without READ gets that right.
+        If the record at `offset` has expired, it returns no records and the queue's first offset. It adds READ to a topic without it.
         """
         if topic not in self.topics:
             return await self._records_by_units(topic, queue_id, offset, count)

@@ -109,7 +109,7 @@ async def undo_drain(session: MoveContext, names: Sequence[str], ordered: Ordere
 
 
 async def finish_moves(session: MoveContext, names: Sequence[str]) -> None:
-    """Recall the timers that an interrupted drain has copied, in groups that are in use again. They would be delivered twice."""
+    """Recall the timers that an interrupted drain has copied, in groups that are in use again. Else they are delivered twice."""
 
     async def step() -> list[str]:
         groups = await session.groups(names)

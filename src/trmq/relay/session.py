@@ -155,7 +155,7 @@ class RelaySession:
 
     @property
     def last_open_came_at(self) -> float:
-        """When the request that was passed on last came from the client, among the open ones other than polls. -inf if there is none."""
+        """The arrival time of the open request that was passed on last. Polls do not count. -inf if there is none."""
         return next(reversed(self._open.values())).came_at if self._open else -inf
 
     @property
@@ -394,7 +394,7 @@ class RelaySession:
         """End a waiting request after `end`, with an error answer or with none."""
         command = request.command()
         # A request that came after `end` may be the client's retry after such an error. More errors would use up its tries. So it gets no
-        # answer, and the reset of the connection makes the client reconnect.
+        # answer, unless it is a poll or `can_go_away`. The reset of the connection makes the client reconnect.
         gets_error = not self._is_own and (request.number <= self._last_before_ending or request.code in POLLS or can_go_away(command))
         answer = error_answer(command, self._ending, was_passed_on=request.was_passed_on, link_ends=True)
         self._answer(request, answer if gets_error else b"")

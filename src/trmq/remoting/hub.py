@@ -67,7 +67,7 @@ class Hub:
         """The peer and the reason of the latest invalid frames that were logged. A repetition is logged only at the debug level."""
         self._timer = SharedTimer()
         self._unfinished = 0
-        """The readers that wait in `next_round`."""
+        """The number of readers that wait in `next_round`."""
         self._marked: list[Connection] = []
         """The connections whose outboxes are to be emptied."""
         self._any_marked = Signal()

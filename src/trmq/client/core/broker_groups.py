@@ -191,8 +191,8 @@ class BrokerGroups:
     ) -> GroupAnswers:
         """Ask all groups in parallel, and return the failures together with the answers.
 
-        Within a group, the master is asked first, and then the slaves by id. A refusal counts as the group's answer. Each group must have
-        at least one address.
+        Within a group, the master is asked first, and then the slaves by id. After a refusal, no other broker of the group is asked. Each
+        group must have at least one address.
         """
         by_slave: set[str] = set()
 

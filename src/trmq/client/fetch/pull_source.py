@@ -51,7 +51,7 @@ NOTHING = frozenset({ResponseCode.PULL_NOT_FOUND, ResponseCode.PULL_RETRY_IMMEDI
 
 @attrs.frozen
 class Found(Generic[R]):
-    """An answer with at least one intact record.
+    """A successful answer that does not begin with a damaged record.
 
     `messages` have passed the tag filter. `last` is the last intact record, wanted or not. With `then_damaged`, the record at `next_offset`
     is damaged.

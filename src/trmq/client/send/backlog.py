@@ -169,7 +169,7 @@ class Backlog:
     # --- waiting
 
     async def ask(self, request: Carried) -> Command:
-        """Send a request that is no send to the master, and return the answer. Raises like `Connection.request`.
+        """Ask the master with a request that is not a send, and return the answer. Raises like `Connection.request`.
 
         If a trmq master is lost or replaced, the request goes to the next master, so it must be safe to repeat. Other brokers get it only
         once.

@@ -57,7 +57,7 @@ from trmq.message import INNER_BATCH, TRANSACTION_MASK
 
 INDEX_FOLDER = "index"
 APACHE_MARGIN_MS = 3000
-"""In a foreign store, only records this much older than Apache's checkpoint count as durable. See `queues_start`."""
+"""After a crash of Apache's broker, only records this much older than its checkpoint count as durable. See `queues_start`."""
 
 
 @attrs.frozen
@@ -65,7 +65,7 @@ class RecoveryReport:
     """What recovery has found and done. `scanned_from` and `end` are log offsets, and `records` counts the scanned records."""
 
     how: str
-    """The kind of the last stop: new, clean, trmq (an unclean stop of trmq), apache-clean or apache-dirty."""
+    """The kind of the last stop: new, clean, trmq (an unclean stop of trmq, or missing indexes), apache-clean or apache-dirty."""
     scanned_from: int
     end: int
     records: int
@@ -489,7 +489,7 @@ class Recovery(Slices):
     def _finish(self, how: str, start: int, scan: Scan, rewrite_from: int | None) -> Recovered:
         """Make the scan's end the end of the log, and build the `Store`.
 
-        The bytes from `rewrite_from` on are not proven durable, and are written again. It is None after a clean stop.
+        The bytes from `rewrite_from` on are not proven durable, and are written again. Only `_clean` passes None.
         """
         log = self.log
         end = scan.end
