@@ -58,6 +58,7 @@ class Loop:
         except (trio.Cancelled, KeyboardInterrupt) as error:
             cancelled = error
             task.cancel()
+            # The asyncio function may still clean up, and must not outlive this call.
             with trio.CancelScope(shield=True):
                 await ended.wait()
             if isinstance(error, KeyboardInterrupt):

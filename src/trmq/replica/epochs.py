@@ -30,6 +30,8 @@ EPOCHS_MAX = 100_000
 
 
 class Epoch(NamedTuple):
+    """The part of the log that the winner of election `number` wrote. It begins at the log offset `start`."""
+
     number: int
     start: int
 
@@ -39,7 +41,10 @@ NO_EPOCH = Epoch(0, 0)
 
 
 class EpochList:
-    """The epochs of one log, oldest first. Offsets are physical, and ends are exclusive."""
+    """The epochs of one log, oldest first. Offsets are log offsets, and ends are exclusive.
+
+    Invariant: numbers and starts both grow strictly along `entries`. So only the last epoch can be empty.
+    """
 
     def __init__(self, entries: Iterable[Epoch] = ()) -> None:
         self.entries: list[Epoch] = []
@@ -48,7 +53,10 @@ class EpochList:
 
     @classmethod
     def listed(cls, entries: Iterable[Epoch]) -> EpochList:
-        """A list that Apache's broker may have made: it also notes `NO_EPOCH`. Raises `ValueError` if the order is wrong."""
+        """Make a list from entries that Apache's broker may have written.
+
+        That broker also lists `NO_EPOCH`, which is left out here. Raises `ValueError` if the order is wrong.
+        """
         return cls(epoch for epoch in entries if epoch != NO_EPOCH)
 
     @property
@@ -62,11 +70,12 @@ class EpochList:
         return self.entries[count - 1] if count else NO_EPOCH
 
     def end_of(self, offset: int) -> int:
-        """The end of the epoch of the byte at `offset`. The last epoch has none: it holds `EVERYTHING`."""
+        """The end of the epoch of the byte at `offset`. The last epoch is open, so its end is `EVERYTHING`."""
         count = self._begun(offset)
         return self.entries[count].start if count < len(self.entries) else EVERYTHING
 
     def _begun(self, offset: int) -> int:
+        """The number of epochs that start at or before `offset`."""
         entries = self.entries
         return len(entries) if not entries or entries[-1].start <= offset else bisect_right(entries, offset, key=lambda epoch: epoch.start)
 
@@ -75,17 +84,18 @@ class EpochList:
         last = self.entries[-1] if self.entries else NO_EPOCH
         if epoch.number <= last.number or epoch.start < last.start:
             raise ValueError(f"epoch {epoch.number} at offset {epoch.start} cannot follow epoch {last.number} at offset {last.start}")
+        # The last epoch has no records, so the new one replaces it.
         if self.entries and epoch.start == last.start:
             self.entries.pop()
         self.entries.append(epoch)
 
     def truncate_suffix(self, end: int) -> None:
-        """The log now ends at `end`: drop the epochs that start there or later."""
+        """Drop the epochs that start at `end` or later, because the log was truncated to `end`."""
         while self.entries and self.entries[-1].start >= end:
             self.entries.pop()
 
     def truncate_prefix(self, start: int) -> None:
-        """The log now begins at `start`: drop the epochs that end there or earlier. The last epoch is open, so it stays."""
+        """Drop the epochs that end at `start` or earlier, because the log begins there. The last epoch is open, so it stays."""
         del self.entries[: sum(following.start <= start for following in self.entries[1:])]
 
     def ends(self, log_end: int) -> dict[Epoch, int]:
@@ -95,7 +105,8 @@ class EpochList:
 
     def forced_switches(self) -> list[int]:
         """The offsets at which a new generation begins."""
-        entries = [NO_EPOCH, *self.entries] if self._begun(0) else self.entries  # the winner's log may have been empty
+        # The winner of a forced switch may have had an empty log. Then the first epoch starts at 0, and begins a generation too.
+        entries = [NO_EPOCH, *self.entries] if self._begun(0) else self.entries
         return [later.start for former, later in pairwise(entries) if generation_of(later.number) > generation_of(former.number)]
 
     def encode(self) -> bytes:
@@ -104,7 +115,7 @@ class EpochList:
 
     @classmethod
     def decode(cls, text: bytes) -> EpochList:
-        """Raises `ValueError` if the text is damaged."""
+        """Parse the text of `encode`, or Apache's file. Raises `ValueError` if the text is damaged."""
         count, checksum, lines = text.split(b"\n", 2)
         fields = [line.split(b"-") for line in lines.splitlines()]
         if int(count) != len(fields) or int(checksum) not in (0, _checksum(lines)):

@@ -4,10 +4,11 @@ A replica holds a record if it is the master, or a slave that reported an offset
 An identified slave counts once, under its broker id. Unidentified peers (Apache's slaves) count by ip, as far as the name servers know
 slaves for them: those registered at that ip, or one registered at an ip without a connection (a machine may have several ips).
 
-Where one peer may count, the furthest counts. Where several may count and more are connected, the slowest count, so that one slave with
-two connections never passes for two. A master without name servers counts one peer for each ip.
+If one peer of an ip may count, the highest report counts. If several may count and more are connected, the lowest reports count. So one
+slave with two connections never counts as two. A master without name servers counts one peer for each ip.
 
-Offsets are physical ends, exclusive. Source: ref:ha#2.2; `CommitLog#calcNeedAckNums`, `GroupTransferService`; ref:design#D5.
+Offsets are log offsets, and ends are exclusive.
+Source: ref:ha#2.2; `CommitLog#calcNeedAckNums`, `GroupTransferService`; ref:design#D5.
 Upholds P-ACK-1, P-ACK-2, P-ACK-6, P-ACK-7.
 """
 
@@ -17,8 +18,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 ALL = 0
-"""`inSyncReplicas=all`."""
+"""The size of a quorum that stands for `inSyncReplicas=all`."""
 EVERYTHING = (1 << 63) - 1
+"""An offset beyond the end of any log. It means "no limit"."""
 
 
 class TooFewCopies(str):
@@ -31,7 +33,7 @@ class TooFewCopies(str):
 
 
 class Quorum(NamedTuple):
-    """`size` replicas, the master included. With `among` only the slaves with these broker ids count.
+    """The replicas that must hold a record: `size` of them, the master included. With `among` only the slaves with these broker ids count.
 
     "Any slave" is `Quorum(2)`, "two of 1, 2, 3" is `Quorum(3, {1, 2, 3})`, and "both 1 and 2" is `Quorum(3, {1, 2})`.
     """
@@ -94,19 +96,25 @@ def counted(acks: Sequence[int], allowed: int) -> Sequence[int]:
 
 
 class Replicas:
-    """The reports of the connected slaves: `identified` by broker id, `unidentified` by ip and number of the connection.
+    """A master's table of the last report of each connected slave. It computes how much of the log a quorum holds.
 
-    `identified` also has the reports of the `standbys`. These count only in a quorum that names them."""
+    An offset of -1 means that the slave has not reported yet.
+    """
 
     __slots__ = ("_left_at", "_marks", "_registered", "identified", "settled", "standbys", "unidentified")
 
     def __init__(self) -> None:
         self.identified: dict[int, int] = {}
+        """Broker id -> reported offset. It includes the standbys."""
         self.unidentified: dict[str, dict[int, int]] = {}
+        """ip -> number of the connection -> reported offset."""
         self._registered: Mapping[str, int] | None = None
         self._marks: list[int] | None = None
+        """The cached result of `acks`. Each change sets it to None."""
         self.standbys: frozenset[int] = frozenset()
+        """The broker ids of the standbys. A standby counts only in a quorum that names it."""
         self._left_at: dict[int, int] = {}
+        """Standby -> its last report before its connection ended."""
         self.settled = -1
         """A report up to this offset changes nothing for sends and consumers. Only a commit rule that knows this raises it."""
 
@@ -128,6 +136,7 @@ class Replicas:
         self._marks = None
 
     def leave(self, broker_id: int | None, ip: str, number: int) -> None:
+        """Remove the report of a slave whose connection has ended. A standby's report is kept for `last_ack`."""
         if broker_id is not None:
             if (offset := self.identified.pop(broker_id, -1)) >= 0 and broker_id in self.standbys:
                 self._left_at[broker_id] = offset
@@ -147,6 +156,8 @@ class Replicas:
         if self._registered is None:
             return dict.fromkeys(self.unidentified, 1)
         found = {ip: self._registered.get(ip, 0) for ip in self.unidentified}
+        # A machine may have several ips, so a slave may register with one and connect from another. Each slave that is registered at an ip
+        # without a connection lets one peer of an unregistered ip count.
         spare = sum(count for ip, count in self._registered.items() if ip not in found)
         for ip in [ip for ip, count in found.items() if not count][:spare]:
             found[ip] = 1

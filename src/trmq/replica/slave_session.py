@@ -30,6 +30,7 @@ from .quorum import EVERYTHING
 from .transfer import REPORT, SILENCE_SHARE_MIN, SlaveEnd, encode_report
 
 PAUSE_MIN_S = 0.05
+"""The shortest pause between two attempts to follow a master."""
 PAUSE_MAX_S = 1.0
 
 
@@ -38,7 +39,10 @@ class CannotFollow(ReplicaError):
 
 
 class TruncationNeeded(ReplicaError):
-    """The log must end at `at` before the slave can follow its master. The tail has `diverged`, or else it is damaged."""
+    """The slave's log must be truncated to `at` before the slave can follow its master.
+
+    `diverged` is True if the tail differs from the master's log, and False after damage. `at` is `EVERYTHING` if no record must go.
+    """
 
     def __init__(self, at: int, reason: str, *, diverged: bool) -> None:
         super().__init__(reason)
@@ -47,11 +51,14 @@ class TruncationNeeded(ReplicaError):
 
     @property
     def reopens_store(self) -> bool:
-        """Only an index is damaged, and recovery builds it again. Recovery would refuse a damaged log, so that is truncated instead."""
+        """Whether the repair only reopens the store, so that recovery builds a damaged index again.
+
+        Recovery would refuse a damaged log, so such a log is truncated instead.
+        """
         return self.at == EVERYTHING
 
     def removes_undispatched(self, confirm: int) -> bool:
-        """Whether it removes all records that dispatch could not index. Then the store needs no repair."""
+        """Whether the truncation removes all records that dispatch could not index. Then the store needs no repair."""
         return self.at <= confirm
 
 
@@ -71,16 +78,18 @@ def repair_for(error: CorruptRecord | CorruptIndex, confirm: int) -> TruncationN
 
 @attrs.frozen
 class MasterAddress:
-    """The master to follow. An Apache master gives no `token`. `start` is the offset that an empty slave has to ask it for."""
+    """The master to follow, and what it has told the slave before the HA connection."""
 
     ha_address: Address
     name: str
     token: int | None = None
+    """The slave sends this first on the HA connection. It is None for an Apache master."""
     start: int | None = None
+    """The log offset that a slave with an empty log has to ask for."""
     epoch: int = 0
     """The epoch of an elected master."""
     end: int = 0
-    """The end of its log when the slave asked, if it told that."""
+    """The end of the master's log when the slave asked, if the master told it."""
 
 
 class Backoff:
@@ -108,12 +117,20 @@ class SlaveSession:
         self.deadline = clock() + self.silence_s
         """The driver closes the connection at this time. Received bytes move it."""
         self.unproven: int | None = None
-        """The driver clears this after it has saved a checkpoint."""
+        """The log offset from which copied records look like a torn write, or None. No report goes beyond it.
+
+        The driver clears this after it has saved a checkpoint.
+        """
         self._log = log
         self._clock = clock
         self._end = SlaveEnd(end, log.segment_size)
         self._reported = -1
+        """The offset of the last report. -1 makes `report` send the next one in any case."""
         self._seeks_torn = master.token is None or self.sync_flush
+        """Whether copied records are searched for those that look torn.
+
+        With a trmq master, only SYNC_FLUSH does this. The search is cheap beside a sync, and without syncs a power cut may take any record.
+        """
 
     def hello(self, flushed: int, marked: int) -> bytes:
         """The first bytes to send: the token, if there is one, and the offset to begin at."""
@@ -130,17 +147,23 @@ class SlaveSession:
         return found
 
     def _looks_torn(self, phy: int, records: memoryview) -> bool:
-        """A trmq master only passes such records on. The search is cheap beside a sync, and without one a power cut may take any record."""
+        """Whether recovery would mistake one of these records, which begin at log offset `phy`, for a torn write.
+
+        A trmq master makes no such records, and only passes them on. For its records, the exact search runs only if they have a sector of
+        zeros.
+        """
         return (self.master.token is None or LOST_SECTOR in bytes(records)) and look_torn(phy, records)
 
     def heard(self, now: float) -> None:
         """Note that bytes arrived from the master."""
+        # Moving the driver's timer costs time, so the deadline does not move for each read.
         if self.deadline < now + self.silence_s * SILENCE_SHARE_MIN:
             self.deadline = now + self.silence_s
 
     def report(self, flushed: int, marked: int) -> bytes:
         """The report to send, or no bytes if the master already knows the offset."""
         log = self._log
+        # While `marked` is below the start of a new log, recovery would remove that log. So the slave does not report its unflushed end.
         end = (flushed if self.sync_flush or marked < log.min_phy else log.max_phy) if log.segments else 0
         if self.unproven is not None:
             end = min(end, self.unproven)

@@ -23,13 +23,13 @@ COMMITTED = Quorum(2, frozenset())
 
 
 class WritePolicy:
-    """Applies the configuration to the slaves that are connected now."""
+    """The write rules of a manual group's master. It applies the configuration to the slaves that are connected now."""
 
     def __init__(self, config: BrokerConfig, log: CommitLog, replicas: Replicas) -> None:
         self.replicas = replicas
         self.sync = config.broker_role == "SYNC_MASTER"
         self.gated = self.sync and config.min_in_sync_replicas > 1
-        """`refusal` must be asked before a send is stored."""
+        """Whether `refusal` must be asked before a send is stored."""
         self.registered: Mapping[int, str] = {}
         """broker id -> address of the slaves that the name servers know."""
         self._config = config
@@ -51,9 +51,10 @@ class WritePolicy:
         return self.quorum().size
 
     def _all_replicas(self) -> Quorum:
-        """Name the slaves if all of them are identified: then a new slave cannot answer in the place of a slow one.
+        """The quorum for `inSyncReplicas=all`.
 
-        Otherwise only count them. An Apache slave has no id on the HA port, and a missing slave may be Apache's.
+        It names the slaves if all of them are identified: then a new slave cannot answer in the place of a slow one. Otherwise it only
+        counts them. An Apache slave has no id on the HA port, and a missing slave may be Apache's.
         """
         size = quorum.needed(max(len(self.registered), self.replicas.present))
         ids = frozenset(self.replicas.identified)
@@ -71,7 +72,7 @@ class WritePolicy:
         return None
 
     def confirm(self, store: Store) -> None:
-        """Let consumers read up to `confirm_limit`. Call it for `MasterSessions.on_lag`."""
+        """Under SYNC_MASTER, let consumers read up to `confirm_limit`. Call it for `MasterSessions.on_lag`."""
         if self.sync:
             store.confirm_limit = self.confirm_limit()
             store.set_confirm(store.flushed if store.config.sync_flush else store.log.max_phy)

@@ -1,4 +1,4 @@
-"""A cache of encoded routes. A route is dropped when its content changes.
+"""The name server's cache of encoded routes. A route is dropped when its content changes.
 
 With a thousand brokers a route has 200 KB, and there may be thousands of topics. So the cache has a size limit.
 """
@@ -15,7 +15,7 @@ from trmq.wire.bodies.route import TopicRouteData
 
 BYTES_MAX = 128 * 1024 * 1024
 COUNT_MAX = 20_000
-"""One step may have to drop all routes, at a microsecond each."""
+"""The most cached routes. One step may have to drop all of them, at a microsecond each."""
 _encode = msgspec.json.Encoder().encode
 _encode_sorted = msgspec.json.Encoder(order="sorted").encode
 
@@ -43,6 +43,7 @@ class Answers:
         return text
 
     def forget(self, topic: str) -> None:
+        """Drop both JSON forms of the topic's route."""
         self._drop((topic, True))
         self._drop((topic, False))
 
@@ -73,13 +74,14 @@ def encode_route(found: TopicRouteData, *, quoted_keys: bool) -> bytes:
         for one in found.broker_datas
     ]
     rest = encode_body(msgspec.structs.replace(found, broker_datas=[], queue_datas=[]), quoted_keys=quoted_keys)
+    # The two long lists were left empty in `rest`. The fast encoders fill them in.
     for name, text in ((b"queueDatas", _encode_sorted(found.queue_datas)), (b"brokerDatas", _encode(groups))):
         rest = rest.replace(b'"%b":[]' % name, b'"%b":%b' % (name, text), 1)
     return rest
 
 
 class _Group(Body, omit_defaults=True):
-    """A `BrokerData` for the quick encoder: its members in alphabetical order, None left out."""
+    """A `BrokerData` for the fast encoder. Its fields are in alphabetical order, and None is left out."""
 
     broker_addrs: msgspec.Raw
     broker_name: str
@@ -90,5 +92,6 @@ class _Group(Body, omit_defaults=True):
 
 
 def _addresses(by_id: dict[int, str], quoted: bool) -> msgspec.Raw:
+    """Encode broker id -> address as a JSON object, sorted by id. Without `quoted`, the ids have no quotes, which is not standard JSON."""
     form = b'"%d":%b' if quoted else b"%d:%b"
     return msgspec.Raw(b"{%b}" % b",".join([form % (number, _encode(by_id[number])) for number in sorted(by_id)]))

@@ -14,15 +14,15 @@ from .values import BrokerMember, RegistryStatistics, name_bytes
 
 BROKERS_MAX = 10_000
 MEMBERS_MAX = 1_000
-"""Members of one group. When a member leaves, the registry checks all others."""
+"""The most members of one broker group. When a member leaves, the registry checks all others."""
 TOPICS_MAX = 1_000_000
-"""Distinct topic names. Each takes half a KiB."""
+"""The most distinct topic names. Each takes half a KiB."""
 QUEUES_MAX = 3_000_000
-"""(topic, broker) pairs. Each takes a tenth of a KiB."""
+"""The most (topic, broker) pairs. Each takes a tenth of a KiB."""
 MAPPINGS_MAX = 5_000
-"""(static topic, broker) pairs."""
+"""The most (static topic, broker) pairs."""
 SPREAD_MAX = 256
-"""Brokers of one static topic. Its route repeats the mapping of each broker."""
+"""The most brokers of one static topic. Its route repeats the mapping of each broker."""
 NAME_CHARS_MAX = 1_000
 OWN_BYTES_MAX = 1_200
 """The names and addresses of one broker, as JSON. A route repeats them for all its brokers, and is built in one step."""
@@ -35,7 +35,7 @@ NAMES_BYTES_MAX = 256 * 1024 * 1024
 
 
 def usages(registry: Registry) -> list[Usage]:
-    """The limits that clients can fill, by the topics that they create."""
+    """How much is used of each limit that clients can reach by creating topics."""
     table = registry.queues
     advice = "brokers cannot register new topics: delete unused topics"
     return [
@@ -72,6 +72,10 @@ def refusal(registry: Registry, member: BrokerMember, texts: Iterable[str | None
 
 
 def _size_refusal(member: BrokerMember, besides: list[str], body: TopicConfigSerializeWrapper) -> str | None:
+    """The reason to refuse a registration whose names are too long or whose numbers are too large, or None.
+
+    `besides` has the broker's HA address and zone.
+    """
     topics = body.topic_config_table
     mappings = body.topic_queue_mapping_info_map
     own = (member.cluster, member.broker_name, member.address, *besides)
@@ -88,6 +92,7 @@ def _size_refusal(member: BrokerMember, besides: list[str], body: TopicConfigSer
 
 
 def _broker_refusal(registry: Registry, known: RegistryStatistics, member: BrokerMember, besides: list[str]) -> str | None:
+    """The reason why the tables have no room for this broker, or None."""
     if known.brokers >= BROKERS_MAX and registry.known_version(member.cluster, member.address) is None:
         return f"this name server knows {known.brokers} brokers, the limit"
     if registry.has_members(member.broker_name, MEMBERS_MAX) and registry.known_version(member.cluster, member.address) is None:
@@ -99,6 +104,7 @@ def _broker_refusal(registry: Registry, known: RegistryStatistics, member: Broke
 
 
 def _topics_refusal(registry: Registry, known: RegistryStatistics, member: BrokerMember, body: TopicConfigSerializeWrapper) -> str | None:
+    """The reason why the tables have no room for the new topics and mappings of this registration, or None."""
     topics = body.topic_config_table
     mappings = body.topic_queue_mapping_info_map
     new = [name_bytes(name, member.broker_name) for name in topics if member.broker_name not in registry.queues.topics.get(name, ())]
@@ -112,6 +118,7 @@ def _topics_refusal(registry: Registry, known: RegistryStatistics, member: Broke
 
 
 def _adds_little(registry: Registry, member: BrokerMember, texts: list[str]) -> bool:
+    """Whether this broker is already registered in the same group, and its HA address and zone (`texts`) fit into `USUAL_BYTES`."""
     known = registry.known_version(member.cluster, member.address) is not None and registry.former(member) is None
     group = registry.member_group(member.cluster, member.broker_name).broker_member_group
     is_member = registry.fencing.is_hidden(member) or (group is not None and member.address in group.broker_addrs.values())
@@ -119,6 +126,7 @@ def _adds_little(registry: Registry, member: BrokerMember, texts: list[str]) -> 
 
 
 def _names_refusal(registry: Registry, new_bytes: int) -> str | None:
+    """The reason why there is no room for `new_bytes` more of topic and broker names, or None."""
     if new_bytes and registry.queues.names_bytes + new_bytes > NAMES_BYTES_MAX:
         return f"the names that this name server knows take {registry.queues.names_bytes} bytes, and it has no room for more"
     return None

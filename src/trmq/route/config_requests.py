@@ -40,6 +40,11 @@ SAVED_BYTES_A_SECOND = 4 << 20
 
 
 class ConfigRequests:
+    """Serves the requests for the KV table and the settings, and saves both in their files.
+
+    The KV table also holds the roster of broker groups (namespace `ROSTER`) and their generations (namespace `GENERATIONS`).
+    """
+
     def __init__(self, disk: Disk, registry: Registry, folder: str, origins: Mapping[str, str] | None) -> None:
         self.kv = KeyValues()
         self._disk = disk
@@ -58,6 +63,7 @@ class ConfigRequests:
             self.kv = KeyValues.from_json(stored, self._kv_file)
         self._settings.load(read_file(self._disk, self._settings_file), self._settings_file)
         self._registry.config = self._settings.config
+        # No broker has registered yet, so each group of the roster begins as down.
         for name, text in islice((self.kv.namespace(ROSTER) or {}).items(), DOWN_MAX):
             self._registry.down[name] = RosterEntry.decode(text).cluster
         for name, text in (self.kv.namespace(GENERATIONS) or {}).items():
@@ -65,6 +71,10 @@ class ConfigRequests:
                 self._registry.fencing.begin(name, int(text))
 
     def begin_generation(self, name: str, generation: int) -> None:
+        """Note a forced switch of the broker group `name`, which fences its brokers of earlier generations.
+
+        It is saved in the background.
+        """
         if (forgotten := self._registry.fencing.begin(name, generation)) is not None:
             self.kv.delete(GENERATIONS, forgotten)
         try:
@@ -74,7 +84,11 @@ class ConfigRequests:
         self._roster_changed.set()
 
     def enrol(self, name: str, cluster: str, *, has_new_master: bool) -> None:
-        """Add a broker group to the roster, with its registered topics. Apache's masters, and trmq's earlier ones, write no entry."""
+        """Add a broker group to the roster, or update its entry with the topics that it has registered.
+
+        The name server does this for Apache's masters and for those of earlier trmq releases, which write no entry. It leaves the entry
+        alone while the present master writes it. A roster with `DOWN_MAX` groups takes no new one.
+        """
         stored = self.kv.get(ROSTER, name)
         if has_new_master or stored is None:
             self._kept_by_master.discard(name)
@@ -83,6 +97,7 @@ class ConfigRequests:
         entry = RosterEntry(cluster) if stored is None else RosterEntry.decode(stored)
         if self._registry.master_address(name) is not None:  # the group takes sends, so it is no longer known to be empty
             entry = RosterEntry(cluster, self._registered_topics(name), entry.unfinished or None, entry.state_version)
+        # Store the first text that fits: the whole entry, or else the entry without its topics.
         for text in entry.texts():
             with suppress(RemoteProtocolError):  # a full table must not keep a broker out of the routes
                 if text != stored:
@@ -91,6 +106,7 @@ class ConfigRequests:
                 return
 
     def _registered_topics(self, name: str) -> dict[str, int] | None:
+        """Topic -> the number of its writable queues in the broker group `name`. None if the group has too many topics for an entry."""
         table = self._registry.queues
         if len(topics := table.topics_of.get(name, ())) > TOPICS_MAX:
             return None
@@ -98,10 +114,11 @@ class ConfigRequests:
         return {topic: its.write_queue_nums if its.perm & WRITE else 0 for topic, its in queues}
 
     def is_own_entry(self, conn: Connection, command: Command) -> bool:
-        """Whether a master asks about its group's entry in the roster."""
+        """Whether the request comes from a master, and is about its own group's entry in the roster."""
         return command.ext.get("namespace") == ROSTER and self._registry.is_link_of_master(conn, command.ext.get("key", ""))
 
     def retire(self, name: str) -> None:
+        """Forget a broker group that is gone for good: its entry in the roster, and its generation."""
         self.kv.delete(ROSTER, name)
         self.kv.delete(GENERATIONS, name)
         self._registry.fencing.forget(name)
@@ -123,10 +140,12 @@ class ConfigRequests:
                 self._roster_changed.set()
 
     def put_kv(self, conn: Connection, command: Command) -> Job | bytes:
+        """Set a key. A change of the roster is answered at once, and any other change when it is durable."""
         header = command.header(headers.PutKVConfig)
         _require_writable(header.namespace)
+        # The sender is a hidden broker, such as a master of an earlier generation. Its topics are outdated, so its entry is ignored.
         if header.namespace == ROSTER and any(live.link is conn for live in self._registry.fencing.hidden(header.key)):
-            return encode_response(command, ResponseCode.SUCCESS)  # a master of an earlier generation has outdated topics
+            return encode_response(command, ResponseCode.SUCCESS)
         self.kv.put(header.namespace, header.key, header.value)
         if self.is_own_entry(conn, command):
             self._kept_by_master.add(header.key)
@@ -162,19 +181,27 @@ class ConfigRequests:
         return encode_response(command, ResponseCode.SUCCESS, body=properties_text(self._registry.config).encode())
 
     def update_config(self, conn: Connection, command: Command) -> Job:
+        """Apply the settings in the request's body at once, and answer when they are saved."""
         self._settings.change(command.body)
         self._registry.config = self._settings.config
         self._registry.forget_answers()
         return self._after_persisting(command, self._settings_file, self._settings.kept)
 
     def _kv_changed(self, command: Command, namespace: str, key: str) -> Job:
+        """Return the job that saves the KV table and then answers.
+
+        A topic's order configuration is in its route, so that is dropped first.
+        """
         if namespace == ORDER_TOPICS:
             self._registry.forget_answers([key])
         return self._after_persisting(command, self._kv_file, lambda: self.kv.to_json())
 
     def _after_persisting(self, command: Command, path: str, content: Callable[[], bytes]) -> Job:
+        """Return a job that writes `content()` durably to `path`, and then answers `command` with success."""
+
         async def run() -> bytes:
-            async with self._writing:  # the content is taken inside, so the newest wins
+            # The content is taken under the lock, so a later write never has older content.
+            async with self._writing:
                 await replace_file(self._disk, path, content())
             return encode_response(command, ResponseCode.SUCCESS)
 
@@ -182,7 +209,7 @@ class ConfigRequests:
 
 
 def _require_writable(namespace: str) -> None:
-    """Every client of a proxy can change the KV table."""
+    """Refuse a change of the generations, which only the name server writes. Every client of a proxy can change the KV table."""
     if namespace == GENERATIONS:
         raise RemoteProtocolError(f"only the name server writes {GENERATIONS}: use `trmq ha retire`", ResponseCode.NO_PERMISSION)
 

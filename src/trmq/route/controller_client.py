@@ -21,13 +21,19 @@ from trmq.wire.headers.controller import ElectMaster, GetControllerMetadataRespo
 
 ASK_S = 1.0
 TIMEOUTS_MAX = 4
-"""A connection is reset after this many timeouts in a row. Sooner would harm: a controller takes a closed connection for a dead broker."""
+"""A connection is reset after this many timeouts in a row.
+
+An earlier reset would do harm: a controller takes a closed connection for a dead broker.
+"""
 NODES_MAX = 16
 """The most nodes that are taken from a controller's list."""
 
 
 class ControllerClient:
-    """`on_notice` is called when a node sends a request, or closes its connection."""
+    """Finds the leader among a controller's nodes, remembers it, and sends requests to it.
+
+    `on_notice` is called when a node sends a request, or closes its connection.
+    """
 
     def __init__(
         self,
@@ -49,8 +55,9 @@ class ControllerClient:
         self._learned: list[str] = []
         """The nodes that were listed together with such a leader. All nodes in `addresses` may be removed later."""
         self._group: str | None = None
-        """The name of their group. The address of a removed node may belong to another controller by now."""
+        """The name of the group of the `_learned` nodes. The address of a removed node may belong to another controller by now."""
         self._timeouts: dict[str, int] = {}
+        """Address -> the number of its timeouts in a row."""
 
     def _notified(self, conn: Connection, command: Command) -> Answer:
         self._on_notice()
@@ -59,7 +66,12 @@ class ControllerClient:
     async def ask(
         self, code: int, fields: Header | None, body: bytes = b"", *, also: Sequence[int] = (), timeout: float = ASK_S
     ) -> Command:
-        """The leader's answer. Raises `RemoteRefused` for an error code that is not in `also`, `ConnectionLost`, or `RequestTimeout`."""
+        """Send a request to the leader, and return its answer.
+
+        The request is not repeated. If the node does not answer or is not the leader, the next call looks for the leader again.
+
+        Raises `RemoteRefused` for an error code that is not in `also`, `ConnectionLost`, or `RequestTimeout`.
+        """
         leader = self._leader or await self._find_leader()
         self._leader = None
         answer = await self._request(leader, code, fields, body, timeout)
@@ -76,6 +88,7 @@ class ControllerClient:
         await self.ask(RequestCode.CONTROLLER_ELECT_MASTER, ElectMaster(cluster, group, broker_id, True, self._wall_ms()))
 
     async def _request(self, address: str, code: int, fields: Header | None = None, body: bytes = b"", timeout: float = ASK_S) -> Command:
+        """Send a request to one node. The connection is given up after `TIMEOUTS_MAX` timeouts in a row."""
         try:
             answer = await self._client.request(address, code, fields, body, timeout=timeout)
         except RequestTimeout:
@@ -88,7 +101,10 @@ class ControllerClient:
         return answer
 
     async def _find_leader(self) -> str:
-        """Ask all nodes at once, so that a silent one delays nothing."""
+        """Return the address of the node that says that it leads, or else of a leader that another node names.
+
+        All nodes are asked at once, so that a silent one does not delay the leader's answer. Raises `ConnectionLost` if no leader is named.
+        """
         found: list[str] = []
 
         async def ask(address: str) -> None:
@@ -100,6 +116,7 @@ class ControllerClient:
             except TrmqError as error:
                 failed[address] = error
             else:
+                # A learned node was removed, and a node of another controller has its address by now.
                 if address not in self.addresses and told.group != self._group:
                     return
                 self._learn(told)
@@ -121,7 +138,10 @@ class ControllerClient:
         return (found or named)[0]
 
     def _learn(self, told: GetControllerMetadataResponse) -> None:
-        """A list without the leader's address has other ports: those of Apache's jRaft."""
+        """Remember the nodes that an answer lists, if its leader is not among the configured `addresses`.
+
+        A list without the leader's address is ignored. It has other ports: those of Apache's jRaft.
+        """
         nodes = [entry.partition(":")[2] for entry in (told.peers or "").split(";", NODES_MAX)[:NODES_MAX] if entry]
         if told.controller_leader_address in nodes and told.controller_leader_address not in self.addresses:
             self._learned = nodes

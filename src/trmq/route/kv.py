@@ -18,8 +18,8 @@ from trmq.wire.codes import ResponseCode
 
 ORDER_TOPICS = "ORDER_TOPIC_CONFIG"
 
-# Limits for the keys and values in the file, and for the number of namespaces. Each change rewrites the whole file.
 CHARS_MAX = 4 * 1024 * 1024
+"""The most that all keys and values may take in the file. Each change rewrites the whole file."""
 NAMESPACES_MAX = 1_000
 
 NAMESPACE_CHARS_MAX = 1_000
@@ -29,6 +29,11 @@ ENTRY_CHARS = 64
 
 @attrs.define
 class KeyValues:
+    """The KV table in memory. `put` keeps it within the limits.
+
+    Invariant: the attribute `_size` is the sum of the sizes of all entries.
+    """
+
     _table: dict[str, dict[str, str]] = attrs.field(factory=dict)
     _size: int = attrs.field(init=False)
 
@@ -47,15 +52,17 @@ class KeyValues:
         return len(self._table.get(namespace, ()))
 
     def body(self, namespace: str) -> fastjson.Steps[bytes]:
-        """A namespace as the body of an answer, or b"" if it does not exist. Thousands of requests may wait after their first step, so a
-        large table is copied only in the second."""
+        """Encode a namespace in steps, as the body of an answer. Returns b"" if the namespace does not exist.
+
+        Thousands of requests may wait after their first step, so a large table is copied only in the second.
+        """
         if self._size > MEMBERS_MAX * ENTRY_CHARS:
             yield
         found = self.namespace(namespace)
         return b"" if found is None else (yield from encode_in_steps(KVTable(found)))
 
     def put(self, namespace: str, key: str, value: str) -> None:
-        """Raises `RemoteProtocolError` if there is no room."""
+        """Set a key's value. Raises `RemoteProtocolError` if there is no room."""
         if len(namespace) > NAMESPACE_CHARS_MAX:
             raise RemoteProtocolError(f"a namespace may have {NAMESPACE_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
         known = self._table.get(namespace, {})
@@ -85,6 +92,7 @@ class KeyValues:
 
 
 def _size(key: str, value: str) -> int:
+    """What one entry counts against `CHARS_MAX`: its key and value as JSON, and a fixed overhead."""
     return ENTRY_CHARS + len(msgspec.json.encode(key + value)) - len('""')
 
 

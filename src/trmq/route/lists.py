@@ -1,4 +1,4 @@
-"""Operations on all topics of all brokers. They work in steps, because there may be millions."""
+"""The name server's operations on all topics of all brokers. They work in steps, because there may be millions of topics."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ def by_flags(topics: Mapping[str, Mapping[str, QueueData]], wanted: Callable[[li
 
 
 def add_sorted(found: dict[str, None], topics: list[str]) -> Steps[None]:
-    """Add the missing `topics` to `found`, sorted."""
+    """Append to the ordered set `found` those `topics` that it lacks, in sorted order.
+
+    One sort of all would block the event loop. So each step sorts a part, and the parts are then merged.
+    """
     runs = []
     for first in range(0, len(topics), TOPICS_A_STEP):
         runs.append(sorted([topic for topic in topics[first : first + TOPICS_A_STEP] if topic not in found]))
@@ -63,7 +66,7 @@ def encode_list(found: TopicList, frame_bytes_max: int = FRAME_BYTES_MAX) -> Ste
 
 
 def first_brokers(brokers: Iterable[T], topics: Callable[[T], int]) -> list[T]:
-    """The first brokers, as many as one step can remove with their topics in a few milliseconds."""
+    """Take the first of `brokers`, as many as one step can remove in a few milliseconds. `topics` gives a broker's number of topics."""
     found = []
     count = 0
     for broker in brokers:

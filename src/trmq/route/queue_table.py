@@ -20,7 +20,11 @@ from .values import name_bytes
 
 @attrs.define(eq=False)
 class QueueTable:
-    """Other classes read the tables. Only the methods here write them."""
+    """The queues of each topic in each broker group, with the cache of encoded routes.
+
+    Other classes read the tables. Only the methods here write them. Invariant: `topics`, `topics_of` and `mappings` have no empty values,
+    and each pair in `mappings` is also in `topics`.
+    """
 
     topics: dict[str, dict[str, QueueData]] = attrs.field(factory=dict, init=False)
     """topic -> broker name -> queues."""
@@ -41,6 +45,7 @@ class QueueTable:
         return self._set_perms(broker_name, lambda perm: READ | WRITE)
 
     def _set_perms(self, broker_name: str, change: Callable[[int], int]) -> Steps[int]:
+        """Apply `change` to the permission of each topic of a broker, in steps. Returns the number of topics."""
         topics = list(self.topics_of.get(broker_name, ()))
         pace = Pace()
         for topic in topics:
@@ -54,15 +59,20 @@ class QueueTable:
         return TopicList(list(self.topics))
 
     def unit_topics(self) -> Steps[TopicList]:
+        """The topics that have Apache's flag `UNIT` on their first broker."""
         return by_flags(self.topics, lambda flags: flags[0] & UNIT != 0)
 
     def unit_subscribed_topics(self, *, without_unit: bool = False) -> Steps[TopicList]:
-        """Topics with a unit subscription on their first broker; `without_unit`: on any, and not unit topics themselves."""
+        """The topics that have the flag `UNIT_SUBSCRIPTION` on their first broker.
+
+        With `without_unit`: the topics that have this flag on any broker, and are no unit topics themselves.
+        """
         if without_unit:
             return by_flags(self.topics, lambda flags: not flags[0] & UNIT and any(flag & UNIT_SUBSCRIPTION for flag in flags))
         return by_flags(self.topics, lambda flags: flags[0] & UNIT_SUBSCRIPTION != 0)
 
     def put(self, topic: str, queue: QueueData) -> None:
+        """Set the queues of a topic in one broker group. The cached route stays if nothing changes."""
         queues = self.topics.setdefault(topic, {})
         if queue.broker_name not in queues:
             self.names_bytes += name_bytes(topic, queue.broker_name)
@@ -72,6 +82,7 @@ class QueueTable:
             self.answers.forget(topic)
 
     def drop(self, topic: str, broker_name: str) -> None:
+        """Remove a topic from one broker group, with its mapping. A topic without any broker group is forgotten."""
         queues = self.topics.get(topic, {})
         if queues.pop(broker_name, None) is None:
             return
@@ -100,6 +111,10 @@ class QueueTable:
                     del table[topic]
 
     def put_mapping(self, topic: str, broker_name: str, mapping: Any) -> None:
-        if broker_name in self.topics.get(topic, ()):  # else nothing would ever remove it
+        """Set a broker group's mapping of a static topic.
+
+        It is ignored if the group has no queues of the topic, because nothing would ever remove it.
+        """
+        if broker_name in self.topics.get(topic, ()):
             self.mappings.setdefault(topic, {})[broker_name] = mapping
             self.answers.forget(topic)

@@ -22,6 +22,7 @@ Q = TypeVar("Q")
 Strategy: TypeAlias = Callable[[Sequence[MessageQueue], Sequence[str], str], list[MessageQueue]]
 
 VIRTUAL_NODES = 10
+"""The points of each member on the ring of `consistent_hash`."""
 
 
 def average(queues: Sequence[Q], members: Sequence[str], me: str) -> list[Q]:
@@ -64,6 +65,7 @@ def _ring(members: tuple[str, ...], virtual_nodes: int) -> tuple[list[int], list
 
 
 def _queue_point(queue: MessageQueue) -> int:
+    """A queue's point on the ring. The hashed text is that of Java's `MessageQueue.toString`, so Java's members get the same point."""
     return _point(f"MessageQueue [topic={queue.topic}, brokerName={queue.broker_name}, queueId={queue.queue_id}]")
 
 

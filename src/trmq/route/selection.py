@@ -27,7 +27,7 @@ from trmq.wire.codes import ResponseCode
 from .views import MASTER_ID
 
 QUEUES_MAX = 1 << 18
-"""Queues of one topic on all brokers. Each becomes an object, and a route may claim any number."""
+"""The most queues of one topic on all brokers. Each becomes an object, and a route may claim any number."""
 
 BrokerTest: TypeAlias = Callable[[str], bool]
 """Whether the broker with this name may be chosen."""
@@ -54,6 +54,7 @@ def _queues(topic: str, counts: list[tuple[str, int]]) -> tuple[MessageQueue, ..
 
 
 def _order_queues(topic: str, conf: str) -> tuple[MessageQueue, ...]:
+    """The queues that an order configuration (`broker-a:4;broker-b:4`) names. Malformed parts are skipped."""
     counts = []
     for part in conf.split(";"):
         name, _, count = part.partition(":")
@@ -78,7 +79,7 @@ def mapping_infos(topic: str, route: TopicRouteData) -> dict[str, MappingInfo]:
 
 
 def logical_count(infos: dict[str, MappingInfo]) -> tuple[str, int]:
-    """The broker name and the number of a static topic's queues."""
+    """The broker name that clients give to the logical queues of a static topic, and their number. `infos` is from `mapping_infos`."""
     return logical_broker([*infos.values()][-1].scope), max(info.total_queues for info in infos.values())
 
 
@@ -118,6 +119,7 @@ class RoundRobin:
         return self._next(queues, _anyone)
 
     def _next(self, queues: Sequence[MessageQueue], accepts: BrokerTest) -> MessageQueue | None:
+        """Advance `turn` to the next queue whose broker passes `accepts`, and return that queue. None if no queue passes."""
         for _ in range(len(queues)):
             queue = queues[self.turn % len(queues)]
             self.turn += 1

@@ -1,4 +1,4 @@
-"""The registry's arguments and results."""
+"""The values that the name server's registry takes, keeps and returns."""
 
 from __future__ import annotations
 
@@ -26,17 +26,23 @@ Key: TypeAlias = tuple[str, str]
 
 @attrs.define(eq=False)
 class LiveBroker:
+    """A registered broker that the name server takes for alive."""
+
     member: BrokerMember
     refreshed: float
+    """The time of its last registration or heartbeat, in seconds."""
     timeout: float
+    """The broker is removed after this many seconds of silence."""
     version: DataVersion
+    """The version of its topic table."""
     link: Hashable
+    """The connection through which it has registered."""
     ha_address: str
 
 
 @attrs.frozen
 class Notice:
-    """A group's lowest broker id has changed. `recipients` are the addresses that get request 905."""
+    """The news that a group's lowest broker id has changed. The `recipients` get it as NOTIFY_MIN_BROKER_ID_CHANGE (905)."""
 
     min_broker_id: int
     min_broker_address: str
@@ -46,6 +52,10 @@ class Notice:
 
     @classmethod
     def of(cls, group: BrokerData, offline: str | None, ha_address: str | None) -> Notice:
+        """Make the notice for the present members of `group`. `offline` is the address of a broker that has left, or None.
+
+        The member with the lowest id is told only if a broker has left, or if it is the only member.
+        """
         lowest = min(group.broker_addrs)
         everyone = offline is not None or len(group.broker_addrs) == 1
         told = tuple(address for i, address in sorted(group.broker_addrs.items()) if everyone or i != lowest)

@@ -12,7 +12,9 @@ from trmq.host import Buffer, Disk
 
 
 class Replacement:
-    """The new content of `path`. `write` it piece by piece, then `finish`; always `close`. The old content stays until `finish`.
+    """Replaces the content of `path` atomically. Call `write` for each piece, then `finish`, and in any case `close`.
+
+    The old content stays until `finish`.
 
     Only one replacement of a path may be open at a time, because they share the temporary name. Raises `DiskFull` or `DiskFailed`.
     """
@@ -48,7 +50,7 @@ class Replacement:
 
 
 async def sync_name(disk: Disk, path: str) -> None:
-    """Make the last rename to `path` durable, also one of a process that was killed."""
+    """Make the last rename to `path` durable. That may also be a rename by an earlier process, which was killed before its sync."""
     folder = path.rpartition("/")[0]
     await disk.sync_directory(folder)
     if folder:  # the folder may be new too

@@ -1,4 +1,7 @@
-"""`Signal`: wakes one task that has work to do. A `Watermark` waits for an offset; a `Signal` waits for "something has changed"."""
+"""Small tools for Trio tasks: `Signal` and `Broadcast` wake tasks, and `paced` lets other tasks run during a long loop.
+
+With a `Watermark`, tasks wait for an offset. With a `Signal` or a `Broadcast`, they wait until something has changed.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +63,7 @@ class paced(Generic[Item]):
     """`async for item in paced(items)` has a checkpoint between two items whenever a step is over; see `pacing`."""
 
     def __init__(self, items: Iterable[Item], pace: Pace | None = None) -> None:
-        """Nested loops share one `pace`."""
+        """Give nested loops the same `pace`, so that their work counts for one step."""
         self._items = iter(items)
         self._pace = pace or Pace()
 

@@ -17,11 +17,14 @@ from trmq.errors import OffsetOutOfRange
 
 
 class Watermark:
+    """An offset that only grows, except at a `reset`. Tasks wait for it with `reach`."""
+
     __slots__ = ("_cancelled", "_order", "_value", "_waiters", "_watchers")
 
     def __init__(self, value: int = 0) -> None:
         self._value = value
         self._waiters: list[tuple[int, int, trio.Event]] = []
+        """A heap of (awaited offset, order of arrival, event). An entry whose event is set belongs to a cancelled wait."""
         self._cancelled = 0  # cancelled waits since the last clean-up
         self._order = count()
         self._watchers: list[Callable[[int], None]] = []
@@ -70,6 +73,7 @@ class Watermark:
         except trio.Cancelled:
             event.set()  # only mark the entry: a search would be slow when thousands are cancelled at once
             self._cancelled += 1
+            # Remove the marked entries when they may be more than half of the heap.
             if 2 * self._cancelled > len(self._waiters):
                 self._cancelled = 0
                 self._waiters = [entry for entry in self._waiters if not entry[2].is_set()]

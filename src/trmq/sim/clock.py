@@ -44,6 +44,7 @@ class Wakeup:
         await trio.lowlevel.wait_task_rescheduled(self._give_up)
 
     def _give_up(self, _raise_cancel: object) -> trio.lowlevel.Abort:
+        """End the wait of a task that is cancelled. Trio calls this as the abort function."""
         self._sleeper = None
         return trio.lowlevel.Abort.SUCCEEDED
 
@@ -53,12 +54,16 @@ class Stuck(Exception):
 
 
 class JumpClock(trio.abc.Clock):
-    """Starts at 0. A jump beyond `end` stops Trio with `Stuck` as the cause."""
+    """A Trio clock that jumps to the next deadline when all tasks wait. It starts at 0.
+
+    A jump beyond `end` stops Trio with `Stuck` as the cause.
+    """
 
     def __init__(self, end: float = float("inf")) -> None:
         self._now = 0.0
         self._end = end
         self._alarms: list[tuple[float, int, Wakeup, int]] = []
+        """A heap of (time, order of arrival, wakeup, number of its wait)."""
         self._order = count()
 
     def start_clock(self) -> None: ...
@@ -79,6 +84,7 @@ class JumpClock(trio.abc.Clock):
     def deadline_to_sleep_time(self, deadline: float) -> float:
         """Trio calls this when no task can run. Jump to `deadline` or an earlier alarm, unless a task is in `wait_all_tasks_blocked`."""
         alarms = self._alarms
+        # Drop the alarms of waits that have ended, so that the clock does not stop at their times.
         while alarms and (alarms[0][2]._sleeper is None or alarms[0][2]._sleeps != alarms[0][3]):
             heapq.heappop(alarms)
         if alarms and alarms[0][0] < deadline:
@@ -93,6 +99,7 @@ class JumpClock(trio.abc.Clock):
         return 0.0
 
     def _ring(self) -> None:
+        """Wake the tasks whose alarms are due."""
         alarms = self._alarms
         while alarms and alarms[0][0] <= self._now:
             _, _, wakeup, sleep = heapq.heappop(alarms)

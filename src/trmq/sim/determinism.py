@@ -60,11 +60,13 @@ def hold_back(host: object) -> Callable[[], None]:
 
 
 def _reschedule(self: scheduler.Runner, task: scheduler.Task, *args: Any) -> None:
+    """Replaces Trio's `Runner.reschedule` while a host is paused, so that its tasks do not stay in the run queue."""
     _make_ready(self, task, *args)
     _set_aside(self)
 
 
 def _set_aside(runner: scheduler.Runner) -> None:
+    """Move the ready tasks of paused hosts from Trio's run queue to `_held`."""
     for task in list(runner.runq):
         held = _held.get(id(task.context.get(RUNS_ON)))
         if held is not None:

@@ -13,7 +13,10 @@ from trmq.sim.platter import Node
 
 
 class SimFile:
-    """An open file of one incarnation. Implements `host.File`."""
+    """An open file of a simulated disk, for one run of its host. Implements `host.File`.
+
+    Reads and writes use the simulated page cache, and `sync` makes the writes durable. The disk's planned faults strike in these calls.
+    """
 
     __slots__ = ("_disk", "_node", "_writable", "closed", "path")
 
@@ -30,9 +33,14 @@ class SimFile:
         return self._node.cache.size
 
     def read_at(self, offset: int, size: int) -> memoryview:
+        """Read up to `size` bytes from the page cache.
+
+        Raises `NotInMemory` for a cold file while the disk is `memory_only`, and `Unreadable` for a damaged range.
+        """
         disk = self._disk
         assert not self.closed
         assert offset >= 0
+        # Without a crash, a planned fault or a trace, `_call` has nothing to do for a read.
         if disk._dead or disk._faults or disk.trace is not None:
             disk._call("read", self.path, offset, size)
         node = self._node
@@ -48,10 +56,12 @@ class SimFile:
         return node.cache.read(offset, size)
 
     def next_data(self, offset: int) -> int:
+        """The first offset from `offset` on that is not in a hole, or the file's size."""
         assert not self.closed
         return self._node.cache.next_written(offset)
 
     def write_at(self, offset: int, data: Buffer) -> None:
+        """Write `data` to the page cache. A write that fails may leave a first part of the data, as on a real disk."""
         assert not self.closed
         assert self._writable
         assert offset >= 0
@@ -60,7 +70,8 @@ class SimFile:
         try:
             disk._call("write", self.path, offset, size)
         except Dead:
-            if disk.fuse == 0:  # the crash came during this call, so a part may be written
+            # The planned crash has come during this very call, so a part may be written.
+            if disk.fuse == 0:
                 disk.fuse = -1
                 self._put(offset, data, disk.random.choice((0, disk.random.randrange(size + 1))))
             raise
@@ -82,6 +93,7 @@ class SimFile:
         return bisect_right(range(1, size), max(0, free), key=lambda some: node.cache.taken(offset, some) - now)
 
     def _put(self, offset: int, data: Buffer, size: int) -> None:
+        """Write the first `size` bytes of `data` to the page cache, and note them as not yet durable."""
         if size:
             kept = bytes(memoryview(data).cast("B")[:size])
             self._node.cache.write(offset, kept)
@@ -98,6 +110,10 @@ class SimFile:
         self._node.note(size, None)
 
     async def sync(self) -> None:
+        """Make the writes durable that were made before this call.
+
+        After a planned error, these writes are lost instead: no later sync makes them durable. Then this raises `DiskFailed`.
+        """
         assert not self.closed
         await trio.lowlevel.checkpoint_if_cancelled()
         node = self._node

@@ -5,7 +5,7 @@ connection breaks. Different connections have no common order. The receiver itse
 no task.
 
 The faults are `delay`, `split`, `cut`, `clog`, `reset`, `refused` and `drop_after`. A `Tap` observes the traffic. A killed host closes
-its connections, as its kernel would. A host that loses power sends nothing: its peers get a reset when they write to its next
+its connections, as its operating system would. A host that loses power sends nothing: its peers get a reset when they write to its next
 incarnation.
 """
 
@@ -35,16 +35,19 @@ class SimNet(Links):
         self._hosts = hosts
         self._new_rng = new_rng
         self.refused: set[Address] = set()
+        """Connects to these addresses are refused, even if a server listens there."""
         self.names: dict[str, list[str]] = {}
         """Further host names and their ips. A connection goes to the first ip."""
         self.half_open: list[SimStream] = []
+        """The connection ends of hosts that have lost power and have not restarted yet. Their peers were not told."""
         self._healed = ParkingLot()
+        """Connects wait here while their link is blocked or their target is down."""
         self._count = 0
 
     # --- faults
 
     def cut(self, source: str, target: str, *, one_way: bool = False) -> None:
-        """Bytes from `source` to `target` (and back) wait until `heal`."""
+        """Hold back the bytes from `source` to `target` until `heal`. Unless `one_way`, also those in the other direction."""
         self.cuts.add((source, target))
         if not one_way:
             self.cuts.add((target, source))
@@ -100,7 +103,7 @@ class SimNet(Links):
         host.streams.clear()
 
     def booted(self, name: str) -> None:
-        """A host has restarted. It answers data on its old connections with a reset."""
+        """Note that a host has restarted. It resets those of its old connections on which the peer has sent data or has closed."""
         stale = [stream for stream in self.half_open if stream._host.name == name]
         self.half_open = [stream for stream in self.half_open if stream._host.name != name]
         for stream in stale:
@@ -110,6 +113,7 @@ class SimNet(Links):
     # --- connecting
 
     def resolve(self, name: str) -> list[str]:
+        """The ips of a host name. Raises `OSError` for an unknown name."""
         if self.names.get(name):
             return list(self.names[name])
         if name in self._hosts:
@@ -117,7 +121,10 @@ class SimNet(Links):
         raise OSError(f"{name}: name or address not known")
 
     def find(self, asking: Endpoint, ip: str) -> str:
-        """The name of the host at an address: an ip, a host name, or loopback."""
+        """The name of the host at an address, which is an ip, a host name, or the loopback of `asking`.
+
+        Raises `OSError` if there is none.
+        """
         if ip in ("127.0.0.1", "localhost"):
             return asking.name
         for host in self._hosts.values():
@@ -126,7 +133,7 @@ class SimNet(Links):
         raise OSError(f"{ip}: name or address not known")
 
     async def connect(self, host: Endpoint, address: Address) -> SimStream:
-        """Connect as a kernel does: the target refuses, accepts into its backlog, or does not answer. Raises `OSError`."""
+        """Connect as TCP does: the target refuses, accepts into its backlog, or does not answer. Raises `OSError`."""
         await checkpoint()
         host.alive()
         if not host.take_socket():
@@ -148,6 +155,10 @@ class SimNet(Links):
         raise TimeoutError(errno.ETIMEDOUT, f"no answer from {address[0]}:{address[1]}")
 
     def _establish(self, host: Endpoint, target: str, address: Address) -> SimStream:
+        """Make the two pipes of a connection, give one end to the target's listener, and return the other end.
+
+        Raises `ConnectionRefusedError` if no listener takes the connection.
+        """
         there = (host.name, target)
         back = (target, host.name)
         listener = self._hosts[target].listeners.get(address[1])

@@ -14,7 +14,7 @@ PAGE = 4096
 
 
 class Pages:
-    """`size` bytes, zero where nothing was written. `changes` grows with each change."""
+    """The content of a sparse file: `size` bytes, zero where nothing was written. `changes` counts the writes and resizes."""
 
     __slots__ = ("_pages", "changes", "size")
 
@@ -74,7 +74,10 @@ class Pages:
         return self.size if number is None else min(self.size, max(offset, number * PAGE))
 
     def taken(self, offset: int = 0, size: int = 0) -> int:
-        """Bytes that the file takes on the disk, holes not counted, once [offset, offset + size) is written."""
+        """The bytes that the file would take on the disk after a write of `size` bytes at `offset`. Holes do not count.
+
+        Without arguments, the bytes that it takes now.
+        """
         fresh = 0 if not size else sum(n not in self._pages for n in range(offset // PAGE, (offset + size - 1) // PAGE + 1))
         return min(max(self.size, offset + size if size else 0), (len(self._pages) + fresh) * PAGE)
 

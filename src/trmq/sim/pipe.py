@@ -50,23 +50,28 @@ class Links:
         self.cuts: set[tuple[str, str]] = set()
         self.clogged: set[str] = set()
         self._drops: dict[tuple[str, str], int] = {}
+        """Link -> the `drop_after` of its next pipe."""
 
     def delay_of(self, name: tuple[str, str], rng: random.Random) -> float:
         return self.delay(*name, rng) if callable(self.delay) else self.delay
 
     def blocks(self, name: tuple[str, str]) -> bool:
+        """Whether a cut or a clog holds back the traffic on this link."""
         if not self.clogged:
             return name in self.cuts
         return name in self.cuts or name[0] in self.clogged or name[1] in self.clogged
 
     def hold(self, name: tuple[str, str]) -> None:
-        """Count a cut or clog that delays traffic on this link."""
+        """Count a fault in `struck` if a cut or a clog delays traffic on this link. It changes nothing else."""
         if (self.cuts or self.clogged) and self.blocks(name):
             self.struck["cut" if name in self.cuts else "clog"] += 1
 
 
 class Pipe:
-    """One direction of a connection between two addresses. After a reset, `broken` holds the reason."""
+    """One direction of a connection between two addresses: the bytes that were sent and not yet read, with their times of arrival.
+
+    Invariant: `size` is the number of bytes in `queue`, and at most `window`. The times of arrival never decrease along the queue.
+    """
 
     __slots__ = (
         "_arrived",
@@ -95,9 +100,11 @@ class Pipe:
         self.window = links.window
         self.eof: float | None = None  # when the end of the stream arrives
         self.broken = ""
+        """The reason of a reset, or ""."""
         self.receiver_gone = False
         self.silent = False  # the receiver lost power, or its reset was lost: the sender gets no error
         self.drop_after = links._drops.pop(self.name, None)
+        """The connection breaks when the receiver has read this many more bytes. None means never."""
         self.arrival = Wakeup()  # for the receiver
         self.room = Wakeup()  # for the sender
         self._links = links
@@ -109,7 +116,8 @@ class Pipe:
         self.room.wake()
 
     def put(self, data: memoryview) -> int:
-        """Accept as many bytes as fit into the window. With `split`, sometimes accept fewer."""
+        """Accept as many bytes as fit into the window, and return their number. With `split`, sometimes accept fewer."""
+        # The receiver has lost this connection without telling the sender. Its host can be reached again, and answers with a reset.
         if self.silent and self._links.is_up(self.name[1]) and not self.blocked:
             self.reset("reset by a host that does not know the connection")
             return 0
@@ -130,7 +138,7 @@ class Pipe:
         return size
 
     def end(self) -> None:
-        """The sender sends nothing more."""
+        """Close the sender's side. The end of the stream arrives behind the data."""
         if self.eof is None:
             self.eof = self._arrival()
             self.wake()
@@ -138,13 +146,17 @@ class Pipe:
                 self._links.tap.ended(self, self.name[0])
 
     def _arrival(self) -> float:
+        """The time at which a piece arrives that is sent now. It is never before that of an earlier piece, because TCP keeps the order."""
         arrival = trio.current_time() + self._links.delay_of(self.name, self.rng)
         if arrival > self._arrived:
             self._arrived = arrival
         return self._arrived
 
     def take(self, size_max: int) -> bytes | None:
-        """Bytes that have arrived, b"" at the end, None when there is nothing yet."""
+        """Remove and return up to `size_max` bytes that have arrived.
+
+        Returns b"" at the end of the stream, and None if there is nothing yet.
+        """
         links = self._links
         queue = self.queue
         if not queue and self.eof is None:
@@ -171,6 +183,7 @@ class Pipe:
         return data
 
     def _dequeue(self, size_max: int, now: float) -> bytes:
+        """Remove up to `size_max` arrived bytes from the queue. `split` and `drop_after` may make that fewer."""
         links = self._links
         queue = self.queue
         pieces = []
@@ -194,12 +207,14 @@ class Pipe:
         return self._links.blocks(self.name)
 
     def next_arrival(self) -> float | None:
+        """When the next piece or the end of the stream arrives. None if nothing is on its way, or if the link is blocked."""
         links = self._links
         if (links.cuts or links.clogged) and links.blocks(self.name):
             return None
         return self.queue[0][0] if self.queue else self.eof
 
     def reset(self, reason: str) -> None:
+        """Break the pipe, and drop the bytes that were not read. The first reason is kept."""
         if not self.broken and self.eof is None and self._links.tap is not None:
             self._links.tap.ended(self, "")
         self.broken = self.broken or reason

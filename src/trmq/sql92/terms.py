@@ -1,4 +1,6 @@
-"""The meaning of each operator. A term is a function of the properties; its result has a type that is known before, or is None.
+"""The operators of SQL92 filters. The parser calls these functions to build a `Term` for each part of an expression.
+
+A term is a function of a message's properties. Its result has a type that is known at parse time, or is None, which is SQL's "unknown".
 
 A term also has its steps for the kernel (`kernel/src/sql.rs`), which must compute the same.
 """
@@ -31,33 +33,45 @@ SEARCHES = {"CONTAINS": str.__contains__, "STARTSWITH": str.startswith, "ENDSWIT
 
 
 class Term(NamedTuple):
+    """A compiled expression, or a part of one."""
+
     kind: type
     """str, int, float, bool, or NoneType for a term that is always None."""
     value: Value
+    """Computes the result from a message's properties."""
     steps: tuple[Step, ...]
-    """In postfix order."""
+    """The kernel's program for this term, in postfix order."""
     depth: int = 0
+    """How deeply its operators are nested. The parser limits this."""
     is_literal: bool = False
     name: str | None = None
-    """Set if the term is just a property."""
+    """The property's name, if the term is just a property."""
 
 
 def _step(operator: str, texts: Iterable[str] = ()) -> Step:
-    """A lone surrogate becomes bytes that valid UTF-8 never contains. So it matches nothing, as in Python."""
+    """Make a step for the kernel, with its texts encoded.
+
+    A lone surrogate becomes bytes that valid UTF-8 never contains. So it matches nothing, as in Python.
+    """
     return operator, [text.encode("utf-8", "surrogatepass") for text in texts]
 
 
 def literal(value: object) -> Term:
+    """The term for a constant. NULL is given as None, and has the kind `bool`."""
     step = _step("literal", [value]) if isinstance(value, str) else ("constant", value)
     return Term(bool if value is None else type(value), lambda _: value, (step,), is_literal=True)
 
 
 def named(name: str) -> Term:
+    """The term for the property `name`. Its value is None if the message lacks that property."""
     return Term(str, lambda properties: properties.get(name), (_step("property", [name]),), name=name)
 
 
 def _condition(value: Value, step: Step, *parts: Term) -> Term:
-    """`step` follows a single part, or else each part after the first."""
+    """Make a boolean term whose operator `step` is applied to the operands `parts`.
+
+    In the postfix steps, `step` follows a single part, or else each part after the first.
+    """
     steps = [*parts[0].steps]
     for more in [part.steps for part in parts[1:]] or [()]:
         steps += *more, step
@@ -65,7 +79,10 @@ def _condition(value: Value, step: Step, *parts: Term) -> Term:
 
 
 def as_double(text: str) -> float | None:
-    """Java sorts NaN above all numbers. Against a literal, infinity does the same."""
+    """Read a text as Java's `Double.valueOf` does. Returns None if it is no number.
+
+    NaN becomes infinity. Java sorts NaN above all numbers, and against a literal, infinity does the same.
+    """
     found = DOUBLE.fullmatch(text) if len(text) <= NUMBER_CHARS_MAX else None
     if found is None:
         return None
@@ -77,13 +94,17 @@ def as_double(text: str) -> float | None:
 
 
 def as_number(text: str) -> float | None:
-    """For a comparison with an integer. A double would round away the last digits of a long."""
+    """Read a text for a comparison with an integer. Returns None if it is no number, or NaN.
+
+    An integer stays an `int`, because a double would round away the last digits of a long.
+    """
     if len(text) <= NUMBER_CHARS_MAX and (text.isdecimal() or (text[1:].isdecimal() and text[0] in "+-")):
         return int(text)
     return None if "NaN" in text[:NUMBER_CHARS_MAX] else as_double(text)
 
 
 def _in_javas_order(text: str) -> tuple[float, bool, float] | None:
+    """A key that sorts texts as Java sorts their doubles: NaN above infinity, and -0.0 below 0.0. None if the text is no number."""
     value = as_double(text)
     return None if value is None else (value, "NaN" in text, math.copysign(1, value))
 
@@ -97,17 +118,22 @@ READERS: dict[type, Callable[[str], object]] = {int: as_number, float: as_double
 
 
 def _reader(term: Term, other: Term) -> Callable[[Any], object] | None:
+    """The function that converts the value of `term` for a comparison with `other`, or None if it needs no conversion."""
     if term.kind is int and other.kind is float:
         return float
     return READERS.get(other.kind) if term.kind is str else None
 
 
 def _compared(left: Term, sign: str, right: Term, holds: Callable[[Any, Any], bool], without: Callable[[Any, Any], bool | None]) -> Term:
-    """`without` decides if an operand is None."""
+    """The term for `left sign right`. `holds` compares the converted values, and `without` gives the result if an operand is None.
+
+    The result is unknown if a text cannot be converted.
+    """
     first = left.value
     second = right.value
     read_first = _reader(left, right)
     read_second = _reader(right, left)
+    # Two texts are equal as texts, but they are ordered as numbers.
     if left.kind is right.kind is str and holds is not operator.eq:
         read_first = read_second = _in_javas_order
 
@@ -126,7 +152,7 @@ def _compared(left: Term, sign: str, right: Term, holds: Callable[[Any, Any], bo
     read = read_first
 
     def against_literal(properties: Properties) -> bool | None:
-        """The same for the usual form, with fewer calls."""
+        """The same as `value`, with fewer calls, for the usual form: a property on the left and a literal on the right."""
         one: object = properties.get(name)
         return None if one is None or (read and (one := read(one)) is None) else holds(one, constant)
 
@@ -134,16 +160,21 @@ def _compared(left: Term, sign: str, right: Term, holds: Callable[[Any, Any], bo
 
 
 def equal(left: Term, right: Term) -> Term:
-    """As in Apache: `missing = missing` is true, `missing = 1` unknown, and `1 = missing` false."""
+    """The term for `left = right`. A truth value never equals a number.
+
+    As in Apache: `missing = missing` is true, `missing = 1` unknown, and `1 = missing` false.
+    """
     never = {left.kind, right.kind} in ({bool, int}, {bool, float})
     return _compared(left, "=", right, (lambda one, other: False) if never else operator.eq, _equal_without)
 
 
 def _equal_without(one: object, other: object) -> bool | None:
+    """The result of `=` if at least one operand is None."""
     return False if one is not None else True if other is None else None
 
 
 def ordered(left: Term, sign: str, right: Term) -> Term:
+    """The term for `<`, `<=`, `>` or `>=`. It is unknown if an operand is None."""
     return _compared(left, sign, right, ORDERS[sign], lambda one, other: None)
 
 
@@ -153,13 +184,17 @@ def is_null(term: Term) -> Term:
 
 
 def among(term: Term, texts: frozenset[str]) -> Term:
+    """The term for `property IN (texts)`. It is unknown if the property is missing."""
     name = term.name
     assert name is not None
     return _condition(lambda properties: None if (text := properties.get(name)) is None else text in texts, _step("IN", texts), term)
 
 
 def searched(term: Term, keyword: str, pattern: str, wanted: bool) -> Term:
-    """False without a text or without a pattern, also for the forms with NOT."""
+    """The term for CONTAINS, STARTSWITH or ENDSWITH. `wanted` is False for the forms with NOT.
+
+    The term is false without a text or without a pattern, also for the forms with NOT.
+    """
     value = term.value
     search = SEARCHES[keyword]
     if term.kind is not str or not pattern:
@@ -169,24 +204,28 @@ def searched(term: Term, keyword: str, pattern: str, wanted: bool) -> Term:
 
 
 def minus(term: Term) -> Term:
-    """Only literals are numbers, so the result is a constant. A property is a text, and its negative is unknown."""
+    """The term for `-term`. Only literals are numbers, so the result is a constant. A property is a text, and its negative is unknown."""
     number = -term.value({}) if term.kind in (int, float) else None
     return Term(NoneType if number is None else term.kind, lambda _: number, (("constant", number),))
 
 
 def bare(term: Term) -> Term:
-    """A property as a condition is never true."""
+    """The term for a property that is used as a condition. It is unknown if the property is missing, and otherwise false."""
     value = term.value
     return _condition(lambda properties: None if value(properties) is None else False, _step("bare"), term)
 
 
 def negated(term: Term) -> Term:
+    """The term for NOT. Unknown stays unknown."""
     value = term.value
     return _condition(lambda properties: None if (found := value(properties)) is None else not found, _step("NOT"), term)
 
 
 def joined(parts: Sequence[Term], decisive: bool) -> Term:
-    """OR if True is `decisive`, else AND."""
+    """The term for OR if `decisive` is True, and for AND if it is False.
+
+    One part with the value `decisive` decides the result. Without such a part, one unknown part makes the result unknown.
+    """
     values = [part.value for part in parts]
 
     def value(properties: Properties) -> bool | None:

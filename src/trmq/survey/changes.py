@@ -1,4 +1,4 @@
-"""What a change of a topic, a group or its offsets would do, and moves of offsets that do no more than their preview said."""
+"""Previews changes of a topic, a consumer group or its offsets for an operator, and moves offsets no further than their preview said."""
 
 from __future__ import annotations
 
@@ -24,6 +24,7 @@ GROUP_SETTINGS = {
     "orderly": "consumeMessageOrderly",
     "broadcast": "consumeBroadcastEnable",
 }
+"""The name of a setting in a row -> its name in the broker's table of groups."""
 
 
 async def masters_of(mq: Client, topic: str) -> dict[str, str]:
@@ -35,11 +36,16 @@ async def masters_of(mq: Client, topic: str) -> dict[str, str]:
 
 
 async def readable_queues(mq: Client, topic: str) -> list[QueueStats]:
+    """The offsets of each readable queue of the topic. Raises like `_movable`."""
     readable = set((await _movable(mq, topic)).subscribe)
     return [one for one in await mq.admin.topic_stats(topic) if one.queue in readable]
 
 
 async def _movable(mq: Client, topic: str) -> TopicRoute:
+    """Return the topic's route, after checking that a group's offsets in it can be moved.
+
+    Raises `ConfigError` for a static topic or one without readable queues, and `ConnectionLost` while a master is down.
+    """
     route = await mq.admin.route(topic)
     await mq.admin._every_master(route=route)
     if route.leaders:
@@ -50,9 +56,12 @@ async def _movable(mq: Client, topic: str) -> TopicRoute:
 
 
 async def preview_moves(mq: Client, group: str, topic: str, targets: Mapping[MessageQueue, int]) -> list[Row]:
-    """For each queue, how many stored messages the group would skip or get again. The group's filter may leave some of them out.
+    """For each queue, count the stored messages that the group would skip or get again if its offset moved to the target.
 
-    `fetched` come again too: members have them or have finished them, but an earlier message holds the offset back.
+    The group's filter may leave some of them out. The messages in `fetched` come again too: members have them or have finished them, but an
+    earlier message holds the committed offset back.
+
+    Raises `ConfigError` for a group that broadcasts, an unknown queue, or a target outside its queue.
     """
     if any(answer.get("messageModel") == "BROADCASTING" for answer in await mq.admin._connections(group)):
         raise ConfigError(f"the members of group {group} broadcast, so each keeps its own offsets: let them seek")
@@ -77,10 +86,13 @@ async def preview_moves(mq: Client, group: str, topic: str, targets: Mapping[Mes
 
 
 async def move_offsets(mq: Client, group: str, topic: str, planned: Mapping[MessageQueue, tuple[int, int]]) -> list[Row]:
-    """`planned` has the current offset and the target of a preview. Returns the moves that were made.
+    """Move the group's offsets as a preview has shown, and return the rows of the moves that were made.
 
-    A queue that was to skip stays, if the group has passed its target since the preview. Nothing moves if the group has gone back,
-    as after another reset, so that a move would skip messages that the preview did not count.
+    `planned` has the preview's current offset and target for each queue. If a move was to skip messages and the group has passed its target
+    since, that queue is left alone.
+
+    If the group has gone back since, as after another reset, a move may skip messages that the preview did not count. Then nothing moves,
+    and this raises `ConfigError`.
     """
     made = {}
     for row in await preview_moves(mq, group, topic, {queue: target for queue, (_, target) in planned.items()}):
@@ -101,7 +113,7 @@ async def move_offsets(mq: Client, group: str, topic: str, planned: Mapping[Mess
 
 
 async def topic_settings(mq: Client, topic: str) -> Row | None:
-    """As the first of its broker groups has them. None if the topic does not exist."""
+    """The topic's settings, as the first of its broker groups has them. None if the topic does not exist."""
     try:
         route = await mq.admin.route(topic)
     except RouteNotFound:
@@ -114,7 +126,10 @@ async def topic_settings(mq: Client, topic: str) -> Row | None:
 
 
 def group_settings(stored: Mapping[str, Any], now_ms: int) -> Row:
-    """`retry_delays` are seconds. They are empty for the delay levels, and None for an exponential policy."""
+    """Turn a broker's entry for a consumer group into a row of settings.
+
+    `retry_delays` are seconds. They are empty for the delay levels, and None for an exponential policy.
+    """
     policy = stored.get("groupRetryPolicy") or {}
     listed = (policy.get("customizedRetryPolicy") or {}).get("next") or []
     delays = None if policy.get("type") == "EXPONENTIAL" else [ms / 1000 for ms in listed[UNUSED:] or listed[-1:]]
@@ -123,7 +138,7 @@ def group_settings(stored: Mapping[str, Any], now_ms: int) -> Row:
 
 
 async def preview_topic(mq: Client, topic: str, wanted: Row) -> Row:
-    """`kept`: the messages in the queues that are taken away."""
+    """Preview the creation or change of a topic, as `_preview` does. `kept` counts the messages in the queues that are taken away."""
     if problem := check_topic(topic):
         raise ConfigError(problem)
     before = await topic_settings(mq, topic)
@@ -135,20 +150,26 @@ async def preview_topic(mq: Client, topic: str, wanted: Row) -> Row:
 
 
 async def preview_group(mq: Client, group: str, wanted: Row) -> Row:
+    """Preview the creation or change of a consumer group, as `_preview` does."""
     if problem := check_group(group):
         raise ConfigError(problem)
     stored = await mq.admin.group(group)
     now_ms = mq._instance.host.wall_ms()
     before = None if stored is None else group_settings(stored, now_ms)
-    brokers = list(await mq.admin._all_groups()) if before else await _all_brokers(mq)  # a pause must also work during an outage
+    # Only a new group needs all masters. An operator must be able to pause an existing group during an outage.
+    brokers = list(await mq.admin._all_groups()) if before else await _all_brokers(mq)
     return _preview(before, group_settings(NEW_GROUP, now_ms), wanted, brokers)
 
 
 async def _all_brokers(mq: Client) -> list[str]:
+    """The names of all broker groups. Raises `ConnectionLost` if one has no master."""
     return list(await mq.admin._every_master())
 
 
 def _preview(before: Row | None, defaults: Row, wanted: Row, brokers: list[str]) -> Row:
-    """`before` is None for something new. `brokers` are the broker groups that get the change."""
+    """The settings `before` and `after` a change, and the broker groups that get it (`brokers`).
+
+    `before` is None for something new, which starts from `defaults`. A value of None in `wanted` leaves that setting as it is.
+    """
     after = (before or defaults) | {name: value for name, value in wanted.items() if value is not None}
     return {"before": before, "after": after, "brokers": brokers}

@@ -23,25 +23,30 @@ from .reports import BrokerReport, ask_all, members_of
 
 
 async def survey(mq: Client, broker: str | None) -> list[dict[str, Any]]:
-    """One group, or all, as `describe` has them. A name server that is down is a problem of each."""
+    """Ask brokers, name servers and controllers, and describe the broker group `broker`, or all groups if it is None.
+
+    The objects are those of `replication.describe`. A name server that is down is listed as a problem of each group.
+    """
     members = await _members(mq, broker)
     reports: list[BrokerReport] = []
 
     async def ask_brokers() -> None:
         reports.extend(await ask_all(mq, members))
 
-    async with trio.open_nursery() as nursery:  # the brokers and the name servers of a silent site cost one timeout together
+    # Brokers and name servers are asked at the same time, so that a silent site costs only one timeout.
+    async with trio.open_nursery() as nursery:
         nursery.start_soon(ask_brokers)
         listings, errors = await mq.admin.name_servers.listings()
     known = known_groups(listings)
     running = {name for name, group in known.items() if (group.broker_addrs or group.trmq_hidden) and broker in (None, name)}
-    if running - {info.broker_name for info in members}:  # a group has registered between the two questions
+    # A group has registered between the two questions to the name servers. It would count as down, so the brokers are asked again.
+    if running - {info.broker_name for info in members}:
         members = await _members(mq, broker)
         reports = await ask_all(mq, members)
     unasked = known.keys() - {info.broker_name for info in members}
     down = down_groups({name: BrokerData(name, {}, known[name].cluster) for name in unasked}, broker)
     if not members and not down:
-        reports = await ask_all(mq, await members_of(mq, broker))  # which refuses an unknown name
+        reports = await ask_all(mq, await members_of(mq, broker))  # `members_of` raises for an unknown name
     unreached = await unreached_masters(mq.admin.name_servers, mq.admin._instance.host.wall_ms())
     controllers = await ask_controllers(mq, [report.config for report in reports])
     groups = describe(reports, now_ms(), controllers, unreached, generations_of(known)) + down
@@ -62,14 +67,17 @@ async def _members(mq: Client, broker: str | None) -> list[BrokerInfo]:
 
 
 def _unregistered_siblings(first: str, reports: Sequence[BrokerReport], known: Container[str]) -> list[str]:
-    """At the first start of `--groups`, the first group may be whole before a name server has heard of the others."""
+    """One problem for each broker group that was started together with the group `first`, and that no name server knows.
+
+    At the first start of `--groups`, the first group may be complete before a name server has heard of the others.
+    """
     counts = [int(report.runtime.get(GROUP_COUNT_FIELD, 1)) for report in reports if report.info.broker_name == first]
     names = [f"{first}-g{number}" for number in range(2, min(counts, default=1) + 1)]
     return [f"no broker of {name} has registered yet: wait for it, or read its machines' logs" for name in names if name not in known]
 
 
 def _note_hidden(group: dict[str, Any], listed: BrokerData) -> None:
-    """Add what cannot be checked through the proxy."""
+    """Add to `group` the problems and warnings about what cannot be checked, because the proxy hides brokers."""
     if listed.trmq_hidden is not None and not any(member["id"] == 0 and member["alive"] for member in group["members"]):
         group["problems"].append(f"the proxy hides standbys or fenced brokers, which could take over: {FROM_INSIDE}")
     if listed.generation:
@@ -77,7 +85,10 @@ def _note_hidden(group: dict[str, Any], listed: BrokerData) -> None:
 
 
 def generations_of(known: Mapping[str, BrokerData]) -> dict[str, int]:
-    """If only the former voters answer, the name servers alone know of a forced switch."""
+    """Broker group -> its generation at the name servers.
+
+    If only the former voters answer, the name servers alone know of a forced switch.
+    """
     return {name: group.generation for name, group in known.items()}
 
 

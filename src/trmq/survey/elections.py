@@ -1,4 +1,4 @@
-"""The voters or the controller of a group that elects its master.
+"""Describes the voters or the controller of a group that elects its master, and finds their problems.
 
 Name servers forget a dead broker at once. So only the list of voters, or the controller, shows that a member is missing.
 """
@@ -28,7 +28,10 @@ async def ask_controllers(mq: Client, configs: Sequence[Config]) -> dict[str, Co
 
 
 def describe_controller(name: str, report: ControllerReport) -> dict[str, Any]:
-    """A broker has the same id here while it is the master."""
+    """The controller's nodes, and its view of each broker of the group `name`.
+
+    The ids are the controller's: a broker keeps its id here while it is the master.
+    """
     brokers = []
     if (info := report.groups.get(name)) is not None:
         for one in sorted((*info.in_sync_replicas, *info.not_in_sync_replicas), key=lambda one: one.broker_id):
@@ -38,7 +41,10 @@ def describe_controller(name: str, report: ControllerReport) -> dict[str, Any]:
 
 
 def controller_problems(name: str, controller: Mapping[str, Any], configs: Mapping[str, Config]) -> list[str]:
-    """`configs` holds the configuration of the group's brokers, by address."""
+    """The problems of a group in controller mode, one sentence each.
+
+    `controller` is from `describe_controller`. `configs` holds the configuration of the group's brokers, by address.
+    """
     found = [f"the controller at {address} does not answer" for address, state in controller["nodes"].items() if state == "no answer"]
     if controller["error"]:
         found.append(f"no new master can be elected: {controller['error']}")
@@ -54,7 +60,7 @@ def controller_problems(name: str, controller: Mapping[str, Any], configs: Mappi
 
 
 def _too_few_copies(brokers: Sequence[Mapping[str, Any]], configs: Mapping[str, Config]) -> list[str]:
-    """The value `all` of inSyncReplicas means two or more."""
+    """A problem if the SyncStateSet is smaller than the master's inSyncReplicas. The value `all` of inSyncReplicas means two or more."""
     master = next((configs.get(broker["address"], {}) for broker in brokers if broker["master"]), {})
     copies = master.get("inSyncReplicas", "0")
     size = sum(broker["in_set"] for broker in brokers)
@@ -65,9 +71,11 @@ def _too_few_copies(brokers: Sequence[Mapping[str, Any]], configs: Mapping[str, 
 
 
 def voter_problems(configs: Sequence[Config], blank: Sequence[str] = ()) -> list[str]:
-    """`configs` has one entry for each registered broker of a group, except for standbys. It is empty for a broker that does not answer.
+    """The problems of a group in Raft mode: different lists of voters, missing voters, and brokers that run but are no voters.
 
-    The `blank` voters have begun with an empty store already. A majority of empty stores may lose acknowledged messages."""
+    `configs` has one entry for each registered broker of the group, except for standbys. The entry is empty for a broker that does not
+    answer. The `blank` voters have begun with an empty store already.
+    """
     voting = [config for config in configs if config.get("enableDLegerCommitLog") == "true"]
     lists = [dict(peer_entries(config["dLegerPeers"])) for config in voting]
     if len({frozenset(voters) for voters in lists}) > 1:
@@ -76,6 +84,7 @@ def voter_problems(configs: Sequence[Config], blank: Sequence[str] = ()) -> list
     present = {config["dLegerSelfId"] for config in voting}
     missing = sorted(voters.keys() - present)
     guests = sorted(present - voters.keys())
+    # A majority of empty stores may lose acknowledged messages. So an empty store is not advised if it could lead to such a majority.
     is_majority = 2 * len(voters.keys() & {*missing, *blank}) > len(voters)
     remedy = "start it" if is_majority else "start it, with an empty store if its own is gone"
     found = [f"the voter {member}-{voters[member]} is missing: {remedy}" for member in missing]

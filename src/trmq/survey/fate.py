@@ -1,4 +1,7 @@
-"""A message's fate: whether it still waits for its time or its transaction, and where each group of its topic stands with it."""
+"""Tells an operator a message's fate: whether it still waits for its time or its transaction, and how far each consumer group is with it.
+
+Each broker group answers with what it knows (`wire.fate`). This module joins the answers, and makes the sentences.
+"""
 
 from __future__ import annotations
 
@@ -23,28 +26,38 @@ DOUBTS = {
     "leases": "It is not finished. Only a master that has read its journal knows whether it is popped: ask again.",
     "apache_pop": "It was popped. This broker does not tell whether it was acknowledged.",
 }
+"""The sentence for each reason why a group's state is unknown."""
 APACHE = (
     "Broker group {} runs Apache RocketMQ or an earlier trmq. It does not tell which popped messages are acknowledged, so `passed` may "
     "mean only popped for a group that pops and has no member. Nor does it tell whether a transaction is open, or an offset was reset."
 )
 VALUES = "retries", "at_ms", "behind", "online", "pops", "filter", "moved_ms", "resent", "reason"
+"""The fields of a `Standing` that a group's row has beside its sentence."""
 
 
 async def fate_of(mq: Client, message: Received) -> dict[str, Any]:
-    """{`topic`, `waiting`, `groups`, `unknown`}. For a retry or a dead letter, it is the fate of the message in its original `topic`."""
+    """Ask the brokers for the fate of a message. For a retry or a dead letter, it is the fate of the original.
+
+    The result has these keys: `topic` is the original's topic. `waiting` says why the message is not in that topic, or is None. `groups`
+    has a row for each consumer group. `unknown` has sentences about what the brokers could not tell.
+    """
     topic = origin_of(message.queue.topic, message.properties)
     is_copy = real_topic_of(message.queue.topic, message.properties) != topic
     return await _fate(mq, topic, message.properties.get(UNIQ_KEY), None if is_copy else (message.queue, message.offset), message)
 
 
 async def fate_at(mq: Client, queue: MessageQueue, offset: int) -> dict[str, Any]:
-    """`fate_of` for a message that retention has deleted. Its key is gone with it, so only the offsets speak."""
+    """`fate_of` for a message that retention has deleted. Its unique key is gone with it, so only the groups' offsets can be compared."""
     return await _fate(mq, queue.topic, None, (queue, offset), None)
 
 
 async def _fate(
     mq: Client, topic: str, key: str | None, place: tuple[MessageQueue, int] | None, message: Received | None
 ) -> dict[str, Any]:
+    """Ask the broker groups of `topic`, and build the result of `fate_of`.
+
+    `place` is the original's queue and offset, if they are known.
+    """
     try:
         told = await mq.admin.inquiries.fate(topic, key, place, message)
     except RouteNotFound:
@@ -61,6 +74,8 @@ async def _fate(
 
 
 def _group_rows(told: Told[MessageFate]) -> list[dict[str, Any]]:
+    """One row for each consumer group that any broker names, with its state and a sentence about it."""
+    # The answer of the broker group that has the original.
     home = next((answer for answer in told.answers.values() if answer.ahead is not None), None)
     standings: dict[str, list[Standing]] = {group: [] for answer in told.answers.values() for group in answer.groups}
     for answer in told.answers.values():
@@ -75,19 +90,25 @@ def _group_rows(told: Told[MessageFate]) -> list[dict[str, Any]]:
 
 
 def _deciding(standings: list[Standing]) -> Standing | None:
-    """The newest copy decides: a consumer makes a retry before its offset passes the original. After a later reset, the original does."""
+    """Choose which of one group's standings, with the original and with its copies, tells the message's fate. None if there is none.
+
+    The newest copy decides, because a consumer makes a retry before its offset passes the original. The original decides if a later reset
+    has gone back to it, or if the filter rejects it and the copy was resent from the dead letters.
+    """
     original = next((one for one in standings if not one.is_copy), None)
     copy = max((one for one in standings if one.is_copy), key=lambda one: (one.stored_ms, one.retries), default=None)
     if original is None or copy is None:
         return original or copy
     is_repeated = original.state in ("waiting", "in_work", "retry") and (original.moved_ms or 0) > copy.stored_ms
+    # The offsets were reset after the message became a dead letter, and are past the original. The reset may have gone back to the message,
+    # or may have been for other messages. The sentence names both.
     if copy.state == "dead" and original.state == "passed" and (original.moved_ms or 0) > copy.stored_ms:
-        return replace(copy, moved_ms=original.moved_ms)  # the reset may have gone back to it, or have been for other messages
+        return replace(copy, moved_ms=original.moved_ms)
     return original if is_repeated or (original.state == "filtered" and copy.resent) else copy
 
 
 def _without_offset(group: str, home: MessageFate | None) -> Standing:
-    """For a group that the message's own broker does not know, as after a broker group was added."""
+    """The standing of a consumer group that the message's own broker (`home`) does not know, as after a broker group was added."""
     if home is None:
         return Standing(group, "unknown")
     return Standing(group, "expired") if home.expired else Standing(group, "waiting", behind=home.ahead)
@@ -97,6 +118,7 @@ def _without_offset(group: str, home: MessageFate | None) -> Standing:
 
 
 def _text(one: Standing, *, expired: bool) -> str:
+    """The sentences for one group's standing. `expired` says that retention has deleted the original."""
     if one.state == "unknown":
         return DOUBTS.get(one.doubt or "", "The group has no copy of it, and no broker that answered has the original.")
     if one.state == "filtered":
@@ -112,6 +134,7 @@ def _text(one: Standing, *, expired: bool) -> str:
 
 
 def _unfinished(one: Standing) -> str:
+    """The sentences for a message that waits in its queue, waits for a retry, or is with a consumer."""
     subject = f"Retry {one.retries}" if one.retries else "It"
     if one.state == "retry":
         text = f"{subject} is due at {_time(one.at_ms)}."
@@ -129,7 +152,10 @@ def _unfinished(one: Standing) -> str:
 
 
 def _passed(one: Standing, expired: bool) -> str:
-    """An offset does not tell consumed from skipped, so the text names each way in which the group may have skipped it."""
+    """The sentence for a message that the group's offset has passed.
+
+    An offset does not tell consumed from skipped, so the text names each way in which the group may have skipped it.
+    """
     if one.retries:
         return f"The group finished it in retry {one.retries}."
     ways = {
@@ -143,6 +169,7 @@ def _passed(one: Standing, expired: bool) -> str:
 
 
 def _detour_text(detour: Detour) -> str:
+    """The sentences that say why a timer or a transactional message is not in its topic."""
     at = _time(detour.at_ms)
     transaction = f"The transaction of producer group {detour.producer_group}"
     checks = f" The broker has asked the producers {_counted(detour.checks, 'time')}." if detour.checks else ""
@@ -162,5 +189,5 @@ def _counted(count: int, noun: str) -> str:
 
 
 def _time(ms: int | None) -> str:
-    """With the zone, because a console's reader may be in another one."""
+    """Format a time in ms as local time. It names the time zone, because a console's reader may be in another one."""
     return datetime.fromtimestamp((ms or 0) / 1000).astimezone().strftime("%Y-%m-%d %H:%M:%S %Z")

@@ -1,4 +1,7 @@
-"""Consumer groups with their members, lag and dead letters, and why they do not keep up."""
+"""Builds an operator's view of consumer groups: their members, lag and dead letters, and why they do not keep up.
+
+Each broker group tells its part as a `GroupState`. This module joins the parts into rows.
+"""
 
 from __future__ import annotations
 
@@ -38,6 +41,7 @@ async def group_rows(
     states: dict[str, list[GroupState]] = {}
     for state in (state for answer in answers.values() for state in answer or ()):
         states.setdefault(state.group, []).append(state)
+    # These broker groups cannot list all consumer groups in one answer, so they are asked for each consumer group.
     one_by_one = [sources[broker] for broker, answer in answers.items() if answer is None]
     settings = await mq.admin.groups() if one_by_one else {}
     routes = Routes(mq)
@@ -82,13 +86,14 @@ async def group_view(mq: Client, name: str, topic: str | None = None) -> dict[st
 
 
 class Routes:
-    """The broker groups of each topic, asked for once."""
+    """A cache of the broker groups of each topic, so that each route is asked for only once."""
 
     def __init__(self, mq: Client) -> None:
         self._mq = mq
         self._known = dict[str, Collection[str]]()
 
     async def brokers_of(self, topic: str) -> Collection[str]:
+        """The broker groups from which consumers can read the topic. Empty for an unknown topic."""
         if topic not in self._known:
             try:
                 route = await self._mq.admin.route(topic)
@@ -102,7 +107,11 @@ class Routes:
 
 
 async def _completed(name: str, states: list[GroupState], sources: Mapping[str, GroupStates], routes: Routes) -> list[GroupState]:
-    """A broker group does not know that a group consumes a topic if no member has been online since the topic came there."""
+    """Return the `states` of the consumer group `name`, with the topics added that a broker group has but did not report.
+
+    A broker group does not know that a group consumes a topic if no member has been online since the topic came there. So it is asked for
+    each topic that another broker group has reported.
+    """
     topics = {topic.topic for state in states for topic in state.topics if not topic.topic.startswith(RETRY_PREFIX)}
     by_broker = {state.broker: state for state in states}
     for broker, source in sources.items():
@@ -117,6 +126,7 @@ async def _completed(name: str, states: list[GroupState], sources: Mapping[str, 
 
 
 def _summary(group: Group) -> dict[str, Any]:
+    """The values that the list of groups and the view of one group have in common."""
     found = findings(group)
     return {
         "members": group.member_count,
@@ -130,6 +140,7 @@ def _summary(group: Group) -> dict[str, Any]:
 
 
 def _unknown(group: Group) -> list[str]:
+    """Sentences about what the broker groups with a partial state cannot tell."""
     partial = [state for state in group.states if state.is_partial]
     untold = [state for state in partial if state.members and not (state.members_told_queues or state.pops)]
     return [

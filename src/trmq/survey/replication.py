@@ -38,7 +38,11 @@ def describe(
     unreached: Mapping[str, Unreached] | None = None,
     generations: Mapping[str, int] | None = None,
 ) -> list[dict[str, Any]]:
-    """One object per broker group, as `-o json` prints it. `controllers` has the report of each group that has a controller."""
+    """Describe each broker group with its members, problems and warnings, as `-o json` prints it.
+
+    The `reports` of one group must be adjacent. `now` is the wall time in ms. `controllers` has the report of each group that has a
+    controller, and `generations` the generation that the name servers know.
+    """
     groups = []
     for (cluster, name), members in groupby(reports, lambda report: (report.info.cluster, report.info.broker_name)):
         mine = list(members)
@@ -49,6 +53,7 @@ def describe(
         problems += _room_problems(sites.main) + fitness_problems(sites.main, (unreached or {}).get(name))
         group: dict[str, Any] = {"cluster": cluster, "broker": name, "problems": problems, "members": described}
         reported = [report.runtime[key] for report in mine for key in WARNING_FIELDS if key in report.runtime]
+        # The group works without its standbys, so their problems become warnings.
         troubles = [problem for report in sites.standbys for problem in member_problems(describe_member(report, end, now))]
         if of_sites := sites.describe(troubles + _room_problems(sites.standbys)):
             group["sites"] = of_sites
@@ -66,13 +71,17 @@ def describe(
 
 
 def _room_problems(reports: Sequence[BrokerReport]) -> list[str]:
+    """The problems of brokers whose disk or another limit is running full."""
     disks = [(report.info, disk_problem(report.runtime, report.config)) for report in reports]
     found = [f"member {info.broker_id} at {info.address}: {problem}" for info, problem in disks if problem]
     return found + [report.runtime[FULL_FIELD] for report in reports if FULL_FIELD in report.runtime]
 
 
 def describe_member(report: BrokerReport, end: int | None, now: int) -> dict[str, Any]:
-    """`end` is the end offset of the master's log, or None if it is unknown."""
+    """Describe one broker: its role, its log, its slaves or its link to the master, and its problem.
+
+    `end` is the end offset of the master's log, or None if it is unknown.
+    """
     ha = report.ha
     own = max_offset(report)
     is_slave = not is_master(report)
@@ -134,16 +143,18 @@ def describe_link(report: BrokerReport, ha: HARuntimeInfo, now: int) -> dict[str
 
 
 def refuses(report: BrokerReport) -> str:
-    """Why the broker refuses messages now. Only trmq brokers report this."""
+    """Why the broker refuses messages now, or "". Only trmq brokers report this."""
     problem = report.runtime.get("storeProblem")
     return f"requests are refused: {problem}" if problem else ""
 
 
 def _other_problem(report: BrokerReport) -> str:
+    """The first of: a slave's problem with replication, the failure to get the replication status, and what the broker lacks. Or ""."""
     return ("" if is_master(report) else report.runtime.get("haProblem")) or report.ha_error or report.runtime.get("trmqLacks", "")
 
 
 def is_master(report: BrokerReport) -> bool:
+    """Whether the broker is a master, by its own replication status. Without one, the registered broker id decides."""
     return report.info.broker_id == 0 if report.ha is None else report.ha.master
 
 
@@ -172,6 +183,7 @@ def problems_of(members: Sequence[Mapping[str, Any]]) -> list[str]:
 
 
 def member_problems(member: Mapping[str, Any]) -> list[str]:
+    """The problems of one broker, one sentence each. `member` is from `describe_member`."""
     found = []
     if lacks_slaves(member):
         found.append(f"a message needs {member['need']} copies for SEND_OK, and only {1 + len(member['slaves'])} can be made now")

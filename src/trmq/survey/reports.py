@@ -35,8 +35,11 @@ class BrokerReport:
     ha: HARuntimeInfo | None = None
     ha_error: str = ""
     denied: bool = False
+    """`error` is a refusal by access control."""
     site: SiteState | None = None
+    """What a trmq broker in Raft mode knows of its group's voters and standbys."""
     write_perm_wiped: bool = False
+    """See `is_write_perm_wiped`."""
 
 
 async def members_of(mq: Client, broker: str | None, *, with_standbys: bool = False) -> list[BrokerInfo]:
@@ -55,11 +58,13 @@ async def ask_all(mq: Client, infos: Sequence[BrokerInfo]) -> list[BrokerReport]
 
 
 async def ask(mq: Client, info: BrokerInfo) -> BrokerReport:
+    """Collect the report of one broker. A failure of its requests is not raised, but is a part of the report."""
     try:
         runtime = await mq.admin.broker_runtime(info.address)
         config = await mq.admin.broker_config(info.address)
     except TrmqError as error:
-        if isinstance(error, RequestTimeout):  # the console lives long, and another machine may have that name by now
+        # The console runs for a long time, and the host name may lead to another machine by now. So the next request connects again.
+        if isinstance(error, RequestTimeout):
             mq.admin._instance.remoting.abandon(info.address)
         return BrokerReport(info, error=str(error).removesuffix(UNREACHABLE_HINT), denied=is_denial(error))
     report = BrokerReport(info, runtime=runtime, config=config, write_perm_wiped=await is_write_perm_wiped(mq, info, config))
@@ -71,7 +76,10 @@ async def ask(mq: Client, info: BrokerInfo) -> BrokerReport:
 
 
 async def _ask_site(mq: Client, address: str, config: Mapping[str, str]) -> SiteState | None:
-    """Apache's brokers and earlier releases have neither the key standbyPeers nor this request."""
+    """Ask a broker in Raft mode for its `SiteState`. Returns None for other brokers.
+
+    Apache's brokers and earlier releases have neither the key standbyPeers nor this request.
+    """
     if config.get("enableDLegerCommitLog") != "true" or "standbyPeers" not in config:
         return None
     return decode_body((await mq.admin._instance.ask(address, RequestCode.TRMQ_GET_SITE_STATE)).body, SiteState)
@@ -115,7 +123,10 @@ def release(runtime: Mapping[str, str]) -> str:
 
 
 def moves_single_queues(runtime: Mapping[str, str], config: Mapping[str, str]) -> bool:
-    """Other brokers ignore the queue and the offset of a reset, and move all queues of an online group."""
+    """Whether the broker can reset a group's offset in one queue.
+
+    Other brokers ignore the queue and the offset of a reset, and move all queues of an online group.
+    """
     return release(runtime).startswith("trmq") or config.get("useServerSideResetOffset") == "true"
 
 

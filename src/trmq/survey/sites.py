@@ -1,4 +1,4 @@
-"""The sites of a voting group: its standbys, a switch, and the brokers that a forced switch has fenced.
+"""Describes the sites of a group in Raft mode: its standbys, a switch, and the brokers that a forced switch has fenced.
 
 The group keeps its promises without its standbys. So their troubles are warnings, which do not hold up an upgrade.
 """
@@ -15,37 +15,47 @@ from .elections import voter_problems
 from .reports import BrokerReport
 
 BEHIND_MAX_S = 30.0
+"""A standby counts as far behind if it lacks a committed record that is older than this."""
 
 
 def member_id(report: BrokerReport) -> str:
-    """The dLegerSelfId. It is empty for a master that does not answer."""
+    """The broker's dLegerSelfId. For a broker that does not answer it is derived from the broker id, and is empty for a master."""
     return report.config.get("dLegerSelfId") or (f"n{report.info.broker_id - 1}" if report.info.broker_id else "")
 
 
 class GroupSites:
-    """`reports` are those of one group, and `routed_generation` is the highest that a name server knows for it."""
+    """Sorts the brokers of one group into voters, standbys and fenced brokers, and finds the problems of the sites.
+
+    `reports` are those of one group, and `routed_generation` is the highest generation that a name server knows for it.
+    """
 
     def __init__(self, reports: Sequence[BrokerReport], routed_generation: int = 0) -> None:
         self._reports = reports
         self._name = reports[0].info.broker_name
         self._generation = max([routed_generation, *(report.site.generation for report in reports if report.site)])
         self._states = {report.site.member: report.site for report in reports if report.site and not self._is_fenced(report)}
+        """dLegerSelfId -> the state of each broker that has told one and is not fenced."""
         self._best = max(self._states.values(), key=_knowledge, default=SiteState())
+        """The state of the broker that knows most about the group: see `_knowledge`."""
         self._empty = sorted({member for state in self._states.values() for member in state.empty_majority})
+        """The voters that have returned with empty stores, if they are a majority."""
         self._fenced = [report for report in reports if self._is_fenced(report)]
         # Several brokers of the old site hold the same messages.
         self._lost_count = max((report.site.lost_messages for report in reports if report.site), default=0)
         self.main = [report for report in reports if not self.marks(report)]
         """The brokers that are neither standbys nor fenced."""
         self.standbys = [report for report in reports if "standby" in self.marks(report) and not report.error]
-        """Those that answer."""
+        """The standbys that answer."""
 
     def _is_fenced(self, report: BrokerReport) -> bool:
-        """A blank broker has no generation yet."""
+        """Whether the broker is of an earlier generation than its group. A blank broker, which has not joined yet, has no generation."""
         return report.site is not None and not report.site.blank and report.site.generation < self._generation
 
     def marks(self, report: BrokerReport) -> dict[str, bool]:
-        """The keys that this member gets. The brokers' word counts first, because Apache's name server marks no standby."""
+        """The keys to add to this member's description: `fenced`, `standby`, or none.
+
+        What the brokers say counts before what the name server says, because Apache's name server marks no standby.
+        """
         if self._is_fenced(report):
             return {"fenced": True}
         member = member_id(report)
@@ -53,7 +63,10 @@ class GroupSites:
         return {"standby": True} if member not in self._best.voters and (says_so or member in self._best.standbys) else {}
 
     def describe(self, troubles: Sequence[str]) -> dict[str, Any] | None:
-        """The group's key `sites`, unless there is nothing to tell. `troubles` are the problems that the standbys have as brokers."""
+        """The value of the group's key `sites`, or None if there is nothing to tell.
+
+        `troubles` are the problems that the standbys have as brokers.
+        """
         best = self._best
         standbys = self._describe_standbys()
         warnings = [*filter(None, map(_standby_warning, standbys)), *troubles, *self._different_settings(), *self._lost_messages()]
@@ -74,13 +87,19 @@ class GroupSites:
     # --- warnings
 
     def _describe_standbys(self) -> list[dict[str, Any]]:
-        """A retired voter that the settings do not name as a standby may be gone for good. It is listed only while it runs."""
+        """Describe each standby that is configured, connected to the master, or answering.
+
+        A retired voter that the settings do not name as a standby may be gone for good. It is listed only while it runs.
+        """
         answering = {member_id(report): report for report in self._reports if not report.error}
         members = {*self._best.expected_standbys, *self._best.connected_standbys, *map(member_id, self.standbys)}
         return [self._describe_standby(member, answering.get(member)) for member in sorted(members)]
 
     def _describe_standby(self, member: str, report: BrokerReport | None) -> dict[str, Any]:
-        """The proxy hides the standbys, so only the master can tell that one is missing."""
+        """Describe one standby. `report` is None if it does not answer.
+
+        The proxy hides the standbys, so only the master can tell that one is missing.
+        """
         behind_s = self._best.behind_s.get(member)
         if report is None and member not in self._best.connected_standbys:
             state = "missing" if self._best.master == self._best.member else "unknown"
@@ -93,6 +112,7 @@ class GroupSites:
         return {"member": member, "address": report.info.address if report else None, "state": state, "behind_s": behind_s}
 
     def _different_settings(self) -> list[str]:
+        """A warning if the brokers name different standbys in standbyPeers."""
         holders: dict[str, list[str]] = {}
         for report in self._reports:
             if report.config.get("enableDLegerCommitLog") == "true":
@@ -104,6 +124,7 @@ class GroupSites:
         return [f"standbyPeers differs ({values}): give it one value in the files of both sites"]
 
     def _lost_messages(self) -> list[str]:
+        """A warning if a forced switch has left messages that nobody has sent again."""
         if not self._lost_count:
             return []
         holders = ", ".join(sorted(report.site.member for report in self._reports if report.site and report.site.lost_messages))
@@ -113,7 +134,9 @@ class GroupSites:
     # --- problems
 
     def problems(self) -> list[str]:
-        if goal := self._best.goal:  # meanwhile the lists of voters differ
+        """The problems of the sites, one sentence each: an unfinished switch, missing voters, fenced brokers, or a lost majority."""
+        # During a switch the brokers' lists of voters differ, which `voter_problems` would report.
+        if goal := self._best.goal:
             cause = self._best.obstacle or ("the master goes on with it" if self._best.master else "it waits for a master")
             found = [f"the switch to {', '.join(goal)} is not finished: {cause}"]
         else:
@@ -127,7 +150,10 @@ class GroupSites:
         return found + self._lost_generation() + (self._empty_majority() if self._empty else self._lost_majority())
 
     def _lost_generation(self) -> list[str]:
-        """A restored group begins with generation 0. Its brokers may be blank, or may not vote at all."""
+        """A problem if no broker has the group's generation, so that the name servers hide them all.
+
+        A restored group begins with generation 0. Its brokers may be blank, or may not vote at all.
+        """
         if not self._generation or any(map(self._may_be_current, self._reports)):
             return []
         return [
@@ -137,10 +163,17 @@ class GroupSites:
         ]
 
     def _may_be_current(self, report: BrokerReport) -> bool:
+        """Whether the broker may have the group's generation.
+
+        Without a `SiteState` it may, unless the name server lists it as a standby.
+        """
         return not report.info.standby if report.site is None else report.site.generation == self._generation
 
     def _lost_majority(self) -> list[str]:
-        """The advised list has all brokers that run, because the best log among them wins."""
+        """A problem if the group has no master and too few voters run to elect one.
+
+        The advised forced switch lists all brokers that run, because the best log among them wins.
+        """
         voters = set(self._best.voters)
         states = self._states.values()
         missing = voters - {member_id(report) for report in self._reports if report.denied or not report.error}
@@ -154,7 +187,11 @@ class GroupSites:
         ]
 
     def _empty_majority(self) -> list[str]:
-        """If a standby has the best log, the present voters alone would give it up."""
+        """The problem of a group that waits for an operator's consent, because most voters have returned with empty stores.
+
+        If a standby has the best log, a switch to the present voters would give that log up. Then the advice lists the brokers outside the
+        empty majority.
+        """
         voters = set(self._best.voters)
         members = voters if self._best.member in voters else self._states.keys() - set(self._empty)
         return [
@@ -163,16 +200,17 @@ class GroupSites:
         ]
 
     def _force(self, members: Iterable[str]) -> str:
+        """The command for a forced switch to these voters."""
         return f"`trmq ha switch {','.join(sorted(members))} -b {self._name} --force`"
 
 
 def _knowledge(state: SiteState) -> tuple[int, ...]:
-    """Highest for the master, and without one for the best log."""
+    """A sort key for how much a broker knows about its group. It is highest for the master, and without a master for the best log."""
     return not state.blank, state.last_epoch, state.master == state.member, state.log_end, state.member in state.voters
 
 
 def _standby_warning(standby: dict[str, Any]) -> str:
-    """A standby that does not follow tells the reason itself."""
+    """The warning for a standby that is missing or far behind, or else "". A standby that does not follow tells the reason itself."""
     who = f"the standby {standby['member']}"
     if standby["state"] == "missing":
         return f"{who} is missing: start it, or check the network between the sites"

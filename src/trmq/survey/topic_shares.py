@@ -29,12 +29,15 @@ from .reports import is_denial
 Ask = Callable[[int, Mapping[str, str]], Awaitable[bytes]]
 """Sends a request to one broker group, and returns the answer's body."""
 PAGE_S = 10.0
-"""After a restart, a broker first opens each queue of a page."""
+"""The timeout of one request. After a restart, a broker first opens each queue of a page."""
 
 
 @attrs.frozen
 class Shares:
-    """What one broker group has of each topic. `unknown` says what it has not told. If it `is_missing`, it has told nothing."""
+    """One broker group's numbers for each topic.
+
+    `unknown` is a sentence about what the group has not told. With `is_missing`, it has told nothing.
+    """
 
     topics: Mapping[str, Mapping[str, Any]]
     unknown: str = ""
@@ -42,7 +45,10 @@ class Shares:
 
 
 async def shares_of(mq: Client, groups: Mapping[str, GroupAddresses], topics: Sequence[str], *, in_pages: bool) -> list[Shares]:
-    """The shares of each broker group. With `in_pages` they may have further topics. Without it, `topics` has one name."""
+    """Ask all broker groups at once for their numbers of `topics`. A group that fails gives a `Shares` with `is_missing`.
+
+    With `in_pages`, the shares may have further topics. Without it, `topics` has one name.
+    """
     fields = {} if in_pages else {"topic": topics[0]}
 
     async def ask(group: str, code: int, asked: Mapping[str, str]) -> bytes:
@@ -54,6 +60,7 @@ async def shares_of(mq: Client, groups: Mapping[str, GroupAddresses], topics: Se
 
 
 async def _of_group(ask: Ask, group: str, topics: Sequence[str], fields: Mapping[str, str]) -> Shares:
+    """Get the shares of one broker group: with trmq's request, or with Apache's requests if the broker does not know that one."""
     try:
         return Shares(await _in_pages(ask, group, fields))
     except RemoteRefused as error:
@@ -72,6 +79,7 @@ async def _of_group(ask: Ask, group: str, topics: Sequence[str], fields: Mapping
 
 
 async def _in_pages(ask: Ask, group: str, fields: Mapping[str, str]) -> dict[str, dict[str, Any]]:
+    """Ask a trmq broker for page after page of TRMQ_GET_TOPIC_NUMBERS. Returns topic -> share."""
     found: dict[str, dict[str, Any]] = {}
     while True:
         page = decode_body(await ask(RequestCode.TRMQ_GET_TOPIC_NUMBERS, fields), TopicNumbersPage)
@@ -82,6 +90,7 @@ async def _in_pages(ask: Ask, group: str, fields: Mapping[str, str]) -> dict[str
 
 
 def _share(group: str, topic: str, numbers: TopicNumbers) -> dict[str, Any]:
+    """Turn a trmq broker's numbers of one topic into a share."""
     damaged = f"The numbers lack {numbers.unreadable_queues} unreadable queues of {topic} in broker group {group}: run `trmq store check`."
     return {
         "queues": numbers.queues,
@@ -99,7 +108,10 @@ def _share(group: str, topic: str, numbers: TopicNumbers) -> dict[str, Any]:
 
 
 async def _as_apache_tells(ask: Ask, topic: str) -> dict[str, Any] | None:
-    """None if the broker does not have the topic."""
+    """Collect the share of one topic with Apache's requests. Returns None if the broker does not have the topic.
+
+    A number stays None if these requests do not give it, or if access control refuses them.
+    """
     share: dict[str, Any] = dict.fromkeys(("queues", "messages", "bytes", "in_per_s", "bytes_in_per_s", "out_per_s", "groups"))
     share |= {"bytes_estimated": False, "retention": NO_RULE, "held": [], "unknown": ""}
     try:
@@ -120,6 +132,7 @@ async def _as_apache_tells(ask: Ask, topic: str) -> dict[str, Any] | None:
 
 
 async def _rate(ask: Ask, name: str, key: str) -> float:
+    """The last minute's rate per second of the broker's statistic `name` for `key`."""
     try:
         body = await ask(RequestCode.VIEW_BROKER_STATS_DATA, {"statsName": name, "statsKey": key})
     except RemoteRefused as error:

@@ -1,4 +1,4 @@
-"""Topics, their queues and their numbers."""
+"""Builds an operator's rows for topics and their queues, from the numbers of all broker groups."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def topic_kinds(mq: Client) -> dict[str, bool]:
 
 
 async def _named_after(mq: Client) -> set[str]:
-    """Each broker has a topic with its own name, and one with its cluster's."""
+    """The names of the topics that are named after a broker group or a cluster. Each broker has one of each kind."""
     return {name for info in await mq.admin.cluster() for name in (info.broker_name, info.cluster)}
 
 
@@ -52,7 +52,8 @@ async def topic_rows(mq: Client, system: bool = False) -> list[dict[str, Any]]:
         return []
     groups = await mq.admin._groups.running()
     by_group = await shares_of(mq, groups, list(kinds), in_pages=True)
-    waiting = None if any(group.is_missing for group in by_group) else await waiting_counts(mq)  # a silent group costs only one wait
+    # A broker group that has not answered is not asked again, so that it costs only one timeout.
+    waiting = None if any(group.is_missing for group in by_group) else await waiting_counts(mq)
     rows = [_row(name, is_system, by_group) for name, is_system in kinds.items()]
     for row in rows:
         if waiting is None:
@@ -80,6 +81,7 @@ async def topic_row(mq: Client, name: str) -> dict[str, Any]:
 
 
 def _row(name: str, is_system: bool, by_group: Sequence[Shares]) -> dict[str, Any]:
+    """Join the broker groups' shares of one topic into a row. The counts of timers and transactions are left None."""
     shares = [group.topics[name] for group in by_group if name in group.topics]
     row: dict[str, Any] = {"topic": name, "system": is_system} | {key: _sum([share[key] for share in shares]) for key in SUMMED}
     row["bytes_estimated"] = row["bytes"] is not None and any(share["bytes_estimated"] for share in shares)
@@ -95,4 +97,5 @@ def _row(name: str, is_system: bool, by_group: Sequence[Shares]) -> dict[str, An
 
 
 def _sum(values: Sequence[Any]) -> float | None:
+    """The sum of the values, or None if there are none or one is unknown."""
     return sum(values) if values and None not in values else None

@@ -1,4 +1,4 @@
-"""The pending timers and the open transactions of topics. A message with a delay level counts as a timer."""
+"""Lists and counts the pending timers and the open transactions of topics. A message with a delay level counts as a timer."""
 
 from __future__ import annotations
 
@@ -14,17 +14,21 @@ from trmq.wire.waiting import ROWS_MAX, Kind
 
 NAMES = {"timers": "pending timers", "transactions": "open transactions"}
 OF_A_TRANSACTION = "producer_group", "checks"
+"""The keys of a row that only a transaction has."""
 
 
 async def pending_timers(mq: Client, topic: str, limit: int = 100) -> dict[str, Any]:
-    """{`rows`, `total`, `unknown`}, with the timers that are due first. `at_ms` is their time. `total` is None if no broker tells.
+    """List the `limit` timers of a topic that are due first, as {`rows`, `total`, `unknown`}.
 
-    Raises `RouteNotFound`, `ConfigError` for a wrong limit, and `RemoteRefused` if the user lacks Get on the topic."""
+    A row's `at_ms` is its due time. `total` is None if no broker tells it.
+
+    Raises `RouteNotFound`, `ConfigError` for a wrong limit, and `RemoteRefused` if the user lacks Get on the topic.
+    """
     return await _listed(mq, topic, "timers", limit)
 
 
 async def open_transactions(mq: Client, topic: str, limit: int = 100) -> dict[str, Any]:
-    """As `pending_timers`. `at_ms` is when the producer began the transaction."""
+    """List the oldest open transactions of a topic, like `pending_timers`. `at_ms` is when the producer began the transaction."""
     return await _listed(mq, topic, "transactions", limit)
 
 
@@ -51,6 +55,7 @@ def gaps_of(told: Told[Any]) -> list[str]:
 
 
 async def _listed(mq: Client, topic: str, kind: Kind, limit: int) -> dict[str, Any]:
+    """Ask each broker group for its first `limit` timers or transactions, and merge them by their time."""
     if not 0 <= limit <= ROWS_MAX:
         raise ConfigError(f"{limit} {NAMES[kind]} cannot be listed: ask for 0 to {ROWS_MAX}")
     told = await mq.admin.inquiries.waiting(topic, kind, limit)

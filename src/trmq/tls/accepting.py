@@ -1,11 +1,11 @@
-"""The server's side: the first byte of a connection says whether it is TLS.
+"""The server's side of TLS. The first byte of a connection says whether it uses TLS.
 
 The handshake runs in the connection's first read. So the limits of its port apply to it, like those for the number of connections. More
 limits keep handshakes from harming the connections that are open:
 
 * A handshake has `HANDSHAKE_S` from its first byte.
-* Its steps take turns, one in each round of the event loop. Handshakes that have begun go first, so a crowd of clients makes progress.
-* At most `HANDSHAKES_MAX` hold OpenSSL's memory. At the limit, the ip with the most loses its oldest.
+* Its steps take turns, one in each turn of the event loop. Handshakes that have begun go first, so they finish also if many clients come.
+* At most `HANDSHAKES_MAX` hold OpenSSL's memory. At the limit, the ip with the most handshakes loses its oldest one.
 
 Source: ref:features#5.3; `NettyRemotingServer.TlsModeHandler`.
 """
@@ -27,7 +27,7 @@ from .refusals import Refusals
 from .stream import HandshakeFailed, TlsStream
 
 HANDSHAKE_RECORD = 0x16
-"""No frame, offset or token begins with this byte."""
+"""The first byte of a TLS connection. No frame, offset or token begins with this byte."""
 TLS_ONLY = b"\x15\x03\x03\x00\x02\x02\x46\x00"
 """An alert of TLS, for a peer without TLS. It is filled up to the prefix of a frame, so that trmq's client can explain it."""
 NOT_TLS = "it does not use TLS, and tls.server.mode is enforcing: switch TLS on there, or list an Apache slave in haTrustedAddresses"
@@ -39,7 +39,7 @@ LINGER_S = 1.0
 
 
 class Acceptor:
-    """The handshakes at all ports of one server."""
+    """Runs the TLS handshakes at all ports of one server, within the module's limits. With `enforcing`, it refuses plain connections."""
 
     def __init__(self, host: Host, contexts: Contexts, *, enforcing: bool) -> None:
         self.host = host
@@ -50,11 +50,18 @@ class Acceptor:
             enforced.add(contexts)
         self._begun: dict[trio.CancelScope, str] = {}  # with the peer's ip, the oldest first
         self._newcomers = trio.Lock()
+        """New handshakes queue here first. So at most one of them waits for `_steps`, and those that have begun are not held up."""
         self._steps = trio.Lock()
+        """The steps of all handshakes take turns by this lock."""
         self._wasteful = trio.Lock()
+        """Open streams whose peers send many bytes without content take turns by this lock: see `TlsStream`."""
 
     async def open(self, below: trio.abc.Stream, first: bytes, plain_ips: Collection[str]) -> TlsStream | None:
-        """The TLS stream, or None for a plain connection. Raises `trio.BrokenResourceError` for a refused one."""
+        """Decide by its `first` bytes whether a connection uses TLS, and run the handshake if it does.
+
+        Returns the TLS stream, or None for a plain connection. The ips in `plain_ips` need no TLS even with `enforcing`. Raises
+        `trio.BrokenResourceError` for a refused connection.
+        """
         if first[0] != HANDSHAKE_RECORD and not self._enforcing and not begins_header(first):
             return None
         try:
@@ -67,6 +74,7 @@ class Acceptor:
             except HandshakeFailed as error:
                 reason = str(error)
         elif begins_header(first):
+            # A PROXY protocol header of a trusted peer is taken by the layer below, and does not come here.
             reason = NOT_TRUSTED
         elif ip in plain_ips:
             return None
@@ -80,6 +88,7 @@ class Acceptor:
         raise trio.BrokenResourceError(reason)
 
     async def _shake_hands(self, below: trio.abc.Stream, first: bytes, ip: str) -> TlsStream:
+        """Run the server's side of a handshake. Raises `HandshakeFailed`, also if it takes too long or must make room for another one."""
         stream = TlsStream(self.host, below, self._wasteful)
         with trio.move_on_after(HANDSHAKE_S) as limit:
             async with self._newcomers:
@@ -92,15 +101,18 @@ class Acceptor:
                 return stream
             finally:
                 self._begun.pop(limit, None)
+        # The scope was cancelled before its deadline, so `_make_room` has ended this handshake.
         if trio.current_time() < limit.deadline:
             raise HandshakeFailed(f"{HANDSHAKES_MAX} TLS handshakes are unfinished, the limit, and most are from its address")
         raise HandshakeFailed(f"its TLS handshake was not complete after {HANDSHAKE_S:g} s")
 
     async def _turn(self) -> None:
+        """Wait until this handshake may take its next step."""
         async with self._steps:
             await trio.lowlevel.checkpoint()
 
     def _make_room(self) -> None:
+        """At `HANDSHAKES_MAX`, cancel the oldest handshake of the ip that has the most."""
         if len(self._begun) >= HANDSHAKES_MAX:
             ((most, _),) = Counter(self._begun.values()).most_common(1)
             oldest = next(scope for scope, ip in self._begun.items() if ip == most)
@@ -117,6 +129,7 @@ class Accepted(trio.abc.Stream):
         self._acceptor = acceptor
         self._plain_ips = plain_ips
         self._chosen: trio.abc.Stream | None = None
+        """The stream that carries the data: `tls` or `below`. It is None until the first read has decided that."""
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         if self._chosen is None:
@@ -150,7 +163,7 @@ class Accepted(trio.abc.Stream):
 
 
 class Listener(trio.abc.Listener[trio.abc.Stream]):
-    """A port for both kinds of connection. The ips in `plain_ips` need no TLS."""
+    """A port that takes both TLS and plain connections, and wraps each in `Accepted`. The ips in `plain_ips` need no TLS."""
 
     def __init__(self, acceptor: Acceptor, below: trio.abc.Listener[trio.abc.Stream], plain_ips: Collection[str]) -> None:
         self.below = below

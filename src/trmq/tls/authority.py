@@ -20,17 +20,21 @@ _USAGES = "digital_signature content_commitment key_encipherment data_encipherme
 
 
 def new_key() -> bytes:
+    """Make a private key on the curve P-256, as unencrypted PEM."""
     return ec.generate_private_key(ec.SECP256R1()).private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
 def names_in(certificate: bytes) -> list[str]:
-    """The host names and addresses for which it is valid. Raises `ValueError`."""
+    """The host names and addresses for which a PEM certificate is valid. Raises `ValueError`."""
     extensions = (one.value for one in x509.load_pem_x509_certificate(certificate).extensions)
     return [str(name.value) for names in extensions if isinstance(names, x509.SubjectAlternativeName) for name in names]
 
 
 class Authority:
-    """All keys and certificates are PEM. Raises `ValueError` for one that cannot be used."""
+    """A certificate authority: its key and its own certificate. It issues the certificates of servers.
+
+    All keys and certificates are PEM. Raises `ValueError` for one that cannot be used.
+    """
 
     def __init__(self, key: bytes, certificate: bytes) -> None:
         self.key = key
@@ -42,16 +46,21 @@ class Authority:
 
     @classmethod
     def new(cls) -> Self:
+        """Make an authority with a new key and a self-signed certificate."""
         pem = new_key()
         key = _private_key(pem)
         key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest
-        name = _subject(f"trmq CA {key_id[:4].hex()}")  # one application may trust several clusters
+        # One application may trust several clusters, so each authority gets a name of its own.
+        name = _subject(f"trmq CA {key_id[:4].hex()}")
         draft = _draft(name, name, key, AUTHORITY_DAYS).add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         draft = draft.add_extension(_usage("key_cert_sign", "crl_sign"), critical=True)
         return cls(pem, draft.sign(key, SHA256()).public_bytes(Encoding.PEM))
 
     def issue(self, key: bytes, names: Iterable[str]) -> bytes:
-        """A certificate for the server with this key, which is reached by these names or addresses. It may also show it as a client."""
+        """Issue a certificate for the server with this key, which is reached by these names or addresses.
+
+        The server may also use it as a client certificate.
+        """
         distinct = list(dict.fromkeys(names))
         draft = (
             _draft(self._certificate.subject, _subject(distinct[0]), _private_key(key), SERVER_DAYS)
@@ -71,7 +80,10 @@ def _private_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
 
 
 def _draft(issuer: x509.Name, subject: x509.Name, key: ec.EllipticCurvePrivateKey, days: int) -> x509.CertificateBuilder:
-    """It is valid since yesterday, because the clock of another machine may be behind."""
+    """Begin a certificate for `key` that is valid for `days`.
+
+    It is valid since yesterday, because another machine's clock may be behind.
+    """
     now = datetime.now(UTC)
     draft = x509.CertificateBuilder(issuer, subject, key.public_key(), x509.random_serial_number())
     draft = draft.not_valid_before(now - timedelta(days=1)).not_valid_after(now + timedelta(days=days))
@@ -83,6 +95,7 @@ def _subject(text: str) -> x509.Name:
 
 
 def _usage(*allowed: str) -> x509.KeyUsage:
+    """The key usage extension that permits only the `allowed` usages."""
     return x509.KeyUsage(**{usage: usage in allowed for usage in _USAGES.split()}, encipher_only=False, decipher_only=False)
 
 

@@ -16,7 +16,11 @@ from .stream import HandshakeFailed, TlsStream
 
 
 class TlsHost:
-    """`dialling` is for the connections that it opens, and `acceptor` for its ports. None means no TLS."""
+    """Wraps the host `below`, and adds TLS to its connections. All other attributes are those of `below`.
+
+    `dialling` is for the connections that it opens, and `acceptor` for its ports. None means no TLS there. The ips in `plain_slaves` need
+    no TLS at the HA port.
+    """
 
     def __init__(
         self, below: Host, dialling: Contexts | None, acceptor: Acceptor | None = None, plain_slaves: Collection[str] = ()
@@ -35,11 +39,14 @@ class TlsHost:
         return self.below.wall_ms()  # each message asks, and `__getattr__` is slow
 
     async def connect(self, address: Address) -> trio.abc.Stream:
-        """Raises `OSError`, also if the handshake fails. The caller limits the time."""
+        """Open a connection, with TLS if this host dials with it.
+
+        Raises `OSError`, also if the handshake fails. The caller limits the time.
+        """
         return await self.secure(await self.below.connect(address), address)
 
     async def secure(self, below: trio.abc.Stream, address: Address) -> trio.abc.Stream:
-        """The rest of `connect`, for a connection that is open. A failure closes it."""
+        """Run the client's handshake on the open connection `below`, if this host dials with TLS. A failure closes the connection."""
         if self._dialling is None:
             return below
         stream = TlsStream(self.below, below)

@@ -21,6 +21,7 @@ Networks: TypeAlias = Sequence[IPv4Network | IPv6Network]
 CLIENT_PORT_KEYS = frozenset({"listenPort", "adminListenPort", "grpcServerPort", "remotingListenPort"})
 """The ports for replication and for elections are missing on purpose: an address that a header names must not open them."""
 HEADER_S = 10.0
+"""A header must be complete this long after its first byte."""
 READ_BYTES = 2048
 
 
@@ -30,7 +31,10 @@ def is_trusted(ip: str, trusted: Networks) -> bool:
 
 
 async def read_proxy_header(host: Host, stream: trio.abc.Stream, trusted: Networks) -> tuple[Address, Address, bytes]:
-    """The client's address, the address that it dialled, and the bytes that were read beyond the header. `host` has no layers.
+    """Read the PROXY protocol header of a new connection. `host` must have no layers.
+
+    Returns the client's address, the address that it dialled, and the bytes that were read beyond the header. Without a header, the
+    addresses are those of the socket.
 
     An untrusted peer is not read. A trusted one may leave the header out, so this waits for its first byte, and the caller limits that
     time. Raises `BadHeader`, `OSError` and the errors of `receive_some`.
@@ -39,7 +43,8 @@ async def read_proxy_header(host: Host, stream: trio.abc.Stream, trusted: Networ
     if not is_trusted(peer[0], trusted):
         return peer, local, b""
     data = bytes(await stream.receive_some(READ_BYTES))
-    if not data:  # a check of the port
+    # The peer has closed without sending a byte, as a check of the port does.
+    if not data:
         return peer, local, b""
     with trio.move_on_after(HEADER_S):
         while (header := parse_header(data)) is None:
@@ -52,7 +57,7 @@ async def read_proxy_header(host: Host, stream: trio.abc.Stream, trusted: Networ
 
 
 def when_proxied(stream: trio.abc.Stream, tell: Callable[[Address, Address], None]) -> None:
-    """If a header gives an accepted stream other ends, `tell` gets them (local, peer) before the first read returns."""
+    """Have `tell(local, peer)` called if a header gives an accepted stream other addresses. That happens before the first read returns."""
     for layer in layers_of(stream):
         if type(layer) is Proxied:
             layer.tell = tell
@@ -60,14 +65,16 @@ def when_proxied(stream: trio.abc.Stream, tell: Callable[[Address, Address], Non
 
 
 class Proxied(trio.abc.Stream):
-    """A connection from a trusted address."""
+    """A connection from a trusted address. Its first read takes the PROXY protocol header, if there is one."""
 
     def __init__(self, host: ProxiedHost, below: trio.abc.Stream, ends: tuple[Address, Address]) -> None:
         self.below = below
         self.ends = ends
+        """(local, peer): those of the socket, until a header names others."""
         self.tell: Callable[[Address, Address], None] | None = None
         self._host = host
-        self._beyond: bytes | None = None  # read with the header, but not returned yet
+        self._beyond: bytes | None = None
+        """The bytes that were read with the header, and not returned yet. None until the header is read."""
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
         if self._beyond is None:
@@ -83,7 +90,8 @@ class Proxied(trio.abc.Stream):
         return await self.below.receive_some(max_bytes)
 
     async def _take_header(self) -> bytes:
-        # it refers to the connection, which refers to this stream
+        """Read the header, take its addresses as `ends`, and return the bytes behind it. Raises `trio.BrokenResourceError`."""
+        # `tell` refers to the connection, which refers to this stream. Keeping it would keep a reference cycle.
         tell = self.tell
         self.tell = None
         try:
@@ -112,6 +120,8 @@ class Proxied(trio.abc.Stream):
 
 
 class Listener(trio.abc.Listener[trio.abc.Stream]):
+    """A port for clients. It wraps the connections of trusted peers in `Proxied`."""
+
     def __init__(self, host: ProxiedHost, below: trio.abc.Listener[trio.abc.Stream]) -> None:
         self.below = below
         self._host = host
@@ -134,6 +144,11 @@ class Listener(trio.abc.Listener[trio.abc.Stream]):
 
 
 class ProxiedHost:
+    """Wraps the host `below`, so that its ports for clients take the PROXY protocol from the `trusted` networks.
+
+    `ends` then gives the addresses from the header. All other attributes are those of `below`.
+    """
+
     def __init__(self, below: Host, trusted: Networks) -> None:
         self.below = below
         self.trusted = trusted

@@ -1,4 +1,7 @@
-"""Puts the layers around a host that the settings ask for. Each function raises `ConfigError` for settings that cannot work."""
+"""Wraps a host in the layers that the settings ask for: the PROXY protocol, and TLS above it.
+
+Each function raises `ConfigError` for settings that cannot work.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ log = logging.getLogger("trmq.tls")
 
 
 def client_host(host: Host, tls: Tls | bool) -> Host:
-    """For `trmq.connect`."""
+    """The host for `trmq.connect`: with TLS for its connections, if the argument `tls` asks for that."""
     if not tls:
         return host
     if not isinstance(tls, Tls | bool):
@@ -33,7 +36,7 @@ def client_host(host: Host, tls: Tls | bool) -> Host:
 
 
 def configured_host(host: Host, config: TlsConfig) -> Host:
-    """For a client that has the keys of a server."""
+    """The host for a client that is configured by the TLS settings of a server. Only the connections that it opens get TLS."""
     if not config.dials_tls:
         return host
     from .layer import TlsHost
@@ -42,7 +45,10 @@ def configured_host(host: Host, config: TlsConfig) -> Host:
 
 
 def server_host(host: Host, config: TlsConfig, plain_slaves: Collection[str] = ()) -> Host:
-    """For a server. The ips in `plain_slaves` need no TLS at the HA port."""
+    """The host for a server, with the layers for its ports and its own connections.
+
+    The ips in `plain_slaves` need no TLS at the HA port.
+    """
     if config.tls_problem is not None:
         raise ConfigError(config.tls_problem)
     for warning in config.tls_warnings:
@@ -58,7 +64,10 @@ def server_host(host: Host, config: TlsConfig, plain_slaves: Collection[str] = (
 
 
 def grpc_host(host: Host, config: TlsConfig) -> Host:
-    """For the gRPC port. It takes TLS also if the server has no certificate."""
+    """The host for the gRPC port.
+
+    Unless TLS is disabled, it takes TLS also if the server has no certificate: then with a self-signed one.
+    """
     host = _proxied(without_tls(host), config)
     if config.tls_problem is not None:
         raise ConfigError(config.tls_problem)
@@ -73,11 +82,13 @@ def grpc_host(host: Host, config: TlsConfig) -> Host:
 
 
 def _proxied(host: Host, config: TlsConfig) -> Host:
+    """Add the layer for the PROXY protocol, if the settings trust any address."""
     trusted = getattr(config, "proxy_protocol_trusted", ())  # name servers and controllers have no such key
     return ProxiedHost(host, trusted) if trusted else host
 
 
 def _accepting(config: TlsConfig, alpn: str = "") -> Contexts:
+    """The TLS contexts for a server's ports. `alpn` is the application protocol to offer, such as "h2"."""
     from .contexts import SERVER_KEYS, Contexts
 
     asks = config.tls_client_auth != "none"
@@ -94,11 +105,12 @@ def without_tls(host: Host) -> Host:
 
 
 def expect_name(host: Host, address: Address, name: str) -> None:
-    """The certificate of the server at `address` must have this name, and not the address."""
+    """Make the host check the certificate of the server at `address` against `name`, and not against the address."""
     getattr(host, "server_names", {})[address] = name
 
 
 def _dialling(config: TlsConfig) -> Contexts:
+    """The TLS contexts for the connections that a server opens."""
     from .contexts import CLIENT_KEYS, Contexts
 
     tls = Tls(

@@ -1,7 +1,8 @@
 """`TrustWatch`: keeps the content of a trust file up to date for open connections.
 
-Traffic causes each look at the file, so nothing polls. A thread does it, because the file's volume may hang. The event loop waits a moment
-for that thread. Otherwise the first request after a quiet time would pass with an outdated trust.
+A *look* checks whether the file has changed, and loads it if so. Traffic causes each look, so nothing polls. A thread does the look,
+because the file's volume may hang. The event loop waits a moment for that thread. Otherwise the first request after a quiet time would pass
+with an outdated trust.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ WAIT_S = 0.05
 
 
 def file_stamps(paths: Iterable[str]) -> list[object]:
-    """Changes when one of the files does. Empty if one is missing."""
+    """A value that changes when one of the files changes. It is empty if a file is missing."""
     try:
         return [(found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns) for found in map(os.stat, paths)]
     except OSError:
@@ -36,7 +37,7 @@ def file_stamps(paths: Iterable[str]) -> list[object]:
 
 
 class TrustWatch:
-    """`load` reads the file at `path`, or raises `ConfigError`."""
+    """Holds the last usable content of the trust file at `path`. `load` reads that file, or raises `ConfigError`."""
 
     _trust: Trust
 
@@ -46,10 +47,13 @@ class TrustWatch:
         self._seen = file_stamps([path])
         self._next_look = -math.inf
         self._pending: SimpleQueue[Outcome[Trust]] | None = None
+        """The queue in which the running look delivers its result, or None."""
         self._problem = ""
+        """The last error that was logged, so that each look does not log it again."""
 
     @property
     def hangs(self) -> bool:
+        """Whether a look was started and has not returned."""
         return self._pending is not None and self._pending.empty()
 
     def use(self, trust: Trust) -> None:
@@ -58,7 +62,10 @@ class TrustWatch:
         self._pending = None
 
     def recent(self) -> Trust:
-        """At most `LOOK_EVERY_S` behind the file, unless that is slow or cannot be used."""
+        """Return the file's content, after starting a look if one is due.
+
+        The content is at most `LOOK_EVERY_S` old, unless the file is slow to read or cannot be used.
+        """
         if self._pending is not None:
             self._collect(self._pending, 0)
         if self._pending is None and (now := trio.current_time()) >= self._next_look:
@@ -71,13 +78,17 @@ class TrustWatch:
         return self._trust
 
     def _look(self) -> Trust:
-        """Runs in a thread, and never twice at a time."""
+        """Load the file if it has changed, and return the content to use. It runs in a thread, and never twice at a time."""
         seen = file_stamps([self._path])
         trust = self._trust if seen == self._seen else self._load()
         self._seen = seen
         return trust
 
     def _collect(self, result: SimpleQueue[Outcome[Trust]], timeout: float) -> None:
+        """Take the result of a look, if it comes within `timeout`.
+
+        The wait blocks the event loop. After an error, the former content stays.
+        """
         try:
             found = result.get(timeout=timeout)
         except Empty:

@@ -1,4 +1,4 @@
-"""Runs the operator's fault commands during the workload: kill and restart, pause and resume.
+"""Runs the operator's fault commands during the workload of `trmq verify`: kill and restart, pause and resume.
 
 Every fault is undone before the run ends, also after an interrupt. Commands run through `/bin/sh`. A command that starts a server may stay
 in the foreground: the run does not wait for it and leaves it running.
@@ -19,6 +19,7 @@ from .members import SILENT, BrokerWatcher
 from .plan import Plan
 
 STRIKE_MAX_S = 60.0
+"""The command that causes a fault must end within this time."""
 SPARE_S = 2.0
 """Sending continues for at least this long after the last fault is undone."""
 
@@ -29,24 +30,31 @@ class CommandFailed(TrmqError):
 
 @attrs.define
 class Fault:
-    """A fault that the run caused. `struck` maps each address that stopped answering to its state."""
+    """A fault that the run caused.
+
+    Its times are those of the `Observer`. `struck` maps each address that stopped answering to its state.
+    """
 
     kind: str
     command: str
     at: float
     struck: dict[str, str] = attrs.field(factory=dict)
     mended: float = 0.0
+    """When the fault was undone; 0 until then."""
     back: float | None = None
     """When every group had an answering master again."""
 
 
 class Injector:
+    """Causes the plan's faults one after the other, undoes them, and records them in `faults`. `say` gets lines for the operator."""
+
     def __init__(self, plan: Plan, members: BrokerWatcher, say: Callable[[str], None]) -> None:
         self.plan = plan
         self.members = members
         self.say = say
         self.faults: list[Fault] = []
         self._open: tuple[Fault, str] | None = None
+        """The fault that is not undone yet, with the command that undoes it."""
 
     @property
     def mending(self) -> bool:
@@ -54,7 +62,10 @@ class Injector:
         return bool(self.faults) and self.faults[-1].back is None
 
     async def run(self, until: float) -> None:
-        """Alternates kills and pauses while there is time for another fault."""
+        """Cause one fault in each period, kills and pauses in turn, as long as a fault can end before `until`.
+
+        `until` is in seconds since the sending began.
+        """
         pairs = [pair for pair in (("kill", self.plan.kill, self.plan.restart), ("pause", self.plan.pause, self.plan.resume)) if pair[1]]
         number = 0
         observer = self.members.observer
@@ -69,6 +80,10 @@ class Injector:
             number += 1
 
     async def _one(self, kind: str, strike: str, mend: str) -> None:
+        """Run the command `strike`, note for the plan's `down` seconds which brokers stop answering, and then run the command `mend`.
+
+        After that, wait at most the plan's `patience` until every group has a master that answers. Raises `CommandFailed`.
+        """
         observer = self.members.observer
         members = self.members
         fault = Fault(kind if kind == "pause" else self.plan.fault, strike, observer.now)
@@ -115,9 +130,11 @@ class Injector:
             await self._command("resume" if fault.kind == "pause" else "restart", command)
 
     async def _command(self, what: str, text: str) -> None:
+        """Run the shell command `text` of the option `--what`. Raises `CommandFailed` if it ends with an error while this waits."""
         process = await trio.lowlevel.open_process(
             ["/bin/sh", "-c", text], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, **out_of_reach_of_ctrl_c()
         )
+        # A command that starts a server may stay in the foreground. So this waits only long enough to see an immediate failure.
         waits = 0.3 if what in ("restart", "resume") else STRIKE_MAX_S
         with trio.move_on_after(waits):
             await process.wait()

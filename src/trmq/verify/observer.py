@@ -1,4 +1,4 @@
-"""Records the client's view of a run as history events, and a trace of each message.
+"""Records the client's view of a run of `trmq verify` as history events, and a trace of each message.
 
 Events are in the order in which the client saw them. The only claim of a broker that is trusted is its identity.
 """
@@ -24,13 +24,19 @@ from trmq_specs.history import (
 )
 
 OK = "OK"
+"""The status of a send that got SEND_OK."""
 FAILED = "FAILED"
+"""The status of a send that is certainly not stored."""
 UNKNOWN = "UNKNOWN"
+"""The status of a send that has failed, but may be stored."""
 
 
 @attrs.define
 class Attempt:
-    """One request to the member at `node`. `status` is the answer, or "" while there is none."""
+    """One send request to the broker at the address `node`, in the broker group `group`.
+
+    `status` is its result, or "" while there is none.
+    """
 
     at: float
     node: str
@@ -68,10 +74,13 @@ class Observer:
         self.events: list[ClusterEvent] = []
         self.traces: dict[str, MessageTrace] = {}
         self.acks: list[float] = []
+        """The time of each answer that means "stored"."""
         self.had: set[str] = set()
+        """The ids of the messages that a consumer has received."""
         self.addresses: set[str] = set()
         """The addresses of all brokers seen."""
         self.news = trio.lowlevel.ParkingLot()
+        """Tasks wait here for the next delivery."""
 
     @property
     def now(self) -> float:
@@ -120,17 +129,20 @@ class Observer:
         self.acks.append(self.now)
 
     def attempt_failed(self, attempt: Attempt, problem: str, *, unknown: bool) -> None:
+        """Records that one request has failed. With `unknown`, the message may be stored all the same."""
         attempt.status = UNKNOWN if unknown else FAILED
         attempt.ended = self.now
         attempt.problem = problem
 
     def send_failed(self, trace: MessageTrace, *, unknown: bool) -> None:
+        """Records that the last attempt for a message has failed. With `unknown`, one of its attempts may have stored it."""
         trace.outcome = UNKNOWN if unknown else FAILED
         self.events.append(SendFinished(trace.id, trace.outcome, trace.began, True, self.now))
 
     # --- deliveries
 
     def given(self, consumer: str, id: str, queue: MessageQueue, offset: int) -> None:
+        """Records that a consumer has received a message."""
         self.had.add(id)
         if (trace := self.traces.get(id)) is not None:
             trace.given.append((self.now, consumer, queue.broker_name, queue.queue_id, offset))
@@ -148,10 +160,14 @@ class Observer:
     # --- faults
 
     def insert(self, event: NodeStopped | NodePaused, index: int | None) -> None:
-        """Inserts a fault at the position of its cause, because the client notices it only later."""
+        """Inserts a fault into the history at `index`, the position of its cause, because the client notices it only later.
+
+        With None, it is appended.
+        """
         self.events.insert(len(self.events) if index is None else index, event)
 
     def last_ack(self) -> float:
+        """The time of the last "stored" answer. Without one, the time at which the sending began."""
         return self.acks[-1] if self.acks else self.sent_from
 
     def longest_gap(self, until: float) -> tuple[float, float]:

@@ -1,4 +1,4 @@
-"""The plan of a run and the operator's expectations. The plan is validated before the run changes the cluster."""
+"""The plan of a run of `trmq verify`, with the operator's expectations. The plan is validated before the run changes the cluster."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ DURATION_MAX = 86_400.0
 
 
 class Expect(StrEnum):
-    """The copy that SEND_OK promises. auto: the documented meaning of the broker's configured role."""
+    """Which broker must have a message after SEND_OK. `auto` takes the documented meaning of the broker's configured role."""
 
     auto = "auto"
     master = "master"
@@ -29,6 +29,7 @@ class Plan:
     topic: str = ""
     duration: float = 30.0
     rate: float = 200.0
+    """Messages per second, of all producers together."""
     kill: str = ""
     restart: str = ""
     pause: str = ""
@@ -39,8 +40,10 @@ class Plan:
     """The effect of the --kill command, named as in `trmq_specs.history.NodeStopped`."""
     expect: Expect = Expect.auto
     patience: float = 60.0
+    """How long the run waits for the cluster to answer again."""
     queues: int = 4
     keep: bool = False
+    """The run does not remove its topic and its consumer group at the end."""
     credentials: Credentials | None = None
 
     @property

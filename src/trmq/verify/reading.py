@@ -1,4 +1,4 @@
-"""The final read: pulls every queue completely from every running member, by the member's address."""
+"""The final read of `trmq verify`: pulls every queue completely from every running broker, by the broker's address."""
 
 from __future__ import annotations
 
@@ -25,20 +25,26 @@ GROUP = TOOLS_GROUP
 BATCH = 512
 TIMEOUT = 10.0
 STUCK_MAX = 40
+"""The read of a queue ends after more than this many pulls in a row that make no progress."""
 
 
 @attrs.define
 class BrokerRead:
-    """One member's messages of a topic: queue id -> offset -> id. `refusal` is the error that ended the read."""
+    """The messages of the topic that were read from one broker. `refusal` is the error that ended the read, or ""."""
 
     member: WatchedBroker
     queues: dict[int, dict[int, str]] = attrs.field(factory=dict)
+    """Queue id -> offset -> the id of the message."""
     starts: dict[int, int] = attrs.field(factory=dict)
+    """Queue id -> the queue's first offset."""
     refusal: str = ""
 
 
 async def read_queue(remoting: RemotingClient, address: str, queue: MessageQueue) -> tuple[int, dict[int, str]]:
-    """Reads (first offset, ids by offset) from one member. Raises `RemoteRefused`, `ConnectionLost`, `RequestTimeout`."""
+    """Pull a whole queue from one broker. Returns its first offset, and the ids of its messages by offset.
+
+    Raises `RemoteRefused`, `ConnectionLost` or `RequestTimeout`.
+    """
     found: dict[int, str] = {}
     offset = 0
     start = 0
@@ -66,7 +72,7 @@ async def read_queue(remoting: RemotingClient, address: str, queue: MessageQueue
 
 
 async def read_brokers(members: BrokerWatcher, queues: list[MessageQueue]) -> list[BrokerRead]:
-    """Reads from each answering member, masters first."""
+    """Read the `queues` from each broker that answers. In each broker group, the master comes first."""
     found = []
     for member in sorted(members.known.values(), key=lambda member: (member.group, member.broker_id)):
         if member.state != UP:
@@ -84,7 +90,11 @@ async def read_brokers(members: BrokerWatcher, queues: list[MessageQueue]) -> li
 
 
 def to_events(looks: list[BrokerRead], topic: str, now: float) -> tuple[list[QueueRead | FinalRead], set[str]]:
-    """The events of the final read, and the groups that were read completely. A queue comes from the master, or else from a slave."""
+    """Turn the reads into history events. Returns the events, and the broker groups that were read completely.
+
+    A group's `QueueRead` events come from its first complete read: the master's, or else a slave's. `FinalRead` has the messages of all
+    reads, each once for each place (broker group, queue and offset) at which it was found.
+    """
     events: list[QueueRead | FinalRead] = []
     wholly: set[str] = set()
     places: set[tuple[str, int, int, str]] = set()

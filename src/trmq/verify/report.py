@@ -1,4 +1,4 @@
-"""The report, as text for people and as JSON for programs. It never says that an unobserved clause held."""
+"""The report of `trmq verify`, as text for people and as JSON for programs. It never says that an unobserved clause held."""
 
 from __future__ import annotations
 
@@ -10,10 +10,13 @@ from .observer import FAILED, OK, UNKNOWN, MessageTrace
 from .run import Result
 
 EXAMPLES_MAX = 3
+"""The most violations that are shown for one clause."""
 WIDTH = 9
+"""The width of the text's first column, which has the labels."""
 
 
 def counts(result: Result) -> dict[str, Any]:
+    """The run's numbers of messages, attempts and deliveries, and its longest time without a "stored" answer."""
     traces = result.observer.traces.values()
     outcomes = Counter("SEND_OK" if trace.outcome == OK else trace.outcome for trace in traces if trace.outcome)
     longest, since = result.observer.longest_gap(result.sent_until)
@@ -68,6 +71,7 @@ def finding_dict(finding: Finding) -> dict[str, Any]:
 
 
 def to_dict(result: Result) -> dict[str, Any]:
+    """The whole report, for JSON."""
     plan = result.plan
     return {
         "verdict": result.verdict,
@@ -114,6 +118,7 @@ def to_dict(result: Result) -> dict[str, Any]:
 
 
 SETTINGS = ("brokerRole", "flushDiskType", "inSyncReplicas", "minInSyncReplicas", "slaveReadEnable", "slaveTimeout")
+"""The settings of each broker that the JSON report shows."""
 
 
 def to_text(result: Result) -> str:
@@ -158,6 +163,7 @@ def _faults(result: Result) -> list[str]:
 
 
 def _clause(finding: Finding) -> list[str]:
+    """The lines for one clause: its state, and the first examples if it was violated."""
     noun = "witness" if finding.witnesses == 1 else "witnesses"
     count = f"{finding.witnesses:,} {noun}" if finding.state == HELD else ""
     if finding.state == VIOLATED:
@@ -172,10 +178,12 @@ def _clause(finding: Finding) -> list[str]:
 
 
 def _witness(witness: Witness) -> list[str]:
+    """The lines for one violation: its text, and the traces of its first two messages."""
     return [witness.text, *(f"  {_describe(trace)}" for trace in witness.traces[:2])]
 
 
 def _describe(trace: MessageTrace) -> str:
+    """One line with the attempts to send a message, and its deliveries."""
     attempts = "; ".join(
         f"sent at {a.at:.3f} s to {a.group}/{a.queue_id} at {a.node}, "
         + (
@@ -194,6 +202,7 @@ def _describe(trace: MessageTrace) -> str:
 
 
 def _last(result: Result) -> str:
+    """The report's last line, which sums up the clauses."""
     held = sum(finding.state == HELD for finding in result.findings)
     unseen = sum(finding.state == UNSEEN for finding in result.findings)
     broken = [finding.clause for finding in result.findings if finding.state == VIOLATED]

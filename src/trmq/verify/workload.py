@@ -1,4 +1,6 @@
-"""The workload: producers that send sequentially in several lanes, and a consumer group with changing members.
+"""The workload of `trmq verify`: producers that send in several lanes, and a consumer group with changing members.
+
+A *lane* is a task that sends one message after the other.
 
 Each message carries its id in its body and as its key. Half of the lanes use one fixed queue, so that order can be checked. The others use
 all queues in turn. The workload retries failed sends itself, so that it knows every request: a fixed lane uses its queue again, and the
@@ -23,13 +25,17 @@ from .plan import Plan
 
 PRODUCERS = 3
 MEMBERS = 2
+"""The consumers that stay for the whole run."""
 TRIES = 3
+"""The most attempts to send one message."""
 AGAIN_S = 0.25
+"""The pause between two attempts."""
 SEND_TIMEOUT = 6.0
 FILLER = b" the quick brown fox jumps over the lazy dog" * 4
 
 
 def body_of(id: str) -> bytes:
+    """The body of the message with this id: the id, a filler and a checksum."""
     text = id.encode() + FILLER
     return text + b" %08x" % zlib.crc32(text)
 
@@ -65,6 +71,7 @@ class Workload:
                 await nursery.start(self._producer, f"p{number + 1}", range(number, self.lanes, PRODUCERS))
 
     async def _producer(self, name: str, lanes: range, *, task_status: trio.TaskStatus[None]) -> None:
+        """Run one producer, with a task for each of its `lanes`."""
         group = f"{self.observer.consumer_group}-{name}"
         async with self.client.producer(group=group, retries=0) as producer, trio.open_nursery() as inner:
             for lane in lanes:
@@ -72,6 +79,7 @@ class Workload:
             task_status.started()
 
     async def _lane(self, producer: Producer, name: str, lane: int) -> None:
+        """Send one message after the other until `stop`, at this lane's share of the plan's rate."""
         due = trio.current_time() + lane / self.plan.rate
         pause = self.lanes / self.plan.rate
         number = 0
@@ -82,15 +90,21 @@ class Workload:
                 return
             await self._send(producer, f"{name}.{number}", lane, number)
             number += 1
+            # After a slow send the lane catches up, but by at most one second.
             due = max(due + pause, trio.current_time() - 1.0)
 
     def _queue(self, queues: tuple[MessageQueue, ...], lane: int, number: int, avoid: set[str]) -> MessageQueue:
+        """The queue for message `number` of a lane.
+
+        A lane with an odd number has a fixed queue. The others take the queues in turn, if possible not in the broker groups of `avoid`.
+        """
         if lane % 2:
             return queues[lane // 2 % len(queues)]
         others = [queue for queue in queues if queue.broker_name not in avoid] or list(queues)
         return others[(lane + number) % len(others)]
 
     async def _send(self, producer: Producer, id: str, lane: int, number: int) -> None:
+        """Send one message in up to `TRIES` attempts, and tell the observer each attempt and the outcome."""
         message = producer.prepare(self.plan.topic, body_of(id), keys=[id])
         trace = self.observer.send_began(id, message.unique_key)
         unknown = False
@@ -128,6 +142,7 @@ class Workload:
             nursery.start_soon(self._visitor)
 
     async def _visitor(self) -> None:
+        """Let one new member after the other join the group and leave it again, which causes rebalances."""
         number = 0
         while not self.stop.is_set():
             await trio.sleep(max(1.0, self.plan.period / 4))
@@ -145,6 +160,7 @@ class Workload:
             await trio.sleep(0.5)
 
     async def _live(self, name: str) -> None:
+        """Connect a consumer with a client of its own, and record and ack each message that it gets."""
         group = self.observer.consumer_group
         async with (
             connect(self.plan.namesrv, host=self.host, credentials=self.plan.credentials) as mq,

@@ -73,6 +73,7 @@ def batch_parts(body: bytes | memoryview, parts_max: int) -> Iterator[Part]:
 
 
 def _bad_sizes(index: int, size: int, body_size: int, left: int) -> RemoteProtocolError:
+    """The error for part `index`, whose total size or body length does not fit. `left` counts the bytes from the part's start on."""
     if size < FIXED_SIZE or size > left:
         return _bad(index, f"size {size} with {left} bytes left")
     return _bad(index, f"body length {body_size} in a part of {size} bytes")

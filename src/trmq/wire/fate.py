@@ -1,4 +1,4 @@
-"""TRMQ_GET_MESSAGE_FATE: what one broker knows about a message and its copies. `survey.fate` joins the answers, and words them."""
+"""TRMQ_GET_MESSAGE_FATE: what one broker knows about a message and its copies. `survey.fate` joins the answers, and makes sentences."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ from trmq.wire.pop import RETRY_V1, RETRY_V2, real_topic
 from trmq.wire.waiting import real_topic_of
 
 GroupState = Literal["waiting", "filtered", "in_work", "retry", "dead", "passed", "expired", "unknown"]
+"""How far a consumer group is with a record. "passed" means that the group has finished or skipped it."""
 DetourState = Literal["timer", "recalled", "transaction", "rolled_back", "discarded", "uncommitted", "ended"]
+"""Why a timer or a transactional message is not in its topic."""
 Doubt = Literal["denied", "broadcasting", "static", "leases", "apache_pop"]
 """Why a group's state is unknown."""
 FOR_POPS = "TRMQ_FOR_POPS"
@@ -30,13 +32,16 @@ def origin_of(topic: str, properties: Mapping[str, str]) -> str:
 
 
 def retry_topics(group: str, topic: str) -> tuple[str, str, str]:
-    """Where a group's retries of a topic can be: that of its pulls, and the two of its pops."""
+    """The topics that can hold a group's retries of `topic`: the retry topic of its pulls, and the two retry topics of its pops."""
     return RETRY_PREFIX + group, real_topic(topic, group, RETRY_V1), real_topic(topic, group, RETRY_V2)
 
 
 class GetMessageFate(Header):
-    """`topic` is the message's origin, and `key` its UNIQ_KEY. Only the broker that has the record gets its place: `stored_in`,
-    `queue_id` and `offset`. If that record is a retry or a dead letter, each broker looks for the original (`find_original`)."""
+    """The request's header. `topic` is the topic to which the message was sent, and `key` is its UNIQ_KEY.
+
+    Only the broker that has the record gets its position: `stored_in`, `queue_id` and `offset`. If that record is a retry or a dead letter,
+    each broker looks for the original (`find_original`).
+    """
 
     topic: str
     key: str | None = None
@@ -59,7 +64,9 @@ class Standing(Body, omit_defaults=True):
     at_ms: int | None = None
     """When the retry is due, or when the invisible time ends."""
     behind: int | None = None
+    """The number of messages that wait before this one in its queue."""
     online: bool = False
+    """A member of the group is connected."""
     pops: bool = False
     certain: bool = True
     """False for a lease whose consumer may have given the message back."""
@@ -70,6 +77,7 @@ class Standing(Body, omit_defaults=True):
     began_later: bool = False
     """The group began to consume the topic after the record was stored, and may have started behind it."""
     resent: bool = False
+    """The record is a dead letter that was sent to the group again."""
     reason: str | None = None
     doubt: Doubt | None = None
 
@@ -85,15 +93,18 @@ class Detour(Body, omit_defaults=True):
 
 
 class MessageFate(Body):
-    """`groups` are those that this broker knows as consumers of the topic. `ahead` counts the messages before the original in its queue,
-    if this broker has it."""
+    """The answer's body: what one broker knows about the message."""
 
     groups: list[str] = field(default_factory=list)
+    """The groups that this broker knows as consumers of the topic."""
     standings: list[Standing] = field(default_factory=list)
     detour: Detour | None = None
     ahead: int | None = None
+    """The number of messages before the original in its queue. None if this broker does not have the original."""
     expired: bool = False
+    """Retention has deleted the original."""
     unknown: list[str] = field(default_factory=list)
+    """Sentences about what this broker cannot tell."""
 
 
 def by_offsets(offset: int, first: int, committed: int | None, pulled: int) -> tuple[GroupState, int | None]:

@@ -14,44 +14,48 @@ from trmq.wire.bodies.client import SubscriptionData
 from trmq.wire.headers.base import Header
 
 UNKNOWN = -1
-"""In place of a duration."""
+"""Stands for a duration that is not known."""
 
-# What is kept of the subscriptions of each member.
 SHOWN_TOPICS_MAX = 8
+"""The most subscriptions that are kept for each member."""
 SHOWN_CHARS_MAX = 127
+"""The topic and the filter of a kept subscription are cut to this length."""
 
 
 class GetGroupState(Header):
+    """Asks for the `GroupState` of one consumer group."""
+
     consumer_group: str
     topic: str | None = None
     """Only this topic, also if the broker does not know that the group consumes it."""
 
 
 class GetGroupStates(Header):
-    """The answer lists only the queues with a lag."""
+    """Asks for a `GroupStatePage` with the states of many groups. The answer lists only the queues with a lag."""
 
     after: str = ""
     """The page begins with the first group behind this name."""
 
 
 class QueueState(Body, omit_defaults=True, gc=False):
-    """The group still has to finish `in_flight + ready` messages of this queue."""
+    """A consumer group's progress in one queue. The group still has to finish `in_flight + ready` messages."""
 
     queue_id: int
     end: int = 0
     offset: int = 0
-    """Of the oldest unfinished message, or the end."""
+    """The offset of the oldest unfinished message, or `end` if there is none."""
     in_flight: int = 0
-    """A consumer has fetched them."""
+    """The number of unfinished messages that a consumer has fetched."""
     ready: int = 0
+    """The number of unfinished messages that wait for a consumer."""
     age_ms: int = 0
-    """Of the oldest unfinished message."""
+    """The age of the oldest unfinished message."""
     ready_age_ms: int = 0
-    """Of the oldest message that was never fetched."""
+    """The age of the oldest message that was never fetched."""
     still_ms: int = 0
     """For at least this long, the group's offset has not moved, although it was not paused and had its present rate limit."""
     has_moved: bool = False
-    """This broker has seen it move. A new master has not watched it before."""
+    """This broker has seen the offset move. A new master has not watched the offset before."""
     last_ms: int = 0
     """When the message before `offset` was stored. Only the state of one group has it."""
     owner: str = ""
@@ -62,7 +66,7 @@ class QueueState(Body, omit_defaults=True, gc=False):
     held_ms: int = 0
     """How long a consumer has had the oldest popped message."""
     is_pushed: bool = False
-    """That is a push consumer of gRPC, whose lease lasts until it answers."""
+    """The consumer of the oldest popped message is a push consumer of gRPC, whose lease lasts until it answers."""
     attempts: int = 0
     """The deliveries of the oldest popped message, if it blocks an orderly queue."""
     owner_only_commits: bool = False
@@ -74,7 +78,7 @@ class QueueState(Body, omit_defaults=True, gc=False):
 
 
 class TopicState(Body, omit_defaults=True, gc=False):
-    """The rates are those of the last minute."""
+    """A consumer group's progress in one topic. The rates are those of the last minute."""
 
     topic: str
     queue_count: int
@@ -83,57 +87,64 @@ class TopicState(Body, omit_defaults=True, gc=False):
     done_per_s: float = 0.0
     """Messages that the group has finished or that its filter has passed."""
     deliveries: int = 0
-    """In the last minute, as are `failures`."""
+    """The deliveries of the last minute. `failures` counts the same minute."""
     failures: int = 0
     refusal: str = ""
     """Why the broker's settings keep the group from reading."""
 
 
 class MemberState(Body, omit_defaults=True, gc=False):
+    """One connected member of a consumer group."""
+
     client_id: str
     address: str = ""
     language: str = ""
     filters: dict[str, str] = field(default_factory=dict)
-    """By topic, without the retry topic. It has only the first topics, and the start of a long filter."""
+    """Topic -> filter, without the retry topic. It has only the first topics, and the start of a long filter."""
     digest: int = 0
-    """Of all its topics and filters. 0 if they are unknown."""
+    """A checksum of all its topics and filters. 0 if they are unknown."""
     broadcasts: bool = False
 
 
 class Wishes(NamedTuple):
-    """The subscriptions of one member, for an operator."""
+    """A summary of one member's subscriptions, for an operator."""
 
     filters: dict[str, str]
-    """Of its first topics, and shortened."""
+    """Topic -> filter, for the member's first topics. Long texts are cut."""
     digest: int
-    """Of all. 0 if they are unknown."""
+    """A checksum of all its topics and filters. 0 if they are unknown."""
 
 
 NO_WISHES = Wishes({}, 0)
 
 
 def wishes_of(announced: list[SubscriptionData]) -> Wishes:
-    """The order of topics and of tags makes no difference, and neither does the retry topic."""
+    """Summarise the subscriptions that a member has announced.
+
+    The order of topics and of tags makes no difference, and neither does the retry topic.
+    """
     filters = sorted((one.topic, _filter_text(one)) for one in announced if not one.topic.startswith(RETRY_PREFIX))
     shown = {topic[:SHOWN_CHARS_MAX]: text[:SHOWN_CHARS_MAX] for topic, text in filters[:SHOWN_TOPICS_MAX]}
     return Wishes(shown, 1 + zlib.crc32(ascii(filters).encode())) if filters else NO_WISHES
 
 
 def _filter_text(data: SubscriptionData) -> str:
-    """Filters that differ only in the order of their tags get the same text."""
+    """A subscription's filter as text. Filters that differ only in the order of their tags get the same text."""
     if (data.expression_type or TAG) != TAG:
         return data.sub_string
     return " || ".join(sorted(data.tags_set)) if data.tags_set and data.sub_string != ALL_TAGS else data.sub_string or ALL_TAGS
 
 
 class GroupState(Body, omit_defaults=True, gc=False):
+    """What the broker group `broker` knows about one consumer group."""
+
     group: str
     broker: str
     retries_max: int = 0
     topics: list[TopicState] = field(default_factory=list)
     members: list[MemberState] = field(default_factory=list)
     member_count: int = 0
-    """`members` may have only the first."""
+    """The number of all members. `members` may list only the first ones."""
     pops: bool = False
     broadcasts: bool = False
     refusal: str = ""
@@ -146,11 +157,13 @@ class GroupState(Body, omit_defaults=True, gc=False):
     paused_until_ms: int = 0
     """0 unless it is paused now; see `limits.PAUSED_UNTIL`."""
     is_partial: bool = False
-    """It is put together from the answers of Apache's broker, which watches nothing over time."""
+    """This state is put together from the answers of Apache's broker, which watches nothing over time."""
     members_told_queues: bool = False
-    """Of a partial state: each member has said which queues it has."""
+    """In a partial state: each member has said which queues it has."""
 
 
 class GroupStatePage(Body):
+    """The answer to `GetGroupStates`. With `has_more`, further groups follow behind the last one."""
+
     groups: list[GroupState] = field(default_factory=list)
     has_more: bool = False

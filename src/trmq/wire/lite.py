@@ -15,25 +15,31 @@ from trmq.wire.bodies.report import OffsetWrapper, TopicOffset
 from trmq.wire.headers.base import Header, Int32, Int64
 
 BIND_TOPIC = "lite.bind.topic"
+"""An attribute of a group: the parent topic whose lite topics it consumes."""
 MODEL = "lite.sub.model"
+"""An attribute of a group: "Shared" or "Exclusive"."""
 WILDCARD = "lite.sub.wildcard"
 
-# Attributes of a group.
+# More attributes of a group.
 RESET_ON_TAKEOVER = "lite.sub.reset.offset.exclusive"
 RESET_ON_UNSUBSCRIBE = "lite.sub.reset.offset.unsubscribe"
 
 EXPIRATION = "lite.topic.expiration"
 """An attribute of a parent topic, in minutes."""
 EXPIRED = "trmq.state.lite.expired"
-"""`MS:LOG_OFFSET:MIN_TTL`, which only the broker sets. A lite topic whose last message is before the first two has expired under earlier
-settings. The third is the `minLiteTTl` that has applied since."""
+"""An attribute `MS:LOG_OFFSET:MIN_TTL`, which only the broker sets.
+
+A lite topic whose last message is before MS and LOG_OFFSET has expired under earlier settings. MIN_TTL is the `minLiteTTl` that has applied
+since.
+"""
+# The values of an `OffsetOption` of the type POLICY: keep the position, go to the start, go to the end.
 POLICY_LAST, POLICY_MIN, POLICY_MAX = range(3)
 NAME_CHARS_MAX = 128
 _NAME = re.compile(rf"[^$,\s\x00-\x1f]{{1,{NAME_CHARS_MAX}}}")
 
 
 def check_lite_topic(name: str) -> str | None:
-    """The complaint about an invalid name. Apache uses `$` and `,` as separators."""
+    """Why `name` cannot be a lite topic, or None if it can. Apache uses `$` and `,` as separators."""
     if _NAME.fullmatch(name):
         return None
     return f"lite topic {name[:80]!r} is illegal: use 1 to {NAME_CHARS_MAX} characters without `$`, commas and spaces"
@@ -57,7 +63,10 @@ def lite_shard(name_hash: int, count: int) -> int:
 
 
 class PopLiteMessage(Header):
-    """200070. Times are in ms. The answer has a `PopMessageResponse`; its `order_count_info` has one retry count for each message."""
+    """POP_LITE_MESSAGE (200070). Times are in ms.
+
+    The answer has a `PopMessageResponse`; its `order_count_info` has one retry count for each message.
+    """
 
     client_id: str
     consumer_group: str
@@ -71,7 +80,7 @@ class PopLiteMessage(Header):
 
 
 class NotifyUnsubscribeLite(Header):
-    """200073, from the broker: another client has taken over an exclusive lite topic."""
+    """NOTIFY_UNSUBSCRIBE_LITE (200073), from the broker: another client has taken over an exclusive lite topic."""
 
     lite_topic: str
     consumer_group: str
@@ -81,11 +90,18 @@ class NotifyUnsubscribeLite(Header):
 
 
 class OffsetOption(Body):
+    """Where a group begins in a lite topic to which it subscribes.
+
+    By `type`, the `value` is a `POLICY_` constant, an offset, a number of messages back from the present position, or a time in ms.
+    """
+
     type: Literal["POLICY", "OFFSET", "TAIL_N", "TIMESTAMP"]
     value: Int64 = 0
 
 
 class LiteSubscription(Body):
+    """One change of the set of lite topics to which a client subscribes. `topic` is their parent topic."""
+
     action: Literal["PARTIAL_ADD", "PARTIAL_REMOVE", "COMPLETE_ADD", "COMPLETE_REMOVE"]
     client_id: str = ""
     group: str = ""
@@ -97,7 +113,7 @@ class LiteSubscription(Body):
 
 
 class LiteSubscriptions(Body):
-    """Body of 200071."""
+    """Body of LITE_SUBSCRIPTION_CTL (200071)."""
 
     subscription_set: list[LiteSubscription] = field(default_factory=list)
 
@@ -106,20 +122,20 @@ class LiteSubscriptions(Body):
 
 
 class GetParentTopicInfo(Header):
-    """200075."""
+    """GET_PARENT_TOPIC_INFO (200075). The answer has a `ParentTopicInfo`."""
 
     topic: str
 
 
 class GetLiteTopicInfo(Header):
-    """200076."""
+    """GET_LITE_TOPIC_INFO (200076). The answer has a `LiteTopicInfo`."""
 
     parent_topic: str
     lite_topic: str
 
 
 class GetLiteClientInfo(Header):
-    """200077."""
+    """GET_LITE_CLIENT_INFO (200077). The answer has a `LiteClientInfo`."""
 
     parent_topic: str
     group: str
@@ -128,7 +144,7 @@ class GetLiteClientInfo(Header):
 
 
 class GetLiteGroupInfo(Header):
-    """200078."""
+    """GET_LITE_GROUP_INFO (200078). The answer has a `LiteGroupInfo`."""
 
     group: str
     lite_topic: str | None = None
@@ -136,13 +152,15 @@ class GetLiteGroupInfo(Header):
 
 
 class TriggerLiteDispatch(Header):
-    """200079."""
+    """TRIGGER_LITE_DISPATCH (200079)."""
 
     group: str
     client_id: str | None = None
 
 
 class BrokerLiteInfo(Body):
+    """Body of the answer to GET_BROKER_LITE_INFO (200074). "lmq" is Apache's word for the queue of a lite topic."""
+
     store_type: str
     max_lmq_num: int
     current_lmq_num: int

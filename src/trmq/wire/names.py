@@ -100,7 +100,10 @@ def is_system_topic(name: str) -> bool:
 
 
 def is_system_group(name: str) -> bool:
-    """Groups that exist without being created. Apache also reserves DEFAULT_CONSUMER, but Go's applications consume under that name."""
+    """Whether the group belongs to the system, and so exists without being created.
+
+    Apache also reserves DEFAULT_CONSUMER, but Go's applications consume under that name.
+    """
     return name in SYSTEM_GROUPS or name.startswith(SYSTEM_GROUP_PREFIX)
 
 

@@ -20,6 +20,7 @@ from trmq.wire.headers.base import Int32, Int64
 MESSAGES_MAX = 32
 """The most messages of one pop."""
 ATTEMPT_CHARS_MAX = 128
+"""The longest `attemptId` of a pop."""
 SPREAD_MAX = 4_096
 """How far apart the messages of one answer may begin in a queue. A batch of acks has a bit for each offset in between."""
 ORDERLY = 999
@@ -29,12 +30,16 @@ OF_A_SLAVE = 1_000
 LIMITS_ATTEMPTS = "trmqLimitsAttempts"
 """trmq's own field of the answer with a group's settings: this broker makes the dead letters of pops itself."""
 PLAIN = "0"
+"""The flag of a queue of the topic itself."""
 RETRY_V1 = "1"
+"""The flag of a queue of the pop retry topic `%RETRY%GROUP_TOPIC`."""
 RETRY_V2 = "2"
+"""The flag of a queue of the pop retry topic `%RETRY%GROUP+TOPIC`."""
 _JOINTS = {RETRY_V1: "_", RETRY_V2: "+"}
 
 
 def flag_of(topic: str) -> str:
+    """The flag for a queue of `topic`: `PLAIN`, `RETRY_V1` or `RETRY_V2`."""
     if not topic.startswith(RETRY_PREFIX):
         return PLAIN
     return RETRY_V2 if "+" in topic else RETRY_V1
@@ -46,7 +51,7 @@ def real_topic(topic: str, group: str, flag: str) -> str:
 
 
 def asked_topic(topic: str, group: str) -> str:
-    """The inverse of `real_topic`."""
+    """The topic that the group has popped, for a message that is stored in `topic`. The inverse of `real_topic`."""
     flag = flag_of(topic)
     return topic if flag == PLAIN else topic.removeprefix(real_topic("", group, flag))
 
@@ -68,8 +73,11 @@ class Handle(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Handle:
-        """Raises `RemoteProtocolError`. Old clients leave out the last parts, which their requests have in other fields. Apache's
-        proxy sends its whole receipt, which has further parts."""
+        """Parse the text of a handle. Raises `RemoteProtocolError`.
+
+        Old clients leave out the last parts, which their requests have in other fields. These become -1. Apache's proxy sends its whole
+        receipt, whose further parts are ignored.
+        """
         try:
             parts = text.split(" ", 8)[:8]
             if 6 <= len(parts) < 8:
@@ -81,7 +89,7 @@ class Handle(NamedTuple):
 
 
 def bit_field(bits: int) -> bytes:
-    """For `BatchAck.bits`."""
+    """Encode `bits` for `BatchAck.bits`, with the lowest byte first."""
     return bits.to_bytes((bits.bit_length() + 7) // 8, "little")
 
 
@@ -106,7 +114,7 @@ class BatchAck(Body):
 
 
 class BatchAckBody(Body):
-    """Body of 200151."""
+    """Body of BATCH_ACK_MESSAGE (200151)."""
 
     broker_name: str | None = None
     acks: list[BatchAck] = field(default_factory=list)

@@ -18,12 +18,17 @@ V1_START = b"PROXY "
 V2_START = b"\r\n\r\n\x00\r\nQUIT\n"
 V1_BYTES_MAX = 107
 V2_BYTES_MAX = 4096
-"""The format allows 64 KiB. A header is read before any budget counts it, and balancers add at most a few hundred bytes of TLVs."""
+"""The largest header of version 2 that is read.
+
+The format allows 64 KiB. But a header is read before any budget counts it, and balancers add at most a few hundred bytes of TLVs (optional
+fields).
+"""
 
 # Version 2 with its command. LOCAL is a connection of the balancer itself, such as a health check.
 LOCAL = 0x20
 PROXY = 0x21
 
+# The byte of version 2 that names the address family and the transport.
 TCP4 = 0x11
 TCP6 = 0x21
 NOT_TRUSTED = (
@@ -37,18 +42,23 @@ _V1_TCP = re.compile(rb"PROXY TCP[46] ([0-9a-fA-F:.]+) ([0-9a-fA-F:.]+) (\d{1,5}
 
 
 class BadHeader(ValueError):
-    """The text says what is wrong with it."""
+    """A PROXY protocol header cannot be read. The error's text says what is wrong with the header."""
 
 
 class Header(NamedTuple):
+    """A parsed PROXY protocol header."""
+
     size: int
-    """The bytes that it takes; 0 if the connection begins without one."""
+    """The length of the header in bytes; 0 if the connection begins without one."""
     ends: tuple[Address, Address] | None = None
     """The client's address and the one that it dialled. None if the header names none, so those of the socket apply."""
 
 
 def encode_header(client: Address, server: Address) -> bytes:
-    """A header of version 2. Both addresses are numbers. A header has one family, so IPv4 is mapped if the other address is IPv6."""
+    """Encode a header of version 2. Both addresses must be ips, not host names.
+
+    A header has one address family, so IPv4 is mapped to IPv6 if the other address is IPv6.
+    """
     ips = [ip_address(ip).packed for ip, _ in (client, server)]
     family = TCP4 if all(len(ip) == 4 for ip in ips) else TCP6
     if family == TCP6:
@@ -72,6 +82,7 @@ def parse_header(data: bytes) -> Header | None:
 
 
 def _parse_v1(data: bytes) -> Header | None:
+    """Parse a header of version 1, a line such as `PROXY TCP4 10.0.0.1 10.0.0.2 50000 10911`. None if the line is not complete."""
     line, ended, _ = data[:V1_BYTES_MAX].partition(b"\r\n")
     if not ended:
         if len(data) >= V1_BYTES_MAX:
@@ -91,6 +102,7 @@ def _parse_v1(data: bytes) -> Header | None:
 
 
 def _parse_v2(data: bytes) -> Header | None:
+    """Parse a binary header of version 2. None if it is not complete."""
     if len(data) < _V2_HEAD.size:
         return None
     _, command, family, length = _V2_HEAD.unpack_from(data)
@@ -110,5 +122,5 @@ def _parse_v2(data: bytes) -> Header | None:
 
 
 def _spelled(ip: IPv4Address | IPv6Address) -> str:
-    """As `Host.ends` spells it: a mapped address is IPv4."""
+    """The address as text, in the form of `Host.ends`: an IPv4 address that is mapped to IPv6 is written as IPv4."""
     return str(ip.ipv4_mapped or ip) if isinstance(ip, IPv6Address) else str(ip)

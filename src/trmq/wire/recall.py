@@ -16,7 +16,7 @@ CLOCK_AHEAD = "TRMQ_CLOCK"
 CLOCK_STEPS = "trmqClockSteps"
 """A field of the answer to GET_TIMER_CHECK_POINT: the corrections of the group's clock, as JSON pairs of a log offset and ms."""
 CLOCK_ALONE = "trmqClockAlone"
-"""A field beside `CLOCK_STEPS`: they are a single broker's, and delay no timer."""
+"""A field beside `CLOCK_STEPS`. It says that the corrections are those of a single broker, and delay no timer."""
 FIRST_OFFSET = "TRMQ_TIMER_FIRST"
 """In the copy of a timer or recall that was rolled out of an old log file: the queue offset of the original."""
 ASKED_DELAY = "TRMQ_TIMER_DELAY"
@@ -35,6 +35,7 @@ class MovedTimers(NamedTuple):
 
     @classmethod
     def of(cls, attributes: Mapping[str, str]) -> MovedTimers | None:
+        """Read the attribute `MOVED_TIMERS` of a topic. None if it is missing or malformed."""
         parts = attributes.get(MOVED_TIMERS, "").split(":")
         return cls(*map(int, parts)) if len(parts) == len(cls._fields) and all(one.isdecimal() and len(one) < 19 for one in parts) else None
 
@@ -46,7 +47,10 @@ class MovedTimers(NamedTuple):
 
 
 class RecallHandle(NamedTuple):
-    """`out_ms` is the message's TIMER_OUT_MS. The text has one millisecond more, which Apache rounds down to the same slot."""
+    """Names one timer for a recall.
+
+    `out_ms` is the message's TIMER_OUT_MS. The text has one millisecond more, which Apache rounds down to the same slot.
+    """
 
     topic: str
     broker_name: str
@@ -58,7 +62,7 @@ class RecallHandle(NamedTuple):
 
     @classmethod
     def decode(cls, text: str) -> RecallHandle | None:
-        """None if the text is no handle."""
+        """Parse the text of a handle. None if the text is no handle."""
         try:
             version, topic, broker_name, at_ms, unique_key = b64decode(text + "==", b"-_").decode().split(" ", 4)
             return cls(topic, broker_name, int(at_ms) - 1, unique_key) if version == "v1" and unique_key else None
@@ -67,12 +71,13 @@ class RecallHandle(NamedTuple):
 
 
 def clock_ahead_ms(message: StoredMessage) -> int:
+    """The value of `CLOCK_AHEAD` in a rolled timer. 0 for other records, and for a missing or malformed value."""
     text = message.properties.get(CLOCK_AHEAD, "")
     return int(text) if TIMER_ROLL_TIMES in message.properties and text.removeprefix("-").isdecimal() else 0
 
 
 def first_offset(message: StoredMessage) -> int | None:
-    """The queue offset before the first roll. None if the copy does not say it, as Apache's do not."""
+    """The queue offset that a timer or recall had before its first roll. None if a rolled copy does not say it, as Apache's do not."""
     if TIMER_ROLL_TIMES not in message.properties:
         return message.queue_offset
     text = message.properties.get(FIRST_OFFSET, "")

@@ -23,13 +23,18 @@ BY_POLICY = "byRetryPolicy"
 FAILURE = "trmqFailure"
 """trmq's own field of a send-back and of a change of the invisible time: the handler's error, for a dead letter."""
 REASON_MAX = 500
+"""The most characters of a dead letter's reason."""
 UNUSED = FIRST_RETRY_LEVEL - 1
+"""The number of entries at the start of `next` that come before the first retry's."""
 EXPONENT_MAX = 32
 GRPC_DELAY_MS_MAX = 12 * 3_600_000
+"""The longest delay that `grpc_delay_ms` takes from a policy."""
 Long = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
 
 class Listed(msgspec.Struct, frozen=True):
+    """The policy CUSTOMIZED: a list of delays, whose last entry repeats."""
+
     next: Annotated[tuple[Long, ...], msgspec.Meta(min_length=1)] = DELAY_LEVELS_MS
 
     def delay_ms(self, reconsume_times: int) -> int:
@@ -37,6 +42,8 @@ class Listed(msgspec.Struct, frozen=True):
 
 
 class Exponential(msgspec.Struct, frozen=True):
+    """The policy EXPONENTIAL: the first delay is `initial`, and each retry multiplies it by `multiplier`, up to `max`."""
+
     initial: Long = 5_000
     multiplier: Long = 2
     max: Long = 7_200_000
@@ -62,7 +69,10 @@ def check_policy(policy: Mapping[str, Any]) -> str | None:
 
 
 def policy_delay_ms(policy: Mapping[str, Any], reconsume_times: int) -> int | None:
-    """The delay of a message that was retried this often. None if the policy sets no delays, or is not valid: Apache stores any."""
+    """The delay of a message that was retried `reconsume_times` times.
+
+    Returns None if the policy sets no delays, or is not valid: Apache's broker stores any policy.
+    """
     try:
         found = msgspec.convert(policy, _Policy)
     except msgspec.ValidationError:
@@ -72,7 +82,7 @@ def policy_delay_ms(policy: Mapping[str, Any], reconsume_times: int) -> int | No
 
 
 def grpc_delay_ms(policy: Mapping[str, Any], reconsume_times: int) -> int:
-    """For gRPC's push consumers, a group without a policy of its own has the delay levels from the first."""
+    """The retry delay for a push consumer of gRPC. A group without a policy of its own uses the delay levels, from the first level on."""
     own = policy_delay_ms(policy, reconsume_times)
     return DELAY_LEVELS_MS[min(max(0, reconsume_times), len(DELAY_LEVELS_MS) - 1)] if own is None else min(own, GRPC_DELAY_MS_MAX)
 

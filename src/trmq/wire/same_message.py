@@ -10,7 +10,7 @@ All three uses compare `content`. They differ in what else must be equal:
 A Java program may send one `Message` again, under the same UNIQ_KEY. If it has changed anything, that is a new message for all three. If
 not, the window takes it for a retry, and the other two for a new message. That is on purpose, and `same_try` is this difference.
 
-A feature that adds, changes or removes a property enters it into `CHANGED_ON_THE_WAY`. One that copies records teaches `is_copy`.
+A feature that adds, changes or removes a property must list it in `CHANGED_ON_THE_WAY`. One that copies records must extend `is_copy`.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from trmq.wire.transaction import OF_A_COPY, RELEASED, TRANSACTION_ID, renamed
 HALF_TOPICS = HALF_TOPIC, names.CHECK_MAX_TOPIC
 DELAY_TOPICS = SCHEDULE_TOPIC, TIMER_TOPIC
 WAITING_TOPICS = HALF_TOPICS + DELAY_TOPICS
+"""The system topics in which a message waits before it reaches its own topic."""
 CHANGED_ON_THE_WAY = frozenset(
     {names.MSG_REGION, names.TRACE_ON, names.CLUSTER, names.WAIT, names.POP_CK}
     | {names.REAL_TOPIC, names.REAL_QID, names.INNER_NUM, names.INNER_BASE, names.LITE_QUEUE, names.LITE_OFFSET, names.LITE_SINCE}
@@ -74,7 +75,7 @@ def sent_to(stored: StoredMessage) -> tuple[str, str]:
 
 
 def is_copy(stored: StoredMessage) -> bool:
-    """Whether the broker has made this record from one that waited."""
+    """Whether the broker has made this record from one that waited: a copy of a half message, a rolled timer, or a committed message."""
     properties = stored.properties
     if stored.topic in HALF_TOPICS:
         return stored.topic != HALF_TOPIC or not OF_A_COPY.isdisjoint(properties)
@@ -89,6 +90,7 @@ def is_record_of_send(stored: StoredMessage, sent: Message, last_level: int, *, 
     With `same_try`, `sent` is the request as it came, and the record must be of that very request. Without, it may be of an earlier try.
     No put hook is asked: it might refuse now what it has accepted before."""
     topic, queue = sent_to(stored)
+    # The properties that the broker may have added or removed. The comparison leaves them out.
     by_broker = set[str]()
     if same_try:
         broker_chose_queue = sent.queue_id < 0 or names.PRIORITY in stored.properties
@@ -108,8 +110,12 @@ def is_record_of_send(stored: StoredMessage, sent: Message, last_level: int, *, 
 
 
 def _asked_delay(message: Message, last_level: int) -> int | dict[str, str]:
-    """The delay level, which wins over a timer. Without one, the properties that ask for a time."""
+    """The delay that the producer asked for: a level up to `last_level`, or else the properties that ask for a time.
+
+    A level wins over a timer.
+    """
     asked = {name: value for name, value in message.properties.items() if name in DELAYS}
+    # A half message has its delay under other names until the commit.
     if names.TRAN_MSG in message.properties:
         asked = renamed(asked, RELEASED)
     with suppress(ValueError):
@@ -119,14 +125,18 @@ def _asked_delay(message: Message, last_level: int) -> int | dict[str, str]:
 
 
 def _is_first_stage(stored: StoredMessage, sent: Message, *, has_level: bool) -> bool:
-    """Whether the record is where `sent` would be put. A later record of one send must not stand for a second, equal send."""
+    """Whether `stored` is the kind of record that the broker would first make of `sent`.
+
+    A later record of one send, such as a delivered timer, must not stand for a second, equal send.
+    """
     if is_copy(stored):
         return False
     if stored.topic == HALF_TOPIC:
         return True
     if (stored.sys_flag ^ sent.sys_flag) & TRANSACTION_MASK or has_level != (stored.topic == SCHEDULE_TOPIC):
         return False
-    if stored.topic == TIMER_TOPIC:  # a consumer may send on what a timer has delivered, and that does not wait again
+    # A consumer may send on a message that a timer has delivered. That send has TIMER_OUT_MS, and does not wait again.
+    if stored.topic == TIMER_TOPIC:
         return TIMER_OUT_MS not in sent.properties
     added = stored.properties.keys() - sent.properties.keys()
     was_delivered = not has_level and not added.isdisjoint((names.REAL_TOPIC, TIMER_OUT_MS))

@@ -36,6 +36,7 @@ from .command import Command
 ACCESS_KEY = "AccessKey"
 SIGNATURE = "Signature"
 STAMP = "AccessFresh"
+"""The name of the stamp's field. It sorts before the names of the other fields."""
 MARK = b"#trmq:"
 NOT_AUTHENTICATED = "authentication failed: check the access key and the secret key"
 
@@ -44,7 +45,7 @@ NONCE = "nonce"
 BROKER_NAME = "brokerName"
 
 CONSOLE_LOGIN = "consoleLoginRequired"
-"""A further field of a broker's answer to TRMQ_NONCE, if it has this key. So a console learns it without any right."""
+"""A further field of the answer to TRMQ_NONCE, if the broker has the setting of this name. So a console learns it without any right."""
 AWAITS_USERS = "trmqAwaitsUsers"
 """A field of a new broker group's runtime info, and of its answer to AUTH_GET_USER, until it has the users of the others."""
 NONCE_CHARS_MAX = 100
@@ -55,16 +56,18 @@ FOR_BROKER = "trmqForBroker"
 ADMIN_PORT = "adminPort"
 """A field of the refusal of a request that only the admin listener serves."""
 
-# trmq's own fields of AUTH_GET_USER, with which a proxy has a client's signature checked. The answer has the last if it is right.
+# trmq's own fields of AUTH_GET_USER, with which a proxy has a client's signature checked.
+# The answer has `GRPC_VALID` if the signature is right.
 GRPC_TIME = "grpcDateTime"
 GRPC_SIGNATURE = "grpcSignature"
 GRPC_VALID = "grpcValid"
 
 _TIME = re.compile(r"[0-9][0-9TZ:+. -]{7,40}")
 
-# Clients up to 4.9.3 add this field after they have signed.
 QUERY_FLAG = "_UNIQUE_KEY_QUERY"
+"""Clients up to 4.9.3 add this field after they have signed."""
 VERSION_UNSIGNED_FLAG = 399
+"""The highest version in a request for which `QUERY_FLAG` is not signed."""
 
 
 def signed_values(fields: Mapping[str, str], version: int) -> bytes:
@@ -74,6 +77,7 @@ def signed_values(fields: Mapping[str, str], version: int) -> bytes:
 
 
 def signature(secret: bytes, values: bytes, body: Buffer) -> bytes:
+    """Apache's signature, in Base64, of the text `values` (from `signed_values`) followed by the body."""
     if len(body) <= COPIED_BYTES_MAX:
         return b2a_base64(hmac.digest(secret, values + body, "sha1"), newline=False)
     digest = hmac.new(secret, values, "sha1")
@@ -82,18 +86,23 @@ def signature(secret: bytes, values: bytes, body: Buffer) -> bytes:
 
 
 def is_grpc_signature(secret: bytes, time: str, given: str) -> bool:
-    """A gRPC client signs only its local time (ref:grpc#2). With any other text, the signature of a remoting request would pass too."""
+    """Whether `given` is the signature of a gRPC client, which signs only its local time (ref:grpc#2).
+
+    `time` must look like a time. If any text were allowed, the signature of a remoting request would pass too.
+    """
     return hmac.compare_digest(hmac.digest(secret, time.encode(), "sha1").hex().encode(), given.lower().encode()) and bool(
         _TIME.fullmatch(time)
     )
 
 
 def stamp(nonce: str, number: int, code: int, fields: Mapping[str, str]) -> str:
+    """Make the stamp for request `number` of a connection. Its hash covers the code, and the names and lengths of the other fields."""
     layout = "".join([f",{len(name)}:{name}{len(fields[name])}" for name in sorted(fields) if name not in (SIGNATURE, STAMP)])
     return f"#trmq:{nonce}:{number}:{blake2s(f'{code:d}{layout}'.encode(), digest_size=16).hexdigest()}"
 
 
 def is_stamped(values: bytes, body: Buffer) -> bool:
+    """Whether the signed text, `values` followed by the body, begins with `MARK`. Then the request needs a valid stamp."""
     return (values[: len(MARK)] + body[: len(MARK)]).startswith(MARK)
 
 
@@ -107,10 +116,13 @@ class Stamps:
 
     nonce: str = ""
     number: int = 0
-    """Of the last stamp."""
+    """The number of the last stamp that was accepted. The next must be higher."""
 
     def take(self, code: int, fields: Mapping[str, str], values: bytes) -> bool:
-        """Whether a request with a valid signature is new and unaltered. Then its stamp is used up."""
+        """Check the stamp of a request with a valid signature.
+
+        Returns whether the request is new and unaltered; its stamp is then used up.
+        """
         given = fields.get(STAMP, "")
         digits = given[:100].rpartition(":")[0].rpartition(":")[2]
         number = int(digits) if digits.isdecimal() else 0
@@ -127,7 +139,8 @@ class Signer:
     __slots__ = ("_name", "_nonce", "_number", "_secret")
 
     def __init__(self, credentials: Credentials, nonce: str) -> None:
-        if len(nonce) > NONCE_CHARS_MAX or not nonce.isalnum():  # with a colon, the peer could write the rest of the stamp, and a request
+        # The peer chooses the nonce. With a colon in it, the peer could write the rest of the stamp and a request, and get that signed.
+        if len(nonce) > NONCE_CHARS_MAX or not nonce.isalnum():
             nonce = ""
         self._name = credentials.access_key
         self._secret = credentials.secret_key.encode()
@@ -147,7 +160,10 @@ class Signer:
 
 
 def referral(answer: Command, dialled: Address) -> tuple[Address, dict[str, str]] | None:
-    """If this answer refers its request to an admin listener: the address of that, and further fields for the request."""
+    """If this answer refers its request to an admin listener, return that listener's address and further fields for the request.
+
+    Returns None for any other answer. `dialled` is the address that gave the answer.
+    """
     port = answer.ext.get(ADMIN_PORT, "")[:5] if answer.code == ResponseCode.NO_PERMISSION else ""
     if not port.isdecimal() or int(port) >= 65536:
         return None

@@ -14,17 +14,22 @@ from trmq.wire.bodies.base import Body
 from trmq.wire.headers.base import Header, Int64
 
 PIECE_BYTES = 1 << 20
-"""Of one read of a tail file."""
+"""The size of one read of a tail file."""
 
-# Of one request that sends records again. A larger record goes alone.
 PAGE_RECORDS = 128
+"""The most records of one request that sends records again."""
 PAGE_BYTES = 256 << 10
+"""The most bytes of such a request. A larger record goes alone."""
 
 STORED = "stored"
+"""The verdict for a record that the master has stored, or would store without `dry_run`."""
 PRESENT = "present"
+"""The verdict for a record for which the master has nothing to store."""
 
 
 class ForcedTail(Body):
+    """A tail file with `messages` that a forced switch has lost. It has the records between the log offsets `start` and `end`."""
+
     name: str
     start: int
     end: int
@@ -32,31 +37,33 @@ class ForcedTail(Body):
 
 
 class ForcedTailList(Body):
-    """Body of the answer to 31027."""
+    """Body of the answer to TRMQ_LIST_TAILS (31027)."""
 
     tails: list[ForcedTail] = field(default_factory=list)
 
 
 class ReadTail(Header):
-    """31028. The answer has the next piece of the file."""
+    """TRMQ_READ_TAIL (31028). The answer has the piece of the file that begins at `position`."""
 
     name: str
     position: Int64
 
 
 class SettleTail(Header):
-    """31029: the tail counts no longer."""
+    """TRMQ_SETTLE_TAIL (31029): the tail's messages were sent again or are `given_up`, so they count as lost no longer."""
 
     name: str
     given_up: bool
 
 
 class ResendRecords(Header):
-    """31033, to the master. The body has records. `queue_counts` has a number for each, with commas: the queues that its topic needs."""
+    """TRMQ_RESEND_RECORDS (31033), to the master. The body has records of a tail file."""
 
     queue_counts: str
+    """One number for each record, with commas between them: the queues that its topic needs."""
     dry_run: bool
     tail_start: int
+    """The log offset at which the tail begins."""
 
 
 class Verdicts(Body):
@@ -70,12 +77,12 @@ class TailReader:
 
     def __init__(self) -> None:
         self.position = 0
-        """Of the next record in the file."""
+        """The position of the next record in the file."""
         self._fed = 0
         self._buffer = bytearray()
 
     def feed(self, piece: bytes) -> Iterator[tuple[bytes, StoredMessage]]:
-        """Each message that is complete now, as a record and decoded. Raises `CorruptRecord`."""
+        """Take the next piece of the file, and yield each message that is complete, as a record and decoded. Raises `CorruptRecord`."""
         buffer = self._buffer
         buffer += piece[max(0, self.position - self._fed) :]  # padding may reach into this piece
         self._fed += len(piece)
@@ -92,12 +99,13 @@ class TailReader:
             self.position += size
 
     def finish(self) -> None:
-        """Raises `CorruptRecord`."""
+        """Check that the file has not ended inside a record. Raises `CorruptRecord`."""
         if self._buffer:
             raise CorruptRecord("the file ends inside a record")
 
 
 def _unpacked(record: bytes) -> Iterator[tuple[bytes, StoredMessage]]:
+    """Yield the messages of a record, each as a record and decoded. Only an inner batch has several."""
     message = decode_record(record)
     if message.sys_flag & INNER_BATCH:
         batch = InnerBatch(message)

@@ -30,20 +30,25 @@ class Mark(NamedTuple):
 
 
 class Trail:
-    """One consumer's trail in one queue. `shown_to` is the connection that delivered the last messages, so it needs no trail. `former` is
-    the trail's text from an earlier run. It is sent until the consumer reads a message."""
+    """One consumer's trail in one queue.
+
+    `former` is the trail's text from an earlier run of the consumer. It is sent until the consumer reads a message.
+    """
 
     __slots__ = ("_count", "_former", "_marks", "shown_to")
 
     def __init__(self, former: str = "") -> None:
         self._former = former
         self.shown_to: object = None
+        """The connection that delivered the last messages. Requests on it need no trail."""
         self._count = 0
         self._marks: dict[int, Mark] = {}
 
     def add(self, offset: int, phy: int, store_ms: int) -> None:
         """Record the last message of a pull answer."""
         self._count += 1
+        # `step` is the largest power of two that divides the count. Each step has two slots, which are overwritten in turn. A large step
+        # comes rarely, so its marks stay long. That leaves two marks for each doubling of the distance.
         step = self._count & -self._count
         self._marks[step << 1 | (self._count // step >> 1 & 1)] = Mark(offset, phy, store_ms)
 
@@ -52,6 +57,7 @@ class Trail:
         return {} if conn is not None and conn is self.shown_to else {LAST_READ: self.text()}
 
     def text(self, most: int = MARKS_MAX) -> str:
+        """The newest `most` marks as text, or `former` if no message was read yet."""
         marks = sorted(self._marks.values(), reverse=True)[:most]
         return ",".join(f"{mark.offset}:{mark.phy}:{mark.store_ms}" for mark in marks) or self._former
 

@@ -1,9 +1,9 @@
 """`CommittedMarks`: a recent record of this log that is known to be committed. A forced switch loses only messages that came after it.
 
-The log's last record cannot tell that. A deposed master may have written it, while its successor acknowledged other messages.
+The log's last record cannot give that limit. A deposed master may have written it, while its successor acknowledged other messages.
 
-A start knows of no commit until it finds a master, and before a forced switch there is none. So `trmq/committed.json` has one such record.
-It may be old or missing: the operator is then told an earlier time, or none.
+A restarted broker knows of no commit until it finds a master, and before a forced switch there is no master. So `trmq/committed.json`
+names one committed record. The file may be old or missing: the operator is then told an earlier time, or none.
 
     {"epoch": 3, "phy": 8192}
 """
@@ -24,34 +24,40 @@ from trmq.runtime.signals import Signal
 
 PATH = "trmq/committed.json"
 
-# The pauses between two marks and between two saves, while the log grows.
 MARK_S = 0.25
+"""The pause between two marks, while the log grows."""
 SAVE_S = 10.0
+"""The pause between two saves of the file, while the log grows."""
 
 MARKS_MAX = 64
 
 
 class Mark(msgspec.Struct, frozen=True):
-    """The start of a record. After a truncation, a record of another epoch may have its place."""
+    """Names a record by its log offset and its epoch. After a truncation, a record of another epoch may have the same offset."""
 
     epoch: int
     phy: int
 
 
 class CommittedMarks:
-    """Lives as long as the store is open. `committed` gives the end of the committed log, as far as this broker knows it."""
+    """Samples the records that the log gets, and saves the newest sample that is committed.
+
+    It lives as long as the store is open. `committed` gives the end of the committed log, as far as this broker knows it.
+    """
 
     def __init__(self, store: Store, epoch_at: Callable[[int], int], committed: Callable[[], int]) -> None:
         self._store = store
         self._epoch_at = epoch_at
         self._committed = committed
         self._recent: deque[Mark] = deque(maxlen=MARKS_MAX)
+        """The latest marks, oldest first. Their records may not be committed yet."""
         self._marked = Signal()
         self._saved: Mark | None = None
         with suppress(ValueError, Unreadable):
             self._saved = msgspec.json.decode(read_file(store.disk, PATH) or b"", type=Mark)
 
     def newest(self) -> Mark | None:
+        """The newest mark whose record is committed and still in the log, or None. The saved mark is tried last."""
         committed = self._committed()
         store = self._store
         for mark in (*(mark for mark in reversed(self._recent) if mark.phy < committed), self._saved):
@@ -65,11 +71,14 @@ class CommittedMarks:
         nursery.start_soon(self._keep_saving, service)
 
     async def _keep_marking(self, service: StoreService) -> None:
+        """Add a mark whenever the log has grown, at most one in `MARK_S`."""
         log = self._store.log
         end = log.max_phy
         while True:
             await service.written.reach(end + 1)
             last = log.max_phy - 1
+            # A record begins at the log's former end. If the log has reached a new segment since, the mark takes that segment's first
+            # record.
             phy = max(end, last - last % log.segment_size)
             end = log.max_phy
             if end % log.segment_size:  # otherwise a slave may have got only the filler of a segment
@@ -78,6 +87,7 @@ class CommittedMarks:
             await trio.sleep(MARK_S)
 
     async def _keep_saving(self, service: StoreService) -> None:
+        """Save the newest committed mark, at most once in `SAVE_S`, and only after the flush has reached its record."""
         while True:
             await self._marked.wait()
             await trio.sleep(SAVE_S)

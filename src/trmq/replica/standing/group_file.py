@@ -33,6 +33,8 @@ GIVE_UP = f"to give them up, stop all brokers of the group and {forget(PATH)} on
 
 
 class Known(msgspec.Struct, frozen=True, rename="camel"):
+    """The content of the file. The module's docstring explains the fields."""
+
     compared: bool = False
     lacks_from: int | None = None
     slaves: int = 0
@@ -43,7 +45,10 @@ class Known(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class GroupFile:
-    """Lives as long as the store is open. Raises `StoreMismatch` if the file is damaged."""
+    """Holds the content of `trmq/group.json` as `known`. Changes stay in memory until `save`.
+
+    It lives as long as the store is open. Raises `StoreMismatch` if the file is damaged.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -72,7 +77,7 @@ class GroupFile:
 
     @property
     def lack(self) -> str:
-        """Words for `lacks_from`, or ""."""
+        """A sentence for the operator about `lacks_from`, or "" if this log lacks nothing."""
         start = self.lacks_from
         return "" if start is None else f"this broker lacks the group's older records, from offset {start} to {self._store.min_phy}"
 
@@ -85,27 +90,36 @@ class GroupFile:
         self.known = replace(self.known, knows_all_queues=knows_all)
 
     def compare(self, start: int, *, will_skip: bool = False) -> None:
-        """A master says that the group's log begins at `start`. `will_skip`: an empty log is about to begin later."""
+        """Note whether this log lacks older records of the group's log, which begins at `start` by a master's word.
+
+        `will_skip` says that an empty log is about to begin later than `start`.
+        """
         known = self.known
         store = self._store
         if not store.max_phy:
             self.known = replace(known, compared=True, lacks_from=start if will_skip else None, knows_all_queues=False)
+        # A log that was compared and lacked nothing is not compared again: only retention has moved its start since.
         elif known.lacks_from is not None or not known.compared:
             start = max(start, known.lacks_from or 0)
             self.known = replace(known, compared=True, lacks_from=start if start < store.min_phy else None)
 
     def note_whole(self) -> None:
-        """The group's log begins where this one does."""
+        """Note that the group's log begins where this one does."""
         self.known = replace(self.known, compared=True, lacks_from=None)
 
     def note_slaves(self, count: int) -> None:
+        """Note that this broker has `count` slaves. Only the highest count is kept."""
         self.known = replace(self.known, slaves=max(count, self.known.slaves))
 
     def note_copy(self, path: str, below: int) -> None:
+        """Note that the snapshot of the table at `path` has each change below the log offset `below`."""
         self.known = replace(self.known, copied_below=self.known.copied_below | {path: below})
 
     def end_copies_with_log(self) -> None:
-        """Call this before another master may continue the log."""
+        """Lower `copied_below` to the log's end.
+
+        Call this before another master may continue the log, because no snapshot covers that master's records.
+        """
         lowered = {path: min(below, self._store.max_phy) for path, below in self.known.copied_below.items()}
         self.known = replace(self.known, copied_below=lowered)
 
@@ -113,13 +127,16 @@ class GroupFile:
         self.known = replace(self.known, lacks_tables=lacking)
 
     def note_master_end(self, end: int, *, handed_over: bool = False) -> None:
-        """`handed_over`: the master stops or is demoted, and stores nothing more."""
+        """Note that the master's log has reached `end`. If this log has reached it too, 0 is noted.
+
+        `handed_over` says that the master stops or is demoted, and stores nothing more. That is not saved in the file.
+        """
         self.known = replace(self.known, master_end=end if end > self._store.max_phy else 0)
         self._handed_over = handed_over
 
     @property
     def lost_by_promotion(self) -> str:
-        """Words for what a manual group loses or may lose if this slave becomes its master."""
+        """A text for the operator: what a manual group loses or may lose if this slave becomes its master."""
         store = self._store
         lacks = list[str]()
         if (behind := self.known.master_end - store.max_phy) > 0:
@@ -129,7 +146,8 @@ class GroupFile:
         if self._handed_over and not lacks:
             return "this broker has everything until its master handed over; it lacks messages and changes only if a master has run since"
         certain = f"lacks {' and '.join(lacks)}, and " if lacks else ""
-        is_dated = store.max_phy and store.last_store_ms and not self.known.lacks_tables  # older changes may have no records
+        # If the slave lacks tables, it may also lack older changes that have no records. Then the last record's time says nothing.
+        is_dated = store.max_phy and store.last_store_ms and not self.known.lacks_tables
         last = datetime.fromtimestamp(store.last_store_ms // 1000, UTC)
         since = f" after {last:%Y-%m-%d %H:%M:%S} UTC, the time of its last record" if is_dated else ""
         return (
@@ -138,7 +156,7 @@ class GroupFile:
         )
 
     async def save(self) -> None:
-        """After a full disk, the next call tries again."""
+        """Write the file if `known` has changed. A full disk raises nothing, and the next call tries again."""
         if self.unsaved:
             async with self._writing:
                 with suppress(DiskFull):

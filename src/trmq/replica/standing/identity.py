@@ -52,11 +52,11 @@ class Identity(Body):
     parted_at: int = 0
     """The log offset of a recent divergence."""
     parted_ms: int = 0
-    """Its wall time; 0 if there is none."""
+    """The wall time of that divergence; 0 if there is none."""
     whole_below: int = 0
     """`parted_at` without the promotions that are known to have lost nothing."""
     began_empty: bool = False
-    """That divergence is only the store's creation."""
+    """The divergence at `parted_at` is only the store's creation."""
     stood_back: bool = False
     """Demoted: this was a master's store, then another broker was the master, and this store has not followed it yet."""
     catches_up: bool = False
@@ -77,7 +77,7 @@ class Identity(Body):
         return self.role == "SLAVE" or self.stood_back
 
     def renamed(self, config: BrokerConfig) -> str | None:
-        """A warning if the store last served under another brokerName."""
+        """A warning if the store last served under another brokerName, or else None."""
         if self.broker_name in ("", config.broker_name):
             return None
         return (
@@ -87,7 +87,7 @@ class Identity(Body):
         )
 
     def in_role(self, config: BrokerConfig, boot_id: str, *, demoted: bool) -> Identity:
-        """The identity of this store in the configured role."""
+        """The identity to save for the configured role. A `demoted` master keeps its old role, and is only marked as demoted."""
         # A former master starts as a slave, and may crash before it has truncated its tail. If the file said SLAVE by then, the next start
         # would take that tail for a copy that its master has lost, and wait for the operator. `stood_back` matters if it becomes the master
         # again instead: it must then count as newer than the master in between, and doubt what consumers have read there.
@@ -116,7 +116,7 @@ class Identity(Body):
 
 
 def load_identity(host: Host) -> Identity:
-    """Read the file. A store without an id gets a new one."""
+    """Read the file. A store without an id gets a new one. Raises `StoreMismatch` if the content cannot be decoded."""
     try:
         text = load_json_text(host.disk, PATH)
         found = Identity() if text is None else decode_body(text, Identity)
