@@ -246,3 +246,13 @@ def test_many_queues_that_are_behind_after_a_kill_count_as_no_errors():
     report = store.check()
     assert report.hidden
     assert (report.ok, report.facts["errors"]) == (True, 0)
+
+
+def test_a_record_that_is_larger_than_the_window_is_sound(monkeypatch):
+    monkeypatch.setattr("trmq.log.check.check._WINDOW", 128)
+    monkeypatch.setattr("trmq.log.check.check._RECORD_MAX", 64)
+    store = Builder()
+    for _ in range(10):
+        store.send()
+    report = store.write_back().check()
+    assert (report.ok, report.facts["records"]) == (True, 10)

@@ -30,6 +30,8 @@ _WINDOW = 16 << 20
 """Bytes of the log that one read takes."""
 _RECORD_MAX = 8 << 20
 """The check assumes that no record has more bytes than this. A raised `maxMessageSize` allows larger ones."""
+_CLAIMED_MAX = 64 << 20
+"""Larger than any record. A larger size field is damaged."""
 _PAIR = struct.Struct(">iI")
 """The first two fields of a record or a blank: size and magic. A blank marks the unused rest of a segment."""
 
@@ -162,6 +164,11 @@ class LogCheck:
             if position - start + _RECORD_MAX > len(view) and start + len(view) < size:
                 start = position
                 view = file.read_at(position, _WINDOW)
+            # A raised `maxMessageSize` allows a record that is larger than the window.
+            claimed = int.from_bytes(view[position - start :][:4])
+            if len(view) - (position - start) < claimed <= min(size - position, _CLAIMED_MAX):
+                start = position
+                view = file.read_at(position, claimed)
             seen = self._parse(view, position - start, base + position, path, position)
             if seen is None:
                 length, magic = _PAIR.unpack_from(view, position - start) if len(view) - (position - start) >= 8 else (0, 0)
