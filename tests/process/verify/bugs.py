@@ -6,6 +6,7 @@ Each acts early in a queue, because a busy machine may send only a few messages,
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -25,13 +26,13 @@ def on_append(patch: Patch, change: Callable[[Any, Any, tuple[Any, ...]], Any]) 
     original = Store.append
     count = 0
 
-    def append(self: Store, topic: str, *rest: Any) -> Any:
+    def append(self: Store, topic: str, *rest: Any, **named: Any) -> Any:
         nonlocal count
         if topic.startswith("verify_"):
             count += 1
             if count % EVERY == 0:
-                return change(original, self, (topic, *rest))
-        return original(self, topic, *rest)
+                return change(partial(original, **named), self, (topic, *rest))
+        return original(self, topic, *rest, **named)
 
     patch.setattr(Store, "append", append)
 

@@ -124,11 +124,11 @@ async def test_a_consumer_gets_messages_while_its_subscriptions_change_all_the_t
     """No change is lost either, although it could overtake the slow list."""
     ask, lists = LiteRequests._ask, []
 
-    async def slow(self: LiteRequests, *request: Any) -> Any:
-        if b"COMPLETE_ADD" in request[4]:
+    async def slow(self: LiteRequests, *request: Any, **named: Any) -> Any:
+        if b"COMPLETE_ADD" in (named["body"] if "body" in named else request[4]):
             lists.append(request)
             await trio.sleep(0.5)
-        return await ask(self, *request)
+        return await ask(self, *request, **named)
 
     async def sessions(consumer: trmq.LiteConsumer) -> None:
         for number in range(50):

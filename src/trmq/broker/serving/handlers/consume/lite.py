@@ -274,7 +274,8 @@ def _move(broker: LiteReading, one: Subscriber, name: str, option: OffsetOption)
     moves nothing if there is none, and neither does the policy LAST.
     """
     lite = broker.lite
-    group, topic = (one.group, one.topic)
+    group = one.group
+    topic = one.topic
     lite.check()
     if (head := lite.index.head(topic, name)) is None:
         return
@@ -368,7 +369,9 @@ class LitePoll:
         for a client without a subscription either.
         """
         broker = self.broker
-        group, topic, client_id = (self.header.consumer_group, self.header.topic, self.header.client_id)
+        group = self.header.consumer_group
+        topic = self.header.topic
+        client_id = self.header.client_id
         attributes = _check_reader(broker, group, topic, client_id, ResponseCode.NO_PERMISSION)
         broker.check_committed()
         self.key = hold_key(group, topic, client_id, wildcard=wire.WILDCARD in attributes)
