@@ -57,8 +57,7 @@ class FileLocks:
             fd = _open_locked(full)
             if self.root_fd < 0 and sys.platform != "win32":
                 self.root_fd = os.open(self._root, os.O_RDONLY | os.O_CLOEXEC)
-                # An operator has removed the lock file of a running broker, so a new file could be locked. That broker still locks the
-                # folder.
+                # If an operator has removed the lock file of a running broker, a new file can be locked. But that broker locks the folder.
                 if path == STORE_LOCK and not _lock_folder(self.root_fd):
                     self._close_folder()
                     os.close(fd)

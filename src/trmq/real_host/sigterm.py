@@ -60,7 +60,7 @@ class Sigterm:
                     signal.signal(signal.SIGTERM, earlier)
 
     def __call__(self, number: int, frame: FrameType | None) -> None:
-        # Nobody handles the signal, so the process must end as it would without this handler.
+        # If nobody handles the signal, the process must end as it would without this handler.
         if not self._pass_on(number, frame):
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)

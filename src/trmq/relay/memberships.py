@@ -93,7 +93,7 @@ class Memberships:
             self.give_up()
 
     def give_up(self) -> None:
-        """Drop all memberships for good, because they are too large to keep."""
+        """Drop all memberships for good, because they are too large to keep, or the shared memory is full."""
         self.size = 0
         self.are_known = False
         self._members = {}

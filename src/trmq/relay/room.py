@@ -26,7 +26,7 @@ class Room:
 
     size: int
     on_space: Callable[[], None] = lambda: None
-    """Called when memory was freed, so that `next_reader` may return an intake."""
+    """Called when memory may have been freed, so that `next_reader` may return an intake."""
     used: int = 0
     links: int = 0
     within_frames: dict[Intake, None] = attrs.Factory(dict)

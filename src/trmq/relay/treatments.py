@@ -87,7 +87,7 @@ def can_go_away(request: Command) -> bool:
 def error_answer(request: Command, cause: str, *, was_passed_on: bool, link_ends: bool) -> bytes:
     """Encode an error answer, in the form in which the client's own retries work best. The result is empty if no answer is best.
 
-    `was_passed_on` says that a broker has got the request, and `link_ends` that the proxy will close the client's connection.
+    `was_passed_on` says that the request was sent to a broker, and `link_ends` that the proxy will close the client's connection.
     """
     # Go takes an error for an empty list of members, and drops its queues.
     is_misread = request.language == "GO" and request.code == RequestCode.GET_CONSUMER_LIST_BY_GROUP

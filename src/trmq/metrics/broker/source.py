@@ -66,7 +66,7 @@ class BrokerSource:
         with suppress(DiskFailed):  # the broker stops, and says why
             for item in self._of_the_round():
                 yield item
-                # Other tasks have run during the `yield`, and the round has ended. The remaining points would read the state of that round.
+                # The round may have ended during the `yield`. The remaining points would then read the state of that round.
                 if broker.rounds.serving != serving:
                     return
 
