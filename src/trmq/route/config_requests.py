@@ -190,7 +190,7 @@ class ConfigRequests:
     def _kv_changed(self, command: Command, namespace: str, key: str) -> Job:
         """Return the job that saves the KV table and then answers.
 
-        A topic's order configuration is in its route, so that is dropped first.
+        A topic's order configuration is in its route, so a change of it drops the cached route first.
         """
         if namespace == ORDER_TOPICS:
             self._registry.forget_answers([key])

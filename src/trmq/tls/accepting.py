@@ -74,7 +74,7 @@ class Acceptor:
             except HandshakeFailed as error:
                 reason = str(error)
         elif begins_header(first):
-            # A PROXY protocol header of a trusted peer is taken by the layer below, and does not come here.
+            # The layer below takes a trusted peer's header at a port for clients. So this peer is not trusted, or this is another port.
             reason = NOT_TRUSTED
         elif ip in plain_ips:
             return None
