@@ -223,7 +223,7 @@ class Client:
         """Finish what has begun, and close. A second call does nothing, and so does a call in a forked child."""
 
 class Admin:
-    """`client.admin`."""
+    """Queries and changes the cluster's topics, groups, brokers, messages and offsets. This is `client.admin`."""
 
     access: Access
 
@@ -417,12 +417,14 @@ class Admin:
         Raises `RouteNotFound` if the trace topic does not exist."""
 
 class Access:
-    """Each broker has its own users. A change goes to all brokers, or to those of `cluster`, and raises `RemoteRefused` if one refuses it.
+    """Manages the users of the brokers, and their permissions. This is `client.admin.access`.
+
+    Each broker has its own users. A change goes to all brokers, or to those of `cluster`, and raises `RemoteRefused` if one refuses it.
     It raises `ConfigError` and changes nothing if a broker group has no master. Only `revoke`, `deny`, `delete_user`, `drop_old_password`
     and disabling a user take effect at the other groups first: repeat them when the group is back."""
 
     def create_user(self, name: str, password: str, *, is_super: bool = False, cluster: str | None = None) -> None:
-        """A new user may do nothing until `allow` says so, unless it is a Super user."""
+        """Create a user. It may do nothing until `allow` says so, unless it is a Super user."""
 
     def update_user(
         self,
@@ -463,7 +465,7 @@ class Access:
     def deny(
         self, user: str, resource: str, *actions: str, source_ips: Sequence[str] = ..., default: bool = False, cluster: str | None = None
     ) -> None:
-        """Like `allow`. It makes an exception to an entry with a shorter prefix."""
+        """Deny `actions` on `resource`, as an exception to an entry with a shorter prefix. The arguments are those of `allow`."""
 
     def revoke(self, user: str, resource: str | None = None, *, default: bool = False, cluster: str | None = None) -> None:
         """Remove the user's entry for `resource`, or all its entries."""
@@ -657,9 +659,9 @@ class Topic(Generic[T]):
         """Like `Client.serve`. The handler gets only messages that fit, each with its `value`."""
 
 class Consumer(Generic[V]):
-    """Made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
+    """A member of a consumer group, made by `Client.consumer`. Iterate it from one task or from several; each message goes to one of them.
 
-    It joins a consumer's parts: the pullers, the assignment and the decisions all call it.
+    It connects a consumer's parts: the pullers, the assignment, and the acks and nacks of its messages all call it.
     """
 
     group: str
