@@ -20,6 +20,8 @@ QUEUE_IDS = (0, 1, 2)
 MANY_QUEUE_IDS = range(1010)
 QUEUES = st.lists(st.sampled_from(QUEUE_IDS), min_size=1, unique=True)
 RENEWAL_S = 20
+LONG_LOG_BYTES = 150_000
+"""As in a real log, the offsets are then larger than the times in ms. So code that confuses the two fails."""
 PAUSES_S = st.sampled_from([0, 0.5, 9, RENEWAL_S, LEASE_S - 6, LOCK_S - 1, LOCK_S + 1])
 
 
@@ -54,18 +56,18 @@ class Locks(BrokerPair):
         for _ in range(times):
             self.lock(member, "g", queues, every_s)
 
-    @rule(member=MEMBERS, meanwhile=st.sampled_from(["others come and go", "the log expires"]), how=CHANGES, rival=MEMBERS)
-    def renew_for_more_than_a_lease(self, member, meanwhile, how, rival):
+    @rule(member=MEMBERS, meanwhile=st.sampled_from(["others come and go", "the log expires"]), how=CHANGES)
+    def renew_for_more_than_a_lease(self, member, meanwhile, how):
         """The record of the first grant becomes too old for the next master, or is deleted."""
-        for _ in range(3):
-            self.fill_a_file()  # as in a real log, the offsets are then larger than the times
+        while self.broker.store.max_phy < LONG_LOG_BYTES:
+            self.fill_a_file()
         for number in range(int(LOCK_S // RENEWAL_S) + 2):
             if meanwhile == "the log expires":
                 self.run(self.expire_the_log)
             else:
                 self.lock("cat", f"other-{number}", [0], pause_s=0)
             self.lock(member, "g", QUEUE_IDS, RENEWAL_S)
-        self.change_the_master(how, rival, pause_s=0)
+        self.change_the_master(how, "dan", pause_s=0)
 
     @precondition(lambda self: self.queue_ids == QUEUE_IDS)
     @rule(member=MEMBERS, rival=MEMBERS, pause_s=PAUSES_S)

@@ -21,6 +21,7 @@ LOSSES = st.sampled_from(["nothing", "the answers", "the answers", "the requests
 """What the network loses just before the fault."""
 FAULTS = st.sampled_from(["kill", "kill", "reset", "power", "stop", "freeze"])
 FREEZE_S = 4
+LATE_S = 0.5
 
 
 class RepeatingProducer(SimulatedMachine):
@@ -75,6 +76,33 @@ class RepeatingProducer(SimulatedMachine):
             await self.group.settled()
 
         self.run(fail_over)
+
+    @rule(before=CALLS, after=CALLS, is_new=st.booleans())
+    def overtake_the_first_tries(self, before, after, is_new):
+        """The connection ends only for the producer. Its requests are still on their way, and reach the master after their repeats.
+
+        On a new connection, no heartbeat has told the master which client it belongs to.
+        """
+
+        async def overtake():
+            net = self.group.world.net
+            remoting = self.mq._instance.remoting
+            address = self.mq._instance.master("T", QUEUE.broker_name)
+            conn = await remoting.connection(address, timeout=1)
+            if is_new:
+                conn.close_soon("it is idle")
+                await trio.sleep(0.001)
+                conn = await remoting.connection(address, timeout=1)
+            usual_delay = net.delay
+            async with trio.open_nursery() as calls:
+                net.delay = lambda source, target, rng: LATE_S if source == "client" else 0.0
+                await self.begin_calls(calls, ["one", *before], 0.002, not self.has_armed_resets)
+                net.delay = usual_delay
+                conn.close_soon("a firewall has ended it")
+                await self.begin_calls(calls, after, 0.002, not self.has_armed_resets)
+            await trio.sleep(LATE_S + 0.1)
+
+        self.run(overtake)
 
     async def recover(self):
         bodies = []
