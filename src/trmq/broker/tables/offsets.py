@@ -187,7 +187,7 @@ class OffsetTable(Table):
         self.elects = elects
         self.on_back: Callable[[str, str, dict[int, int]], None] = lambda group, topic, offsets: None
         """Called when a commit or a clone has lowered offsets, and for each reset. It gets the new offsets by queue id."""
-        self.on_first: Callable[[str, str, int], None] = lambda group, topic, queue_id: None
+        self.on_first: Callable[[str, str, Iterable[int]], None] = lambda group, topic, queue_ids: None
         """Called when a commit or a clone gives a group its first offset in a queue."""
         self._lowered: dict[str, set[int]] = {}
         """The keys and queue ids that `end_with` has lowered, and that this broker has not written into the log."""
@@ -274,7 +274,7 @@ class OffsetTable(Table):
                 queues = self.table[key] = {}
             # If a crash lost this first offset, the group would start at the queue's end, and skip what arrived meanwhile.
             self._soon()
-            self.on_first(group, topic, queue_id)
+            self.on_first(group, topic, (queue_id,))
         if before != offset:
             queues[queue_id] = offset
             self.changed(key, before is not None and offset > before)
@@ -632,8 +632,7 @@ class OffsetTable(Table):
             self._moved(key, former | queues)
             self.note_rewind(key)
             self.on_back(target, topic, {queue_id: offset for queue_id, offset in queues.items() if offset < former.get(queue_id, 0)})
-            for queue_id in queues.keys() - former.keys():
-                self.on_first(target, topic, queue_id)
+            self.on_first(target, topic, queues.keys() - former.keys())
             return True
         return not queues
 

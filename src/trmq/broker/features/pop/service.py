@@ -402,17 +402,17 @@ class Pops(Feature):
         """
         spans = []
         for queue_id, offset in offsets.items():
-            place = Place(group, topic, queue_id)
-            if place in self.table:
-                # Two commits, from 5 to 10 and back to 7, must not look like one from 5 to 7.
-                self.table[place].committed = MOVED_BACK
-            elif place in self._only_in_journal:
-                self._only_in_journal[place] = self.journal.end
-            else:
-                if self._lowered is not None:
-                    self._lowered.add(place)
-                continue
-            spans.append(self._beginning(place, offset))
+            key = group, topic, queue_id  # an equal tuple is much cheaper than a `Place`, and most groups do not pop
+            if key in self.table or key in self._only_in_journal:
+                place = Place(group, topic, queue_id)
+                if place in self.table:
+                    # Two commits, from 5 to 10 and back to 7, must not look like one from 5 to 7.
+                    self.table[place].committed = MOVED_BACK
+                else:
+                    self._only_in_journal[place] = self.journal.end
+                spans.append(self._beginning(place, offset))
+            elif self._lowered is not None:
+                self._lowered.add(Place(group, topic, queue_id))
         if self._serving or self._lowered is not None:
             for first in range(0, len(spans), BEGINNINGS_A_RECORD):
                 self.note(spans[first : first + BEGINNINGS_A_RECORD])
@@ -421,12 +421,14 @@ class Pops(Feature):
             if self.journal.gaps:
                 self._urgent.set()
 
-    def _drop_former_progress(self, group: str, topic: str, queue_id: int) -> None:
-        """Drop the `Progress` of a place at which a group gets its first offset.
+    def _drop_former_progress(self, group: str, topic: str, queue_ids: Iterable[int]) -> None:
+        """Drop the `Progress` of each queue in which a group gets its first offset.
 
         It can be left from a deleted group with the same name. The new group must not skip the messages that the deleted one has acked.
         """
-        self.table.drop(Place(group, topic, queue_id))
+        for queue_id in queue_ids:
+            if (group, topic, queue_id) in self.table:
+                self.table.drop(Place(group, topic, queue_id))
 
     def _is_void(self, span: Span, phy: int) -> bool:
         """Whether a span from log offset `phy` must not be written any more.
