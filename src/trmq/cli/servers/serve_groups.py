@@ -46,18 +46,20 @@ logger = logging.getLogger("trmq.cli")
 GRPC_DRAIN_S = 10.0
 """A broker that is to stop first lets its gRPC endpoint finish, within this time."""
 
-# Keys of their boot lines. No broker's name has a space.
+# The keys of the two proxies in `Groups._boot_lines`. No broker's name has a space.
 GRPC = "gRPC proxy"
 RELAY = "remoting proxy"
 
 
 def serve_groups(options: Namespace, loaded: Loaded[BrokerConfig]) -> int:
+    """Check the configuration, then run the broker groups until a signal comes or a process cannot start. Returns the exit code."""
     count = max(1, loaded.config.broker_groups) if options.groups is None else group_count(options.groups, loaded.config)
     refuse_conflicts(loaded, options, count)
     namesrv_port = own_name_server(loaded, options.namesrv_port)
     refuse_port_conflicts(loaded.config, count, namesrv_port)
     refuse_to_hide_groups(loaded.config, count)
-    own_definitions(loaded.config)  # each broker applies them itself
+    # This only checks the file. Each broker applies the definitions itself.
+    own_definitions(loaded.config)
     console = own_console(options, loaded.config, namesrv_port)
     report_keys(loaded)
     groups = Groups(loaded.config, options, count)
@@ -66,6 +68,7 @@ def serve_groups(options: Namespace, loaded: Loaded[BrokerConfig]) -> int:
 
 
 def group_count(word: str, config: BrokerConfig) -> int:
+    """Parse the value of `--groups`. `auto` is one group for each core, but at least the groups that have a store. Raises `ConfigError`."""
     if word == "auto":
         return min(max([usable_cores(), *stored_groups(config)]), GROUPS_MAX)
     if not (word.isdecimal() and len(word) < 10 and 1 <= int(word) <= GROUPS_MAX):
@@ -74,33 +77,40 @@ def group_count(word: str, config: BrokerConfig) -> int:
 
 
 def refuse_conflicts(loaded: Loaded[BrokerConfig], options: Namespace, count: int) -> None:
+    """Raise `ConfigError` if the configuration file or the place of the commit log does not suit `--groups`."""
     config = loaded.config
     if options.config is not None and (not options.config.is_file() or options.config.is_relative_to("/dev/fd")):
         raise ConfigError(f"each broker of --groups reads {options.config} at its start, so it must be a regular file: save it as one")
     log = log_of(config)
     others = store_of(config) / GROUPS
+    # The operator has put group 1's log outside the store. The further groups would silently write their logs to the store's disk.
     if count > 1 and (log.is_symlink() or log_inside(config) is None) and not others.exists():
         raise ConfigError(f"{log} is a link, but new groups would keep their logs in {others}: create that folder, or link it to a disk")
 
 
 def plan_groups(config: BrokerConfig, options: Namespace, count: int, own_namesrv: str | None) -> list[NodePlan]:
-    """Each broker reads the user's file, environment and flags itself. Group 1 starts first: if it cannot, no further store is made.
+    """Plan the command line and the start order of each group's broker. `own_namesrv` is the name server to pass to them, if any.
 
-    A whole machine starts all at once, or a new cluster would look healthy with its first group alone."""
+    Each broker reads the user's file, environment and flags itself. Group 1 starts first: if it cannot, no further store is made. A whole
+    machine starts all groups at once, or a new cluster would look healthy with its first group alone.
+    """
     first_name = config.broker_name or RealHost(store_of(config)).name
     shared = ["serve", "--supervised", WITH_NAMESRV if own_namesrv else WITHOUT_NAMESRV, *_child_options(options)]
-    # Masters open the gRPC endpoint last: with a part of the groups, a message group would get another queue. If the masters may be on
-    # other machines, the order here does not matter, and the last group may be a new one that still waits for those machines.
+    # One broker serves gRPC, unless the machine's proxy does. If all masters are here, that broker starts last: while only some groups
+    # are up, a message group would get another queue. If the masters may be on other machines, group 1 serves gRPC. The order here does
+    # not matter then, and the last group may be a new one that still waits for those machines.
     grpc_number = None if config.is_machine else 1 if config.elects or config.is_slave else count
     nodes = []
     for number in range(1, count + 1):
         name = name_of(first_name, number)
         ports = ports_of(config, number)
         own: dict[str, object] = {"namesrvAddr": own_namesrv} if own_namesrv else {}
-        if config.remoting_listen_port >= 0:  # this process serves it, or the machine's proxy
+        # The supervisor or the machine's proxy serves the remoting port, so no broker may open it.
+        if config.remoting_listen_port >= 0:
             own |= {"remotingListenPort": -1, "remotingAccessAddr": ""}
         own |= group_keys(config, first_name, number) | spread_settings(config, number, count)
-        if number > config.init_application_groups > 0:  # it gets its users from `trmq cluster add`
+        # Only the first groups create the application's user. This one gets its users from `trmq cluster add`.
+        if number > config.init_application_groups > 0:
             own["initApplicationGroups"] = 0
         rank = 1 if config.is_machine else min(number, 2)
         boot_lines = 1
@@ -110,7 +120,8 @@ def plan_groups(config: BrokerConfig, options: Namespace, count: int, own_namesr
             rank = min(number, 3)
             boot_lines = 2
         keys = [f"--set={key}={value}" for key, value in (options.flags | own).items()]
-        keys += [f"--groups={count}"] if number == 1 else []  # it compares the number with the other machines'
+        # Group 1's broker compares the number of groups with that of the other machines.
+        keys += [f"--groups={count}"] if number == 1 else []
         nodes.append(
             NodePlan(
                 name,
@@ -126,37 +137,43 @@ def plan_groups(config: BrokerConfig, options: Namespace, count: int, own_namesr
 
 
 def plan_proxy(config: BrokerConfig, options: Namespace) -> list[NodePlan]:
-    """The proxy of a whole machine, unless both its ports are switched off."""
+    """Plan the proxy process of a whole machine. The list is empty if this is no whole machine, or both proxy ports are switched off."""
     ports = [port for port in (config.remoting_listen_port, config.grpc_server_port) if port >= 0]
     if not (config.is_machine and ports):
         return []
+    # The proxy reads the same file as the brokers, so it needs a metrics port of its own. Port 0 stays 0.
     own = {key: port and port + PROXY_METRICS_STEP for key, port in filter(None, [config.metrics_listener])}
     arguments = ("proxy", *_child_options(options), *(f"--set={key}={value}" for key, value in (options.flags | own).items()))
     return [NodePlan(MACHINE_PROXY, MACHINE_PROXY, ports[0], 1, arguments, boot_lines=len(ports))]
 
 
 def _child_options(options: Namespace) -> list[str]:
+    """The options of every child process: it stops when the supervisor is gone, and logs JSON that the supervisor can parse."""
     file = [] if options.config is None else [f"--config={options.config}"]
     return ["--end-with", "stdin", "--log-format", "json", "--log-level", options.log_level or "info", *file]
 
 
 class Groups:
-    """One run of the command, and the `Listener` of its supervisor."""
+    """One run of `trmq serve --groups`: starts the servers, waits for the stop, and ends them in order.
+
+    It is also the `Listener` of its `Supervisor`, so it gets each line that a child process prints.
+    """
 
     def __init__(self, config: BrokerConfig, options: Namespace, count: int) -> None:
         self.outcome = Outcome("broker", "group")
-        if log_of(config).exists():  # after a reboot, another program at a port of the proxy must not keep the voters down
+        # This store has run before. If another program has taken a port of the proxy after a reboot, the voters must still start.
+        if log_of(config).exists():
             self.outcome.dispensable.add(MACHINE_PROXY)
         self._config = config
         self._options = options
         self._count = count
         self._boot_lines: dict[str, str] | None = {}
-        """None once they are printed."""
+        """The boot lines so far, by broker name, `GRPC` or `RELAY`. None once they are printed."""
         self._watchdog = Watchdog(MACHINE_PROXY)
         self._supervisor: Supervisor
 
     async def run(self, namesrv_port: int | None, console: OwnConsole | None, stop: trio.Event) -> None:
-        """The name server stops last, so that the brokers can unregister."""
+        """Run all servers until `stop` is set or a process cannot start. The name server stops last, so that the brokers can unregister."""
         raise_file_limit()
         config = self._config
         folder = store_of(self._config)
@@ -165,7 +182,8 @@ class Groups:
             budget = server_budget(RealHost(folder), connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
             if namesrv_port is not None:
                 address = await start_name_server(nursery, config, folder, namesrv_port, budget)
-                own_namesrv = None if config.is_machine else address  # a machine's is one of several
+                # A whole machine's name server is one of several, so its brokers keep the configured list.
+                own_namesrv = None if config.is_machine else address
             named = attrs.evolve(config, namesrv_addr=own_namesrv or config.namesrv_addr)
             relay = None if config.is_machine else own_relay(RealHost(folder), named, budget, with_own_name_server=own_namesrv is not None)
             if relay is not None:
@@ -181,7 +199,10 @@ class Groups:
             nursery.cancel_scope.cancel()
 
     async def _start(self, namesrv: str, console: OwnConsole | None) -> None:
-        """Print the boot lines only when all groups are up here. They wait for no other machine, and so for no election."""
+        """Start the child processes and print their boot lines. Then run the checks, the watchdog and the console until cancelled.
+
+        The boot lines are printed only when all groups are up here. They wait for no other machine, and so for no election.
+        """
         await self._supervisor.start(["up"], self.outcome.dispensable)
         lines = self._boot_lines or {}
         self._boot_lines = None
@@ -205,6 +226,7 @@ class Groups:
             self._watchdog.forget(member.node.name)
 
     def output(self, member: NodeProcess, line: str) -> None:
+        """Handle a line of a child's standard output: a new topic for the other brokers, a proxy's report, a boot line, or text to log."""
         if line.startswith(CREATED):
             for other in self._supervisor.members.values():
                 if other is not member and other.node.is_broker:

@@ -19,7 +19,11 @@ from trmq.runtime.log_output import Format, Level
 
 
 class Option(NamedTuple):
-    """`usage` holds the names and a word for the value. `choices` maps each allowed word to the value for the configuration `key`."""
+    """One command line option of a server.
+
+    `usage` holds the names and a word for the value. `key` is the configuration key that the option sets, or "". `choices` maps each
+    allowed word to the value for that key. An option of the `type` bool takes no value.
+    """
 
     usage: str
     help: str
@@ -35,6 +39,7 @@ class Option(NamedTuple):
 
 
 def _words(*words: str) -> dict[str, str]:
+    """The `choices` of an option whose words are also its values."""
     return {word: word for word in words}
 
 
@@ -202,7 +207,11 @@ On real machines, replace each 127.0.0.x with the address of a machine.
 
 
 def parse_options(command: str, words: Sequence[str]) -> Namespace:
-    """The options by name, None where not given. `flags` holds the configuration keys. Raises `ConfigError`; `--help` exits."""
+    """Parse the command line of a server. Returns the options by name, with None where a value is not given.
+
+    `flags` of the result holds the configuration keys that the options set. There, `--set` wins over another option for the same key.
+    Raises `ConfigError`; `--help` exits.
+    """
     parser = _Parser(command)
     for word in {"-pc", "-pm"}.intersection(words):  # argparse would read them as -p with a value
         parser.refuse(word)
@@ -230,6 +239,8 @@ class _Once(Action):
 
 
 class _Parser(ArgumentParser):
+    """The parser of one server command, built from `SERVERS`. A mistake raises `ConfigError` instead of ending the process."""
+
     def __init__(self, command: str) -> None:
         super().__init__(f"trmq {command}", "%(prog)s [OPTIONS]", formatter_class=RawDescriptionHelpFormatter, allow_abbrev=False)
         self.description = VERBS[command][1]
@@ -259,6 +270,7 @@ class _Parser(ArgumentParser):
         raise ConfigError(f"{message}. Try `{self.prog} --help`.")
 
     def refuse(self, word: str) -> NoReturn:
+        """Raise `ConfigError` for an unknown word, with a hint: what replaces Apache's option, a missing `--set`, or a similar option."""
         from difflib import get_close_matches
 
         if remedy := APACHE_OPTIONS.get(name := word.partition("=")[0]):

@@ -22,15 +22,17 @@ from trmq.real_host.space import has_sparse_files
 
 
 class FileKind(NamedTuple):
+    """One kind of a store's files, with its small size."""
+
     pattern: str
-    """Of its files, within the store."""
+    """The glob pattern of these files, relative to the store."""
     small_bytes: int
     settings: dict[str, int]
-    """The keys that give its files that size."""
+    """The configuration keys and values that give a file `small_bytes`."""
 
 
 SEGMENT_BYTES = int(SMALL["mappedFileSizeCommitLog"])
-"""That of `trmq dev`."""
+"""The same segment size as in `trmq dev`."""
 QUEUE_BYTES = 300_000
 TIMER_LOG_BYTES = 4 << 20
 SLOTS = 100_000
@@ -38,14 +40,18 @@ ENTRIES = 4 * SLOTS
 KINDS = (
     FileKind(f"{LINK}/*", SEGMENT_BYTES, {"mappedFileSizeCommitLog": SEGMENT_BYTES}),
     FileKind("consumequeue/*/*/*", QUEUE_BYTES, {"mappedFileSizeConsumeQueue": QUEUE_BYTES}),
+    # An index file has a header of 40 bytes, 4 bytes for each slot, and 20 for each entry.
     FileKind("index/*", 40 + 4 * SLOTS + 20 * ENTRIES, {"maxHashSlotNum": SLOTS, "maxIndexNum": ENTRIES}),
     FileKind("timerlog/*", TIMER_LOG_BYTES, {"mappedFileSizeTimerLog": TIMER_LOG_BYTES}),
 )
 
 
 def with_small_files(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
-    """A size that the user has set stays, and so does that of larger files in the store. A store with large segments keeps all defaults,
-    because Apache's broker may get it back."""
+    """Return the configuration with small file sizes, unless the store's file system has sparse files.
+
+    A size that the user has set stays. A kind of file keeps its default size if the store has larger files of that kind. A store with large
+    segments keeps all defaults, because Apache's broker may get it back.
+    """
     config = loaded.config
     store = store_of(config)
     if has_sparse_files(store):
@@ -63,7 +69,7 @@ def with_small_files(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
 
 
 def _any_larger(files: Iterable[Path], size: int) -> bool:
-    """A shorter file proves nothing, because a crash may leave one."""
+    """Whether one of the files is larger than `size`. A shorter file proves nothing, because a crash may leave one."""
     for file in files:
         with suppress(FileNotFoundError):  # a running broker has just deleted it
             if file.stat().st_size > size:

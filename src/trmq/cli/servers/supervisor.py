@@ -34,7 +34,7 @@ from .nodes import PORT_STEP, NodePlan, wanted_ports
 
 logger = logging.getLogger("trmq.cli")
 
-# The pause before a restart. It doubles after each start that fails.
+# The shortest and the longest pause before a restart. The pause doubles after each start that fails.
 RESTART_S = 2.0
 RESTART_MAX_S = 30.0
 
@@ -42,28 +42,38 @@ STOP_GRACE_S = 15.0
 PORT_TRIES_MAX = 1000
 LOCK = "dev.lock"
 TAIL_BYTES = 4096
+"""How much of the end of a node's log is searched for its last error message."""
 BOOTED = " boot success"
 SETTLED = ("up", "down", "stopped")
+"""The states of a node whose start is over, with or without success."""
 
 
 @attrs.define
 class NodeProcess:
-    """A node and its process. `state` is waiting, starting, up, down or stopped."""
+    """A node and its latest process. `state` is waiting, starting, up, down or stopped.
+
+    A node is down if its process has ended while the cluster runs, and stopped if it has ended during the cluster's stop.
+    """
 
     node: NodePlan
     log: Path
     state: str = "waiting"
     process: trio.Process | None = None
     ended: str = ""
+    """How its last process ended, in words for the user."""
     starts: int = 0
     came_up: bool = False
+    """Its latest process has printed all its boot lines. This stays true after that process has ended."""
     boot_lines_heard: int = 0
     wanted: Signal = attrs.field(factory=Signal)
+    """Ends the pause before a restart."""
     unsent: bytearray = attrs.field(factory=bytearray)
     """Lines for its standard input. They wait while the node is not up."""
     told: Signal = attrs.field(factory=Signal)
+    """`unsent` has grown."""
 
     def tell(self, line: str) -> None:
+        """Queue a line for the node's standard input."""
         self.unsent += f"{line}\n".encode()
         self.told.set()
 
@@ -85,7 +95,9 @@ class Listener(Protocol):
 
 
 class Supervisor:
-    """Use `async with supervisor.open()`, then `start`. Leaving the block stops all processes. Each change of state calls `on_change`.
+    """Runs one process for each node. With `restart`, a node that dies is started again after a pause.
+
+    Use `async with supervisor.open()`, then `start`. Leaving the block stops all processes. Each change of state calls `on_change`.
 
     The task that supervises a node is shielded. It ends only after `stop`, when its process has ended.
     """
@@ -118,7 +130,10 @@ class Supervisor:
 
     @asynccontextmanager
     async def open(self, *, grace_s: float = STOP_GRACE_S, stop_together: bool = False) -> AsyncIterator[None]:
-        """A node is killed if its stop takes longer than `grace_s`. With `stop_together`, no rank waits for the stop of another."""
+        """Open the block in which nodes can run, and stop them all at its end, also after a cancellation.
+
+        A node is killed if its stop takes longer than `grace_s`. With `stop_together`, no rank waits for the stop of another.
+        """
         async with trio.open_nursery() as self._nursery:
             try:
                 yield
@@ -129,7 +144,8 @@ class Supervisor:
     async def start(self, states: Collection[str] = SETTLED, dispensable: Collection[str] = ()) -> None:
         """Start the nodes rank by rank, and wait until those of each rank have one of `states`. By default, each is up or has died.
 
-        That default always holds for the nodes with the names in `dispensable`."""
+        A node whose name is in `dispensable` may be up or dead, whatever `states` says.
+        """
         for rank in sorted({member.node.rank for member in self.members.values()}):
             begun = self.begin(rank)
             await self.until(partial(all_in, SETTLED, [member for member in begun if member.node.name in dispensable]))
@@ -195,9 +211,10 @@ class Supervisor:
         try:
             process = await self._open_process(member)
         except (OSError, RuntimeError) as error:  # Trio forks in a new thread, which a limit of tasks refuses with RuntimeError
+            # The node has never had a process. That error ends the command.
             if not member.starts:
                 raise
-            # The lack of memory that has killed this node may also fail the fork. The other nodes must go on.
+            # A restart has failed: the lack of memory that has killed this node may also fail the fork. The other nodes must go on.
             member.ended = f"the system gives it no new process: {error}"
             self._change(member, "stopped" if self._stopping else "down")
             return
@@ -240,7 +257,7 @@ class Supervisor:
             self._change(member, "up")
 
     async def _feed(self, member: NodeProcess, pipe: trio.abc.SendStream) -> None:
-        """Write what the node was told. If it dies meanwhile, its next process gets these lines again."""
+        """Write the lines of `tell` to the node's standard input, once it is up. If it dies during a write, its next process gets them."""
         await self.until(lambda: member.came_up)
         with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
             while True:
@@ -250,6 +267,7 @@ class Supervisor:
                 await member.told.wait()
 
     async def _end(self, member: NodeProcess, grace_s: float) -> None:
+        """Ask the node's process to stop, and wait for its end. Kill it after `grace_s`, or at `kill_on_stop`."""
         process = member.process
         if process is None or process.returncode is not None:
             return
@@ -363,7 +381,7 @@ def take_folder(folder: Path) -> RealDisk:
 
 
 async def choose_ports(shape: ClusterShape, base: int | None) -> dict[str, int]:
-    """A free port for each node, by name. With `base` the ports are fixed, and a port in use raises `ConfigError`."""
+    """Choose the first port of each node, by name. With `base` the ports are fixed, and a port in use raises `ConfigError`."""
     found: dict[str, int] = {}
     shift = 0
     for name, port, count in wanted_ports(shape, base):
@@ -378,12 +396,14 @@ async def choose_ports(shape: ClusterShape, base: int | None) -> dict[str, int]:
                     break
                 shift += PORT_STEP
             port += shift
+            # A broker's shift also moves the later brokers. The name server's ports are in another range, so its shift does not.
             shift = shift if name != "namesrv" else 0
         found[name] = port
     return found
 
 
 async def is_free(port: int) -> bool:
+    """Whether a server could listen on this port of 127.0.0.1 now."""
     try:
         for listener in await trio.open_tcp_listeners(port, host="127.0.0.1"):
             await listener.aclose()

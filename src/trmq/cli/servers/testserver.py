@@ -20,10 +20,12 @@ if TYPE_CHECKING:
     import trio
 
 LOOK_S = 0.2
+"""How often `end_of_process` polls, where it cannot wait for the process."""
 
 
 def testserver(options: Namespace) -> int:
-    parent = os.getppid() if options.parent is None else options.parent  # before the slow imports: an orphan gets another parent
+    # Read the parent's id before the slow imports. If the parent dies during them, this process gets another parent.
+    parent = os.getppid() if options.parent is None else options.parent
     if options.parent is not None and (parent < 1 or not _exists(parent)):
         raise ConfigError(f"--parent {parent}: give the id of a running process")
     from trmq.runtime.nursery import first_cause
@@ -52,6 +54,7 @@ def topics_of(text: str, usual_queues: int) -> dict[str, int]:
 
 
 async def _serve(parent: int, options: Namespace, stop: trio.Event) -> None:
+    """Start the broker and print its addresses. Returns when `stop` is set, the broker crashes, or the process `parent` ends."""
     from trmq.real_host import raise_file_limit
     from trmq.runtime.nursery import unless
     from trmq.testing.api import single
@@ -61,6 +64,7 @@ async def _serve(parent: int, options: Namespace, stop: trio.Event) -> None:
     raise_file_limit()
     async with on_loopback(single(options.flags), topics_of(options.topics or "", QUEUES)) as cluster:
         print(cluster.namesrv, *([await cluster.grpc()] if "grpcServerPort" in options.flags else []), sep="\n", flush=True)
+        # Close the caller's pipe, so that a read to the end returns. Later output goes to the null device.
         with open(os.devnull, "wb") as nowhere:  # noqa: ASYNC230
             os.dup2(nowhere.fileno(), sys.stdout.fileno())
         await unless(stop, partial(unless, cluster.crashed, end_of_process, parent))
@@ -78,7 +82,8 @@ async def end_of_process(process_id: int) -> None:
         with suppress(OSError):  # it has ended
             await trio.lowlevel.WaitForSingleObject(_winapi.OpenProcess(_winapi.SYNCHRONIZE, False, process_id))
     elif (fd := _descriptor_of(process_id)) is None:
-        is_parent = os.getppid() == process_id  # a dead parent may exist for a while as a zombie
+        # A dead parent may exist for a while as a zombie. But this process gets another parent at once, so that is the better test.
+        is_parent = os.getppid() == process_id
         while os.getppid() == process_id if is_parent else _exists(process_id):  # noqa: ASYNC110
             await trio.sleep(LOOK_S)
     else:
@@ -89,6 +94,7 @@ async def end_of_process(process_id: int) -> None:
 
 
 def _descriptor_of(process_id: int) -> int | None:
+    """A Linux descriptor (pidfd) that becomes readable when the process ends, or None if there is none."""
     if sys.platform == "linux":
         with suppress(AttributeError, OSError):  # an old kernel, a Python that was built for one, or a sandbox
             return os.pidfd_open(process_id)
@@ -96,6 +102,7 @@ def _descriptor_of(process_id: int) -> int | None:
 
 
 def _exists(process_id: int) -> bool:
+    """Whether a process with this id is running, for any user. A zombie counts as ended where /proc shows it."""
     if sys.platform == "win32":  # there, `os.kill` with 0 sends Ctrl-C
         import _winapi
 

@@ -22,7 +22,7 @@ logger = logging.getLogger("trmq.cli")
 REPORT = "report "
 REPORT_S = 1.0
 MISSED_REPORTS_MAX = 10
-"""A worker that is only busy must stay well below it, because a kill ends its open requests."""
+"""A worker is killed after missing this many reports. One that is only busy must stay well below it: a kill ends its open requests."""
 PIPE_BYTES = 512
 """A writable pipe takes this much without blocking."""
 READY = Family("gauge", "trmq_proxy_workers_ready", "Workers that can serve")
@@ -31,9 +31,10 @@ MEMORY = Family("gauge", "trmq_proxy_worker_resident_memory_bytes", "Resident me
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The counts run from the worker's start."""
+    """The state of one worker, which it sends every `REPORT_S`. The counts run from the worker's start."""
 
     problem: str = ""
+    """Why the worker cannot serve, or "" if it is ready."""
     requests: dict[str, int] = msgspec.field(default_factory=dict)
     refusals: tuple[tuple[tuple[str, str], int], ...] = ()
     cpu_s: float = 0.0
@@ -41,10 +42,12 @@ class Report(msgspec.Struct, frozen=True):
 
 
 async def keep_reporting(problem: Callable[[], str], requests: Mapping[str, int], refusals: Mapping[tuple[str, str], int]) -> None:
+    """In a worker: write a `Report` to standard output every `REPORT_S`. `requests` and `refusals` are the proxy's running counts."""
     with suppress(BrokenPipeError):  # the supervisor is gone, so this worker is about to stop
         while True:
             report = Report(problem(), dict(requests), tuple(refusals.items()), *process_usage())
             line = REPORT.encode() + msgspec.json.encode(report) + b"\n"
+            # Write in small pieces. If the supervisor does not read, a larger write would block the worker's event loop.
             while line:
                 await trio.lowlevel.wait_writable(sys.stdout.fileno())
                 line = line[os.write(sys.stdout.fileno(), line[:PIPE_BYTES]) :]
@@ -52,11 +55,15 @@ async def keep_reporting(problem: Callable[[], str], requests: Mapping[str, int]
 
 
 class Watchdog:
-    """Kills a worker, or a machine's proxy, that hangs. Its clients would keep their connections, and new ones would join them."""
+    """Kills a worker, or a machine's proxy, whose reports have stopped. `heard` begins the watch of a process.
+
+    Otherwise the clients of a process that hangs would keep their connections, and new clients would connect to it too.
+    """
 
     def __init__(self, kind: str = "worker") -> None:
         self._kind = kind
         self._missed: dict[str, int] = {}
+        """For each watched process, the passes of `run` since its last report."""
 
     def heard(self, worker: str) -> None:
         self._missed[worker] = 0
@@ -65,7 +72,11 @@ class Watchdog:
         self._missed.pop(worker, None)
 
     async def run(self, kill: Callable[[str], None]) -> None:
-        """It counts its own rounds, not the time. After a pause of the supervisor or of the machine, all workers would seem silent."""
+        """Call `kill` with the name of each process that has missed `MISSED_REPORTS_MAX` reports. Runs until cancelled.
+
+        This counts its own passes, not the time. After a pause of the supervisor or of the machine, all workers would seem silent by the
+        clock.
+        """
         while True:
             await trio.sleep(REPORT_S)
             for worker in self._missed:
@@ -77,7 +88,7 @@ class Watchdog:
 
 
 class WorkersSource(ProxySource):
-    """The sums keep the counts of workers that have died."""
+    """The supervisor's source of metrics: adds up the reports of all workers. The sums keep the counts of workers that have died."""
 
     def __init__(self, cluster: str, host_name: str, unreached: Callable[[], Iterable[str]]) -> None:
         self.is_stopping = False
@@ -87,6 +98,7 @@ class WorkersSource(ProxySource):
         super().__init__(cluster, host_name, self._problem_of_all, self._request_sums, self._refusal_sums, unreached)
 
     def note(self, worker: str, line: str) -> None:
+        """Take a worker's report line, and add to the sums what its counts have grown since its previous report."""
         with suppress(msgspec.DecodeError):  # the worker has ended in the middle of the line
             report = msgspec.json.decode(line.removeprefix(REPORT), type=Report)
             before = self._reports.get(worker, Report())
@@ -95,6 +107,7 @@ class WorkersSource(ProxySource):
             self._reports[worker] = report
 
     def forget(self, worker: str) -> None:
+        """Drop the last report of a worker that has ended. The next process with its name counts from zero."""
         self._reports.pop(worker, None)
 
     def points(self) -> Points:
@@ -106,7 +119,7 @@ class WorkersSource(ProxySource):
                 yield MEMORY, (worker,), report.resident_bytes
 
     def _problem_of_all(self) -> str:
-        """One ready worker is enough."""
+        """Why the whole proxy is not ready, or "" if it is. One ready worker is enough."""
         if self.is_stopping:
             return "the proxy is stopping"
         problems = [report.problem for report in self._reports.values()] or ["no worker is up; the log says why"]

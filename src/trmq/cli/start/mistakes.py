@@ -1,4 +1,4 @@
-"""Mistakes with which a broker would start, but serve nobody: in its certificate and its host names."""
+"""Finds mistakes in a broker's certificate and host names, with which the broker would start but serve nobody."""
 
 from __future__ import annotations
 
@@ -16,7 +16,11 @@ from trmq.remoting.lookup import fixed_ip, ips_of
 
 
 def with_certificate_checked(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
-    """Raises `ConfigError` for a machine that its peers would refuse. Other brokers get a warning: Java's client checks no name."""
+    """Check that the broker's certificate names each host that the broker announces. On a whole machine, check its CA too.
+
+    Raises `ConfigError` for a machine that its peers would refuse. For other brokers, the result gets only a warning, because Java's client
+    checks no name.
+    """
     if not loaded.config.accepts_tls:
         return loaded
     from trmq.tls.own_certificate import has_other_authority, lacks_name
@@ -40,12 +44,14 @@ def with_certificate_checked(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfi
 
 
 def _named_hosts(config: BrokerConfig) -> list[str]:
+    """The hosts in the configuration, each once: the broker's own, the voters, the name servers and the controllers."""
     voters = [address for _, address in peer_entries(config.dleger_peers)]
     others = [address.rpartition(":")[0] for address in (*voters, *config.namesrv_addresses, *config.controller_addresses)]
     return [host for host in dict.fromkeys([config.bind_address, config.broker_ip1, *others]) if host not in ("", "0.0.0.0", "::")]
 
 
 async def name_warnings(host: Host, config: BrokerConfig) -> list[str]:
+    """Look up all hosts of the configuration in parallel, and return their `loopback_warnings`."""
     ips: dict[str, list[str]] = {name: [] for name in _named_hosts(config)}
 
     async def look_up(name: str) -> None:
@@ -58,10 +64,14 @@ async def name_warnings(host: Host, config: BrokerConfig) -> list[str]:
 
 
 def loopback_warnings(config: BrokerConfig, ips: Mapping[str, Sequence[str]]) -> Iterator[str]:
-    """Debian and Ubuntu write `127.0.1.1 NAME` into /etc/hosts. `ips` has the addresses of each host in the configuration."""
+    """Yield a warning for each host name that resolves only to loopback. `ips` has the addresses of each host in the configuration.
+
+    Debian and Ubuntu cause this mistake: they write `127.0.1.1 NAME` into /etc/hosts.
+    """
     on_loopback = [name for name, found in ips.items() if found and all(map(is_loopback, found))]
     is_cluster_on_one_computer = len(on_loopback) == len(ips) > 1
     for name in () if is_cluster_on_one_computer else on_loopback:
+        # The user has written `localhost` or a loopback address, and so means it.
         if fixed_ip(name) is not None:
             continue
         if name == config.bind_address:

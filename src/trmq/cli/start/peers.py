@@ -1,4 +1,4 @@
-"""After its start, `trmq serve` tries the ports of the other voters, and logs what keeps it from them.
+"""After its start, `trmq serve` tries the ports of the other voters, and logs why it cannot use them.
 
 A peer that is not up yet is ordinary, so nothing here refuses a start. Each check ends with its first success.
 """
@@ -26,17 +26,21 @@ from .mistakes import name_warnings
 
 logger = logging.getLogger("trmq.cli")
 
-# The first try waits too, for machines that start together.
+# The pause before each try of a peer's ports. The first try waits too, for machines that start together.
 AGAIN_S = 5.0
 ASK_S = 3.0
+"""The time limit for connecting to a port, and again for its answer."""
 
 MASTERS_S = 1.0
+"""How often the name server is asked whether each broker group has a master."""
 READY = "The cluster is ready: each broker group has a master."
 CLOSED = "start trmq there, or let this machine through its firewall"
 OTHER_SECRET = "it refuses this machine's secret: give all machines the same innerClientAuthenticationCredentials"
 
 
 class Port(Enum):
+    """What a peer's port is for: Raft's elections, clients (a broker or a name server), or replication."""
+
     VOTES = auto()
     CLIENTS = auto()
     SLAVES = auto()
@@ -44,14 +48,19 @@ class Port(Enum):
 
 
 class Surroundings(NamedTuple):
+    """What `check_surroundings` checks."""
+
     ports: Mapping[str, Mapping[int, Port]]
-    """Those to try, by host."""
+    """The ports to try, by host."""
     groups: frozenset[str]
     """The names of the broker groups that this command runs."""
 
 
 async def check_surroundings(host: Host, config: BrokerConfig, around: Surroundings) -> None:
-    """`host` is without TLS."""
+    """Log problems with host names and with the peers' ports. On a whole machine, also print when the cluster is ready.
+
+    Returns when all checks have succeeded, which may be never. `host` must be without TLS: this function adds it where it is needed.
+    """
     for warning in await name_warnings(host, config):
         logger.warning("%s", warning)
     if not around.ports:
@@ -67,6 +76,7 @@ async def check_surroundings(host: Host, config: BrokerConfig, around: Surroundi
 
 
 async def _check_peer(host: Host, client: RemotingClient, name: str, ports: Mapping[int, Port]) -> None:
+    """Try the ports of the peer `name` until each has worked once. Each different warning is logged only once."""
     problems = dict.fromkeys(sorted(ports), "")
     said = set[str]()
 
@@ -91,6 +101,7 @@ async def _check_peer(host: Host, client: RemotingClient, name: str, ports: Mapp
 
 
 async def _problem(host: Host, client: RemotingClient, address: Address, port: Port) -> str | None:
+    """Try one port of a peer. Returns why it is not usable, or None if it is."""
     try:
         with trio.fail_after(ASK_S):
             try:
@@ -99,13 +110,16 @@ async def _problem(host: Host, client: RemotingClient, address: Address, port: P
                 return "this machine cannot look that name up: add it to DNS or /etc/hosts"
             await trio.aclose_forcefully(await host.connect(address))
     except (OSError, trio.TooSlowError) as error:
+        # A peer that is a slave refuses connections at its replication port. That is no problem, and shows that the peer is reachable.
         if _is_refusal(error):
             return None if port is Port.SLAVES else f"it refuses connections: {CLOSED}"
         return f"it does not answer: {CLOSED}"
-    if port is not Port.VOTES:  # all its ports have one certificate and one secret
+    # All ports of a peer have one certificate and one secret, so it is enough to test these at the port for votes.
+    if port is not Port.VOTES:
         return None
     try:
-        answer = await client.request(address, RequestCode.HEART_BEAT, timeout=ASK_S)  # any request shows whether the signature counts
+        # Any request shows whether the peer accepts this machine's signature.
+        answer = await client.request(address, RequestCode.HEART_BEAT, timeout=ASK_S)
     except TrmqError as error:
         return str(error).removeprefix(f"cannot reach {address[0]}:{address[1]}: ")
     finally:
@@ -114,19 +128,24 @@ async def _problem(host: Host, client: RemotingClient, address: Address, port: P
 
 
 def _is_refusal(error: Exception) -> bool:
-    """Trio gives the errors of a host's addresses as the cause."""
+    """Whether the host has refused the connection at one of its addresses. Trio gives the error for each address in the cause."""
     attempts = error.__cause__.exceptions if isinstance(error.__cause__, BaseExceptionGroup) else (error,)
     return any(isinstance(one, ConnectionRefusedError) for one in attempts)
 
 
 async def _say_when_ready(client: RemotingClient, config: BrokerConfig, wanted: frozenset[str]) -> None:
-    """The boot lines wait for no other machine, so they do not tell when a first message can be sent."""
+    """Print `READY` when this machine's name server lists a master for each `wanted` broker group.
+
+    The boot lines wait for no other machine, so they do not tell when a first message can be sent.
+    """
     with_master = set[str]()
     while not wanted <= with_master:
         with suppress(TrmqError):
             answer = await client.request((config.own_host, config.machine_namesrv_port), RequestCode.GET_BROKER_CLUSTER_INFO)
             groups = decode_body(answer.body, ClusterInfo).broker_addr_table
             with_master = {name for name, group in groups.items() if 0 in group.broker_addrs}
-        await trio.sleep(MASTERS_S)  # also after the last answer: a new master still makes its first user
-    with suppress(OSError):  # a script may have read only the boot lines
+        # Wait after the last answer too: a new master may still be creating its first user.
+        await trio.sleep(MASTERS_S)
+    # A script may have read only the boot lines, and closed the pipe.
+    with suppress(OSError):
         print(READY, flush=True)

@@ -60,8 +60,10 @@ def restore_store(backup: Path, store: Path, /, *, commit_log: str = LINK) -> in
 
 
 def _run(what: str, work: Callable[[Path, Path, Meter, Path], Manifest], source: Path, target: Path, commit_log: str) -> int:
+    """Run a backup or a restore with a progress line, and print its outcome. `what` names it in the messages. Returns the exit code."""
     source, target = (Path(os.path.normpath(folder_of(path))) for path in (source, target))
-    stops = [one for one in signal.Signals if one.name in ("SIGTERM", "SIGHUP") and signal.getsignal(one) != signal.SIG_IGN]  # nohup
+    # SIGTERM and SIGHUP interrupt the work as Ctrl-C does. A signal that is ignored, as under nohup, stays ignored.
+    stops = [one for one in signal.Signals if one.name in ("SIGTERM", "SIGHUP") and signal.getsignal(one) != signal.SIG_IGN]
     former = {one: signal.signal(one, signal.default_int_handler) for one in stops}
     try:
         with progress_line() as show:

@@ -26,6 +26,7 @@ now = trio.current_time
 TAGS = ("created", "paid", "shipped", "closed")
 CHINESE_TAGS = ("已创建", "已支付", "已发货", "已完成")
 FIRST_RESULT_S = 10.0
+"""A measured window without any result is extended by at most this time."""
 
 
 @attrs.define
@@ -41,7 +42,8 @@ class Load:
     def options(self) -> MessageOptions:
         """The tag, key and properties of the next message."""
         self.number += 1
-        mixed = self.number * 0x9E3779B97F4A7C15 % 2**64  # number % 4 would give each queue one tag
+        # Hash the number. Messages go to the queues in turn, so `number % 4` would give each queue only one tag.
+        mixed = self.number * 0x9E3779B97F4A7C15 % 2**64
         properties = {f"field{n}" if n else "trace": f"{mixed + n:x}" for n in range(self.properties)}
         return {"tag": self.tags[mixed >> 62], "keys": f"order-{self.number}", "properties": properties}
 
@@ -51,7 +53,7 @@ class Load:
 
 @attrs.define
 class Measurements:
-    """The results of one run. Latencies are in seconds."""
+    """The results of one run. Latencies are in seconds. Results count only while `measuring` is set, so not during the warm-up."""
 
     latencies: list[float] = attrs.field(factory=list)
     errors: dict[str, int] = attrs.field(factory=dict)
@@ -60,6 +62,7 @@ class Measurements:
     has_result: trio.Event = attrs.field(factory=trio.Event)
 
     def ok(self, begin: float, count: int = 1) -> None:
+        """Record a success of `count` messages. Its latency counts from `begin`, a time of Trio's clock."""
         if self.measuring:
             self.latencies.append(now() - begin)
             self.messages += count
@@ -71,6 +74,7 @@ class Measurements:
             self.has_result.set()
 
     def report(self, seconds: float) -> dict[str, Any]:
+        """The throughput, latencies and errors of a window of `seconds`. These latencies are in microseconds, or None without a success."""
         found = sorted(self.latencies)
 
         def quantile(q: float) -> float | None:
@@ -165,6 +169,7 @@ def bench(
 
 
 async def ensure(mq: Client, topic: str) -> None:
+    """Create the topic if it does not exist."""
     if topic not in await mq.admin.topics():
         await mq.admin.create_topic(topic, queues=4)
 
@@ -188,8 +193,10 @@ async def send_oneway(producer: Producer, load: Load, run: Measurements, begin: 
 
 
 async def drive(one: Any, concurrency: int, rate: float | None, warm: float, seconds: float, run: Measurements) -> float:
-    """Call `one(begin)` again and again in `concurrency` tasks, and return the measured seconds. With a rate, each call waits until it
-    is due."""
+    """Call `one(begin)` again and again in `concurrency` tasks, and return the measured seconds.
+
+    With a rate, each call waits until it is due, and `begin` is that due time. Without one, `begin` is the time of the call.
+    """
     start = now()
     number = 0
 
@@ -239,6 +246,7 @@ async def consume(mq: Client, load: Load, count: int, run: Measurements) -> floa
             async with await consumer.__anext__():
                 first = now() if first is None else first
                 run.messages += 1
+        # This scenario has a single latency: the wait for the first message.
         run.latencies.append((first or started) - started)
     return now() - (first or started)
 
@@ -253,6 +261,7 @@ async def end_to_end(mq: Client, producer: Producer, load: Load, rate: float, wa
                 run.ok(float(text))
 
     async def one(begin: float) -> None:
+        # The body begins with the due time, from which `receive` computes the latency.
         await producer.send(load.topic, (b"%f " % begin).ljust(len(load.body), b"x"), **load.options())
 
     async with (

@@ -90,6 +90,7 @@ def _run(
     cluster: str | None,
     namesrv: str | None,
 ) -> int:
+    """Compare the file with the masters, and make the changes. With `dry_run`, only print them. Returns the exit code."""
     from trmq.cli.definitions.file import read_definitions
     from trmq.cli.definitions.masters import read_masters
     from trmq.cli.definitions.plan import Plan
@@ -100,10 +101,12 @@ def _run(
     if delete and broker is not None:
         raise ConfigError("--delete removes topics from all broker groups, because name servers forget them whole: leave --broker out")
     file = read_definitions(path, whole_cluster=broker is None)
+    # `diff` takes no passwords. Empty ones let it show the creation of a new user.
     secrets = read_passwords(passwords) if passwords else dict.fromkeys(file.users if dry_run else (), "")
 
     async def work(mq: Client) -> int:
         masters = await read_masters(mq, cluster, broker)
+        # A file of `mqadmin exportMetadata -c` has the sums of all broker groups' queues, which must be divided again.
         plan = Plan(mq, divided(file, {one.name: one.sections for one in masters}) if file.has_sums else file, masters)
         if broker is None:
             plan.check_broker_names()

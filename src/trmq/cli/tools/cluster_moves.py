@@ -1,4 +1,4 @@
-"""`trmq cluster add` and `trmq cluster drain`."""
+"""`trmq cluster add` and `trmq cluster drain`: their options and their progress display. The package `trmq.moving` does the work."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from trmq.moving.drain import MOVE_AFTER_S
 from trmq.moving.session import ROUTES_S
 
 BAR = 20
+"""The width of the progress bar, in characters."""
 LOGGED_S = 10.0
 """Without a terminal, the status is printed this often."""
 
@@ -84,6 +85,7 @@ def drain_cluster(
 
 
 def _run(work: Callable[[MoveContext], Awaitable[None]], route_seconds: float, namesrv: str | None) -> int:
+    """Check `--route-seconds`, and run `work` with a client and a progress display. Returns the exit code."""
     if not 0 < route_seconds <= 3600:
         raise ConfigError(f"--route-seconds is {route_seconds:g}: give more than 0 and at most 3600; Java's clients need {ROUTES_S:g}")
 
@@ -95,17 +97,19 @@ def _run(work: Callable[[MoveContext], Awaitable[None]], route_seconds: float, n
 
 
 class Progress:
-    """A bar on a terminal, and a line now and then in a log."""
+    """Shows the progress of a command: as a bar on a terminal, and otherwise as one line every `LOGGED_S`."""
 
     def __init__(self, show: Callable[[str], None]) -> None:
         self._show = show
         self._logged_at = -LOGGED_S
 
     def say(self, text: str) -> None:
+        """Print a line that stays, after clearing the bar."""
         self._show("")
         print(inert(text), flush=True)
 
     def status(self, text: str, done: float | None = None) -> None:
+        """Show what the command is doing now. `done` is the finished share from 0 to 1, or None for no bar."""
         bar = "" if done is None else f"[{'#' * int(done * BAR):<{BAR}}] "
         if sys.stderr.isatty():
             self._show(inert(bar + " ".join(text.split()))[: get_terminal_size().columns - 1])

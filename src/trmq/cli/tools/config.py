@@ -70,6 +70,7 @@ def check_config(file: Path, *, namesrv: bool = False, set: Settings = None) -> 
     if isinstance(config := loaded.config, BrokerConfig) and config.is_client_file:
         configured_host(RealHost("."), config)
     elif isinstance(config, BrokerConfig):
+        # These calls only check. Each raises what it would raise at the broker's start.
         own_name_server(loaded, None)
         log_elsewhere(config)
         own_definitions(config)
@@ -89,6 +90,7 @@ def _name_server(file: Path | None, settings: Settings) -> Loaded[NamesrvConfig]
 
 
 def _broker(file: Path | None, settings: Settings) -> Loaded[BrokerConfig]:
+    """Load a broker's configuration, with the changes of admin commands that its store has saved."""
     loaded = broker_settings(file, pairs_of(settings))
     return updated(loaded, read_updates(load_json_text(RealDisk(store_of(loaded.config)), updates.PATH)))[0]
 

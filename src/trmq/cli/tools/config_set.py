@@ -35,7 +35,10 @@ def set_config(*settings: str, broker: Annotated[str | None, Parameter(name=["--
 
 
 def parse_settings(settings: Sequence[str]) -> dict[str, str]:
-    """Raises `ConfigError`. The brokers judge keys and values, because Apache's take other keys than trmq's."""
+    """Parse the KEY=VALUE arguments. Raises `ConfigError`.
+
+    Only the form is checked. The brokers judge keys and values, because Apache's take other keys than trmq's.
+    """
     if not settings:
         raise ConfigError("nothing to set: give KEY=VALUE, such as fileReservedTime=168; `trmq config keys` lists the keys")
     values: dict[str, str] = {}
@@ -49,11 +52,16 @@ def parse_settings(settings: Sequence[str]) -> dict[str, str]:
 
 
 async def set_groups(mq: Client, values: Mapping[str, str], broker: str | None) -> int:
-    """Print a line for each group that has taken the values. The first failure ends the command. Returns the exit code."""
-    if own := ", ".join(sorted(ADDRESS_KEYS & values.keys())):  # else all lone brokers would announce one address
+    """Set the values in one broker group, or in all one after the other. Returns the exit code.
+
+    This prints a line for each group that has taken the values. The first failure ends the command.
+    """
+    # An address belongs to one broker. Otherwise all brokers that are alone in their groups would announce the same address.
+    if own := ", ".join(sorted(ADDRESS_KEYS & values.keys())):
         return fail(f"{own} cannot change for whole groups; change it in the file and restart")
     groups = await _groups_with_masters(mq, broker)
-    if "namesrvAddr" in values:  # a standby copies all other keys from its master, so the command need not reach it
+    # Only for this key must the command reach the standbys. A standby copies all other keys from its master.
+    if "namesrvAddr" in values:
         for info in await mq.admin.cluster(own_addresses=True, with_standbys=True):
             if info.standby and info.broker_name in groups:
                 groups[info.broker_name].append(info)
@@ -62,6 +70,7 @@ async def set_groups(mq: Client, values: Mapping[str, str], broker: str | None) 
             print(f"{name}: {await _set_group(mq, values, members)}")
         except TrmqError as error:
             untouched = f" (not asked: {', '.join(list(groups)[number + 1 :])})" if number + 1 < len(groups) else ""
+            # A broker has answered with a refusal, which gives the reason. After any other error, the outcome may be unknown.
             if isinstance(error, RemoteRefused):
                 return explain(RemoteRefused(error.code, f"{name}: {error.remark}{untouched}"))
             print(f"{name}: the change may be incomplete{untouched}; repeat the command")
@@ -70,10 +79,14 @@ async def set_groups(mq: Client, values: Mapping[str, str], broker: str | None) 
 
 
 async def _groups_with_masters(mq: Client, broker: str | None) -> dict[str, list[BrokerInfo]]:
-    """The brokers of each group, its master first. Raises `ConnectionLost` if a group has no master, so that none is left behind."""
+    """The brokers of each chosen group, its master first.
+
+    Raises `ConnectionLost` if a group has no master, so that no group keeps the old values while the others change.
+    """
     async with mq.admin.name_servers.one_roster():
         down = [name for name, members in (await mq.admin._groups.to_change()).items() if not members]
         groups: dict[str, list[BrokerInfo]] = {name: [] for name in down if broker in (None, name)}
+        # If the named group is down, `members_of` would call it unknown. The error below says that it has no master.
         for info in [] if broker in groups else await members_of(mq, broker):
             groups.setdefault(info.broker_name, []).append(info)
     if not groups:
@@ -85,7 +98,11 @@ async def _groups_with_masters(mq: Client, broker: str | None) -> dict[str, list
 
 
 async def _set_group(mq: Client, values: Mapping[str, str], members: Sequence[BrokerInfo]) -> str:
-    """A slave is told itself if it has not got the values from its master: the key is namesrvAddr, or one of the two is Apache's."""
+    """Set the values at the master, and make sure that the other members have them. Returns the text of the group's line.
+
+    A slave gets a request of its own if it has not got the values from its master: the key is namesrvAddr, or one of the two brokers is
+    Apache's. Raises `ConfigError` if the master knows none of the keys.
+    """
     master, *slaves = (info.address for info in members)
     await mq.admin.update_broker_config(master, values)
     config = await mq.admin.broker_config(master)

@@ -81,7 +81,7 @@ def consume(
         filter = Sql(sql)
 
     where, since_ms = beginning(from_ or ("first" if peek else "last"))
-    # one group per topic: a member with another topic would not read its queues
+    # Each topic has its own default group. In a shared group, a member with another topic would be given queues that it does not read.
     name = f"trmq_consume_{topic}"[:GROUP_CHARS_MAX] if group is None else group
     bodies = Bodies()
 
@@ -108,6 +108,7 @@ def consume(
             await put_arriving(consumer, count, timeout, bodies, output)
 
     async def read(mq: Client) -> None:
+        """Print the messages for `--peek`, without a consumer group."""
         async with mq.reader(topic, filter=filter) as reader:
             if since_ms is not None:
                 await reader.seek_to_time(since_ms)
@@ -119,7 +120,10 @@ def consume(
 
 
 async def shows_its_brokers(mq: Client) -> bool:
-    """False at Apache's proxy. Raises if the cluster is unreachable, because a consumer would wait for it."""
+    """Whether the cluster lists its brokers, which Apache's proxy does not.
+
+    Raises if the cluster is unreachable. So the command fails, where a consumer would wait for the cluster.
+    """
     try:
         await mq.admin.cluster()
     except OnlyApacheProxy:
@@ -140,9 +144,11 @@ async def inherit_offsets(mq: Client, group: str, topic: str) -> None:
             return
         if await admin.group(group) is None:
             await admin.create_group(group)
+        # The default group has its own offsets already.
         elif any(one.queue.topic == topic for one in await admin.progress(group)):
             return
-        with suppress(ConfigError, RouteNotFound):  # it has no offsets in this topic
+        # The former group may have no offsets in this topic.
+        with suppress(ConfigError, RouteNotFound):
             await admin.clone_offsets(FORMER_GROUP, group, topic)
             print(f"group {group} goes on at the offsets of group {FORMER_GROUP}; give --peek to read all messages", file=sys.stderr)
     except TrmqError as error:
@@ -160,6 +166,7 @@ async def put_arriving(
             message = await consumer.__anext__()
         if message is None:
             return
+        # No retry could decompress this body. Level -1 makes the message a dead letter at once.
         if not bodies.readable(message):
             await message.nack(delay_level=-1)
             continue

@@ -40,7 +40,10 @@ Visit = Callable[[DeadLetters, DeadLetter], Awaitable[bool]]
 
 
 def _each(group: str, which: Which | None, namesrv: str | None, visit: Visit) -> int:
-    """Visit the selected dead letters. An unknown group or id is a failure, and so is a damaged record."""
+    """Call `visit` for each selected dead letter, until it returns False. Returns the exit code.
+
+    An unknown group or id is a failure, and so is a damaged record.
+    """
     chosen = which or Which()
     since_ms, until_ms = (LONG_MAX if ms < 0 else ms for ms in map(moment_ms, (chosen.since, chosen.until)))
 
@@ -54,12 +57,15 @@ def _each(group: str, which: Which | None, namesrv: str | None, visit: Visit) ->
                 missing -= {letter.message_id, letter.offset_message_id}
                 if not await visit(letters, letter):
                     return 0
-        except CorruptRecord as error:  # the others are still shown
+        # The iteration passes over damaged records, and raises this at its end. So all other dead letters are still shown.
+        except CorruptRecord as error:
             return fail(str(error), EXIT_DAMAGED)
+        # A broker group that is down may have further dead letters. That matters unless all the ids that were asked for are found.
         if missing or not chosen.id:
             try:
                 await mq.admin._groups.check_complete(DLQ_PREFIX + group)
-            except ConnectionLost as error:  # those of the other broker groups are still shown
+            # The command still shows the dead letters of the other broker groups.
+            except ConnectionLost as error:
                 return explain(error)
         with unless_denied(f"whether group {group} exists"):
             if not found and await mq.admin.group(group) is None:
@@ -108,6 +114,7 @@ def export_dlq(group: str, *, which: Which | None = None, namesrv: NameServer = 
 
 
 def _print(group: str, which: Which | None, namesrv: str | None, output: Output) -> int:
+    """Print each selected dead letter with all its fields, as soon as it is read. Returns the exit code."""
     bodies = Bodies()
 
     async def visit(letters: DeadLetters, letter: DeadLetter) -> bool:
@@ -166,4 +173,5 @@ def resend_dlq(
 
 
 def _named(letter: DeadLetter) -> dict[str, object]:
+    """The columns that identify a dead letter."""
     return {"message_id": letter.message_id, "dead_letter_id": letter.offset_message_id, "topic": letter.origin_topic}

@@ -19,8 +19,10 @@ from trmq.real_host import RealDisk
 from .resync import ResyncPlan, carry_out, lock_store
 
 ROLE = "role"
+"""The only part that is no file. It stands for `ROLE_KEYS` among the settings that admin commands have saved."""
 ROLE_KEYS = ("brokerRole", "brokerId")
 REBUILT = "the next start builds it again from the log"
+# The parts that have a name of their own, with the consequence that the operator is shown. For other tables, that is `OF_A_TABLE`.
 EFFECTS = {
     ROLE: "the role from `trmq ha promote` or `demote` ends, and the configuration decides",
     "consumequeue": REBUILT,
@@ -38,7 +40,7 @@ EFFECTS = {
 }
 OF_A_TABLE = "the broker starts with the table's .bak if that stays, or else without the table; a slave copies its master's"
 COMPANIONS = ".bak", "-temp"
-"""A start would use the files with these endings in place of the missing one."""
+"""The endings of files that move together with a part of `EFFECTS`. A start would use them in place of the missing file."""
 
 
 def forget_store(store: Path, /, *parts: str, yes: bool = False) -> int:
@@ -58,6 +60,7 @@ def forget_store(store: Path, /, *parts: str, yes: bool = False) -> int:
         Do not ask for confirmation.
     """
     must_be_store(folder := folder_of(store), "commitlog")
+    # Without any part, "" makes `_effect` raise the error that lists the parts.
     effects = {part: _effect(part) for part in (Path(given).as_posix() for given in parts or [""])}
     disk = lock_store(folder)
     try:
@@ -82,7 +85,7 @@ def forget_store(store: Path, /, *parts: str, yes: bool = False) -> int:
 
 
 def _effect(part: str) -> str:
-    """Raises `ConfigError` for a part that a broker cannot do without."""
+    """The sentence that says what follows if this part is set aside. Raises `ConfigError` for a part that a broker cannot do without."""
     if part in EFFECTS:
         return EFFECTS[part]
     if part.rpartition("/")[0] in ("config", "trmq") and part.endswith((".json", ".json.bak", "timercheck")):
@@ -92,7 +95,11 @@ def _effect(part: str) -> str:
 
 
 def _files(folder: Path, part: str) -> list[str]:
-    """The part itself comes last, so an interrupted run brings no older state back. A table's `.bak` stays unless it is named too."""
+    """The existing files to move for a part, in the order of their moves.
+
+    The part itself comes after its `COMPANIONS`, so an interrupted run brings no older state back. A table's `.bak` stays unless it is
+    named too.
+    """
     companions = [part + ending for ending in COMPANIONS if part in EFFECTS]
     return [name for name in (*companions, part) if (folder / name).exists()]
 

@@ -1,4 +1,7 @@
-"""`trmq group`: create, list, show (lag), reset and clone offsets, delete; and the names of the commands for limits."""
+"""`trmq group`: create, list, show (lag), reset and clone offsets, delete.
+
+`limit`, `pause` and `resume` are in `limits.py`. They are imported here, because the command tree looks for them in this module.
+"""
 
 from __future__ import annotations
 
@@ -33,13 +36,14 @@ def list_group(*, all: bool = False, namesrv: NameServer = None, output: Format 
 
 
 def _for_people(row: dict[str, Any]) -> dict[str, Any]:
-    """The row with its age in words, and without the keys that a table shows otherwise."""
+    """Convert a row for a table: its age in words, readable headings, and no `stuck` or `findings`, which are printed separately."""
     headings = {"age_ms": "oldest", "retries": "max retries"}
     shown = {headings.get(key, key): value for key, value in row.items() if key not in ("stuck", "findings")}
     return shown | {"oldest": None if row["age_ms"] is None else duration(row["age_ms"])}
 
 
 def _causes(findings: list[dict[str, Any]]) -> list[str]:
+    """The cause of each finding in a few words, without duplicates."""
     return list(dict.fromkeys(("STUCK: " if one["stuck"] else "") + one["cause"].replace("_", " ") for one in findings))
 
 
@@ -81,6 +85,7 @@ def create_group(
         settings: dict[str, object] = {"retryMaxTimes": retries, "consumeBroadcastEnable": broadcast, "consumeEnable": enabled}
         settings |= {"consumeMessageOrderly": in_order, "attributes": {"+lite.bind.topic": lite_topics_of} if lite_topics_of else None}
         given = {name: value for name, value in settings.items() if value is not None}
+        # The command must fail while a master is down. `create_group` alone may only warn then, so that applications can start.
         await mq.admin._every_master(cluster)
         await mq.admin.create_group(group, cluster=cluster, retry_delays=delays, **given)
 
@@ -88,6 +93,7 @@ def create_group(
 
 
 def _seconds(text: str) -> list[float]:
+    """Parse `--retry-delays`. The word `levels` gives an empty list, which means the broker's delay levels. Raises `ConfigError`."""
     try:
         return [] if text == "levels" else [float(part) for part in text.split(",")]
     except ValueError:
@@ -126,6 +132,7 @@ def show_group(
 
 
 def _queue_row(row: dict[str, Any], last: str) -> dict[str, Any]:
+    """The row of a queue, with `last_ms` replaced by a readable time under the key `last`."""
     return {key: value for key, value in row.items() if key != "last_ms"} | {last: when(row["last_ms"])}
 
 
@@ -140,6 +147,7 @@ def _show_tables(group: str, view: dict[str, Any]) -> None:
 
 
 def _show_findings(view: dict[str, Any], *, even_none: bool) -> None:
+    """Print each finding with its remedy, and then what is unknown. With `even_none`, also say that there is no finding."""
     for finding in view["findings"]:
         print(f"{'STUCK' if finding['stuck'] else 'note'}: {inert(finding['text'])}\n  {inert(finding['remedy'])}")
     if even_none and not view["findings"]:

@@ -2,7 +2,7 @@
 `trmq ha promote` and `trmq ha demote` change the role of a running trmq broker. The other commands are for groups that
 elect their master.
 
-It shows each link from the master's side and from the slave's side, because a difference between them points to a problem.
+`status` shows each link from the master's side and from the slave's side, because a difference between them points to a problem.
 """
 
 from __future__ import annotations
@@ -159,6 +159,7 @@ def forget_ha(broker: str, broker_id: int, /, *, namesrv: NameServer = None) -> 
 
     async def work(mq: Client) -> int:
         reports = await ask_all(mq, await members_of(mq, broker))
+        # `max` prefers a broker that has controller addresses to one that has none.
         addresses = max(controller_addresses(report.config) for report in reports)
         if not addresses:
             raise ConfigError(f"no running broker of {broker} has a controller, and only a controller keeps ids")
@@ -223,7 +224,10 @@ def epochs_ha(broker: str, /, *, namesrv: NameServer = None, output: Format = Ou
 
 
 async def _own_address(mq: Client, address: str) -> str:
-    """An operator may name a port of the proxy, which leads elsewhere after the command."""
+    """The own address of the broker that the operator means by `address`.
+
+    An operator may name a port of the proxy, which leads to another broker after the command.
+    """
     return await mq.admin._instance.proxied.own_address(address)
 
 
@@ -238,6 +242,7 @@ async def change_role(mq: Client, address: str, role: str, broker_id: int) -> in
 
 
 def show_groups(groups: Sequence[Mapping[str, Any]]) -> None:
+    """Print the tables of `trmq ha status`, and below them each group's problems, warnings, refusals and deletions, and the advice."""
     members, slaves, links = rows(groups, now_ms())
     show(members, Output.table, empty="no broker is registered")
     if slaves:

@@ -1,4 +1,4 @@
-"""`trmq ha resend`."""
+"""`trmq ha resend`: sends the messages again that a forced switch has lost. `trmq.client.admin.resend` does the work."""
 
 from __future__ import annotations
 
@@ -47,6 +47,7 @@ def resend_ha(
     gone = (without or "").replace(",", " ").split()
 
     async def of_group(mq: Client, group: str) -> int:
+        """Resend or give up the lost messages of one broker group. Returns its exit code, so that a failure stops no other group."""
         try:
             with progress_line() as progress:
                 if give_up:
@@ -68,6 +69,7 @@ def resend_ha(
 
 
 def _show(group: str, report: resend.Report, *, dry_run: bool) -> int:
+    """Print the report of one broker group, and return its exit code."""
     if report.given_up:
         print(f"{group}: {'would give' if dry_run else 'gave'} up {report.given_up} message(s); the tail files stay")
     elif report.sent or report.present or not report.is_complete:

@@ -62,6 +62,7 @@ def switch_ha(
         _warn("a single voter acknowledges messages that no other broker has: switch to three voters as soon as you can")
     elif len(ids) % 2 == 0:
         _warn(f"{len(ids)} voters survive no more failures than {len(ids) - 1}: an odd number is better")
+    # The plans that need the operator's answer. The question is asked between two client sessions, outside the event loop.
     unconfirmed: dict[str, SwitchPlan] = {}
 
     async def work(mq: Client) -> int:
@@ -98,7 +99,10 @@ async def plan_groups(mq: Client, broker: str | None, voters: list[str], *, forc
 
 
 async def switch_confirmed(mq: Client, shown: Mapping[str, SwitchPlan]) -> int:
-    """The operator may have thought for a long time, so each group is checked again."""
+    """Plan each group again and switch it, after the operator has confirmed the plans in `shown`. Returns the exit code.
+
+    The operator may have thought for a long time. Raises `ConfigError`, before any change, if a group may now lose more than was shown.
+    """
     steps = mq.admin.sites._steps
 
     async def plan_again(name: str) -> SwitchPlan:
@@ -126,6 +130,7 @@ async def switch_groups(mq: Client, plans: Mapping[str, SwitchPlan]) -> int:
 
 
 def describe(plan: SwitchPlan) -> list[str]:
+    """The lines that tell the operator what a plan does, and what a forced switch may lose. Empty if nothing is left to do."""
     old = ", ".join(plan.survey.voters)
     new = ", ".join(plan.voters)
     if plan.asks_master:
@@ -146,10 +151,12 @@ def describe(plan: SwitchPlan) -> list[str]:
 
 
 def _moment(ms: int) -> str:
+    """A time in milliseconds since 1970 as local ISO time, with its zone."""
     return (datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=ms)).astimezone().isoformat(timespec="milliseconds")
 
 
 def _refuse(failures: Mapping[str, TrmqError]) -> None:
+    """Raise one `ConfigError` that names each group's failure, if there is any."""
     if failures:
         raise ConfigError("; ".join([*(f"{name}: {error}" for name, error in failures.items()), "nothing was changed"]))
 

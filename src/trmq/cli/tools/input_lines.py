@@ -22,9 +22,10 @@ if TYPE_CHECKING:
     import cattrs
 
 LINE_BYTES_MAX = 32 << 20
+# The byte order marks, each with the encoding that it announces. "" needs no decoding. The first match counts.
 MARKS = {
     codecs.BOM_UTF8: "",
-    codecs.BOM_UTF32_LE: "utf-32-le",  # it begins like the mark of UTF-16
+    codecs.BOM_UTF32_LE: "utf-32-le",  # before UTF-16, whose mark is the beginning of this one
     codecs.BOM_UTF32_BE: "utf-32-be",
     codecs.BOM_UTF16_LE: "utf-16-le",
     codecs.BOM_UTF16_BE: "utf-16-be",
@@ -53,7 +54,7 @@ EXPECTED = {
     "priority": "a number",
     "delay": "a number of seconds",
 }
-"""For the error message. The other fields are strings."""
+"""The type of each field of `Line`, in words for an error message. The other fields are strings."""
 CONSUMED = {
     "message_id",
     "offset_message_id",
@@ -70,6 +71,7 @@ CONSUMED = {
     "reason",
 }
 """Extra fields that `consume` and `dlq export` print. `produce` ignores them, so that it accepts that output."""
+# Properties that clients and brokers set. `parse` drops them from a line's properties, because the output of `consume` has them.
 RESERVED = {
     message.UNIQ_KEY,
     message.WAIT,
@@ -116,14 +118,16 @@ class LineCutter:
     def __init__(self) -> None:
         self._rest = b""
         self._began = False
+        """Enough input has come to tell whether it has a byte order mark."""
         self._decoder: codecs.IncrementalDecoder | None = None
 
     def feed(self, data: bytes) -> Iterator[bytes]:
-        """The lines that are complete. Empty `data` ends the input."""
+        """Take more input, and yield the lines that are complete. Empty `data` ends the input. Raises `MessageIllegal`."""
         ends = not data
         if not self._began:
             data = self._rest + data
             self._rest = b""
+            # The bytes so far may be the beginning of a longer mark. Wait for more before choosing the encoding.
             if not ends and any(len(data) < len(mark) and mark.startswith(data) for mark in MARKS):
                 self._rest = data
                 return
@@ -146,6 +150,7 @@ class LineCutter:
 def parse(producer: Producer, topic: str, line: bytes, number: int, jsonl: bool, given: Line) -> Message:
     """The message of one input line. `given` has the options of the command line. Raises `MessageIllegal` naming the line."""
     found = _read_json(line, number) if jsonl else Line("")
+    # A line with its own delay, time or delay level replaces both `--delay` and `--deliver-at`.
     timed = given if found.delay is None and found.deliver_at is None and not found.delay_level else found
     try:
         return producer.prepare(
@@ -172,6 +177,7 @@ def _time(text: str) -> datetime:
 
 
 def _unhex(body: str) -> bytes | str:
+    """Decode a body of the form "hex:...", as `consume` prints binary data. Any other text stays as it is."""
     try:
         return bytes.fromhex(body[4:]) if body.startswith("hex:") else body
     except ValueError:
@@ -180,13 +186,14 @@ def _unhex(body: str) -> bytes | str:
 
 @cache
 def _converter() -> cattrs.Converter:
-    """Made at first use, so that other commands do not import cattrs."""
+    """The converter from JSON to `Line`. It is made at its first use, so that other commands do not import cattrs."""
     from trmq.structuring import make_converter
 
     return make_converter()
 
 
 def _read_json(line: bytes, number: int) -> Line:
+    """Parse line `number` of `--jsonl`. Raises `MessageIllegal`, which names the line and, for a wrong type, the first such field."""
     try:
         data = json.loads(line)
     except ValueError as error:

@@ -20,6 +20,7 @@ from trmq.wire.limits import RATES
 
 
 def _rate(text: str) -> int | None:
+    """Parse a rate in messages a second. The word `none` gives None: no limit. Raises `ConfigError`."""
     if text == "none":
         return None
     if not re.fullmatch("[0-9]{1,10}", text) or int(text) not in RATES:
@@ -28,6 +29,7 @@ def _rate(text: str) -> int | None:
 
 
 def _seconds(text: str) -> float:
+    """Parse the duration of `--for`, such as 10m. Raises `ConfigError`."""
     found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,9})?)([smhd])", text)
     if found is None or not float(found[1]):
         raise ConfigError(f"--for {text!r} is not a duration: give a number above 0 with the unit s, m, h or d, such as 10m")
@@ -35,6 +37,7 @@ def _seconds(text: str) -> float:
 
 
 def _say_rate(who: str, verb: str, rate: int | None, brokers: Sequence[str]) -> None:
+    """Print the new limit. It holds at each of the broker groups `brokers`, so the sum is printed too if there are several."""
     if rate is None:
         print(f"{inert(who)} has no rate limit")
         return

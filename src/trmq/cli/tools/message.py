@@ -46,6 +46,7 @@ def get_message(
         The message's offset in that queue.
     """
     bodies = Bodies()
+    # Without an id, all three options are needed. With an id, only --topic is allowed.
     if None in (topic, queue, offset) if id is None else (queue, offset) != (None, None):
         raise ConfigError("name the message by its id, or else by --topic, --queue and --offset")
 
@@ -61,6 +62,7 @@ def get_message(
             place = await _queue_named(mq, topic, queue)
             try:
                 found = [await mq.admin.message_at(place, offset)]
+            # The message is gone, but the groups' offsets still tell something about its fate.
             except MessageExpired as error:
                 fate = await fate_at(mq, place, offset)
                 if output is Output.table:
@@ -76,9 +78,11 @@ def get_message(
 
 
 async def _by_id(mq: Client, id: str, topic: str | None) -> list[Received]:
+    """Find a message: by its unique key if `topic` is given, and otherwise by its offset message id. A unique key may have copies."""
     if topic is not None:
         found = await mq.admin.message_by_unique_key(topic, id, waiting=True)
-        waiting = {one.born_ms: one for one in found if one.queue.topic != topic}  # each check and each roll has made a copy
+        # A timer or a half message waits in a system topic, where each roll and each check has made a copy. Show one copy of each send.
+        waiting = {one.born_ms: one for one in found if one.queue.topic != topic}
         return list(waiting.values()) or found
     try:
         return [await mq.admin.message_by_id(id, listed_only=True)]
@@ -87,6 +91,7 @@ async def _by_id(mq: Client, id: str, topic: str | None) -> list[Received]:
 
 
 async def _queue_named(mq: Client, topic: str, text: str) -> MessageQueue:
+    """Parse `--queue`: BROKER/NUMBER, or only NUMBER if one broker group has the topic. Raises `ConfigError`."""
     broker, _, number = text.rpartition("/")
     names = [broker] if broker else sorted({stats.queue.broker_name for stats in await mq.admin.topic_stats(topic)})
     if len(names) != 1 or not (number.isascii() and number.isdigit()):
@@ -103,6 +108,7 @@ async def _show_with_fate(mq: Client, message: Received, bodies: Bodies, output:
 
 
 def _show_fate(fate: dict[str, Any]) -> None:
+    """Print a message's fate: why it still waits, or else its state in each consumer group. What is unknown goes to standard error."""
     if fate["waiting"] is not None:
         print(f"\n{inert(fate['waiting']['text'])}")
     elif fate["groups"]:
@@ -115,6 +121,7 @@ def _show_fate(fate: dict[str, Any]) -> None:
 
 
 def _tell(sentences: list[str]) -> None:
+    """Print sentences to standard error, behind all that was printed to standard output."""
     sys.stdout.flush()
     for sentence in sentences:
         print(inert(sentence), file=sys.stderr)
@@ -143,7 +150,10 @@ def transactions_message(topic: str, *, max: int = 100, namesrv: NameServer = No
 
 
 def _show_waiting(ask: Callable[[Client], Awaitable[dict[str, Any]]], what: str, time: str, namesrv: str | None, output: Output) -> int:
-    """The exit code is 1 if the list may be incomplete. So a script does not take a silent broker for an empty one."""
+    """Print the pending timers or open transactions that `ask` returns. `what` names them, and `time` is the heading of their time.
+
+    The exit code is 1 if the list may be incomplete. So a script does not take a silent broker for an empty one.
+    """
 
     def readable(row: dict[str, Any]) -> dict[str, Any]:
         own = {time: when(row["at_ms"]), "id": row["message_id"], "broker": row["broker"], "keys": " ".join(row["keys"])}
@@ -196,6 +206,7 @@ def query_message(
                 topic, key, max_count=max, begin_ms=begin, end_ms=end_ms, waiting=waiting or output is Output.table
             )
         except RouteNotFound:
+            # The topic may be in a broker group that is down. Then this raises, instead of saying that the topic does not exist.
             await mq.admin._groups.check_complete(topic)
             return fail(f"topic {topic} does not exist", EXIT_FAILED)
         if output is not Output.table:
@@ -263,6 +274,7 @@ def fields(message: Received, bodies: Bodies, output: Output) -> dict[str, Any]:
 
 
 def row(message: Received, bodies: Bodies) -> dict[str, Any]:
+    """A message's row in the table of `trmq message query`. A timer or a half message is not in its queue yet, so it has no offset."""
     waits = message.queue.topic in WAITING_TOPICS
     place = "open transaction" if message.queue.topic == HALF_TOPIC else "pending timer" if waits else message.queue.queue_id
     return {

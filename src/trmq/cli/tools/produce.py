@@ -28,9 +28,11 @@ from trmq.message import MessageQueue
 from .input_lines import Line, lines, parse
 
 IN_FLIGHT = 256
+"""How many parsed lines may wait for the next round of `LineSender`."""
 AVOID_S = 30.0
 """How long a broker gets no lines after it has failed."""
 Numbered = tuple[int, Message]
+"""A message with the number of its input line, counted from 1."""
 
 
 def produce(
@@ -98,14 +100,19 @@ def produce(
 
 
 def _not_of_outbox(record: logging.LogRecord) -> bool:
-    """The outbox warns of outcomes that a program may never look at. This command reports each one itself."""
+    """A log filter that drops the warnings of the producer's outbox.
+
+    The outbox warns of outcomes that a program may never look at. This command reports each one itself.
+    """
     return record.module != "outbox"
 
 
 class LineSender:
     """Sends the lines in rounds, so that each queue stores them in the order of the input. Prints each result unless `output` is None.
 
-    A round has the lines that are waiting, and at most one for each sharding key. So no line overtakes a failed one with its key."""
+    A round enqueues the lines that are waiting, and then waits for all their results. It has at most one line for each sharding key. So no
+    line overtakes a failed one with its key.
+    """
 
     def __init__(self, producer: Producer, sent: LineTracker, output: Output | None, jsonl: bool = False) -> None:
         self._producer = producer
@@ -113,6 +120,7 @@ class LineSender:
         self._output = output
         self._jsonl = jsonl
         self._avoid_until: dict[str, float] = {}
+        """For each broker group at which a send has failed: until when it gets no lines without a sharding key, on Trio's clock."""
         self._last: MessageQueue | None = None
         """The queue of the latest line without a sharding key. The producer chooses the first, and the others follow in turn."""
 
@@ -138,13 +146,14 @@ class LineSender:
         return None
 
     async def _send_rounds(self, waiting: trio.MemoryReceiveChannel[Numbered]) -> None:
-        """No round starts after a failure, so the report of sent lines is exact."""
+        """Send round after round, until the input ends or a send fails. No round starts after a failure, so the report is exact."""
         ready: deque[Numbered] = deque()
         while self._sent.problem is None and (ready or await _take(waiting, ready)):
             queues = await self._queues(ready[0][1].topic)
             keys = set[str | None]()
             begun = list[tuple[int, Message, MessageQueue | None, PendingSend]]()
             turn = count(queues.index(self._last) + 1 if self._last in queues else 0)
+            # The round ends before the second line with the same sharding key. Without known queues, it ends after one line.
             while ready and (queues or not begun) and ((key := ready[0][1].sharding_key) is None or key not in keys):
                 number, message = ready.popleft()
                 keys.add(key)
@@ -164,7 +173,11 @@ class LineSender:
                     print_result(result, self._output, self._sent)
 
     async def _queues(self, topic: str) -> Sequence[MessageQueue]:
-        """Without queues a round has one line, whose send looks for the route and reports what is wrong. So has the first round."""
+        """The queues for the next round. Those of a broker that has lately failed are left out, unless no others remain.
+
+        The result is empty before the first line has arrived, and if there is no route. The round then has one line, whose send looks for
+        the route and reports what is wrong.
+        """
         with suppress(TrmqError):
             queues = await self._producer.queues(topic) if self._sent.count else ()
             now = trio.current_time()
@@ -172,7 +185,10 @@ class LineSender:
         return ()
 
     async def _result(self, message: Message, queue: MessageQueue | None, pending: PendingSend) -> SendResult:
-        """A send to a fixed queue has one try. After it, a line gets the usual tries at any queue, behind the later lines of this round."""
+        """Wait for the result of a line's send. If it has failed at the chosen `queue`, send the line again.
+
+        A send to a fixed queue has one try. After it, a line gets the usual tries at any queue, behind the later lines of this round.
+        """
         try:
             return await pending.result()
         except SendFailed as first:
@@ -182,13 +198,14 @@ class LineSender:
             try:
                 result = await (await self._producer.enqueue(message)).result()
             except TrmqError as second:
+                # If the first try may have been stored, the line must be reported as "perhaps sent", whatever the second error says.
                 raise (first if first.unknown else second) from None
             self._avoid_until.pop(result.queue.broker_name, None)
             return result
 
 
 async def _put(channel: trio.MemorySendChannel[Numbered], line: Numbered) -> None:
-    """Yields only when the channel is full, so that a round gets many lines."""
+    """Put a line into the channel. This yields to other tasks only when the channel is full, so that a round gets many lines."""
     try:
         channel.send_nowait(line)
     except trio.WouldBlock:
@@ -221,17 +238,25 @@ def print_result(result: SendResult, output: Output, sent: LineTracker) -> None:
 
 
 class LineTracker:
-    """Tracks each line by its number. After a failure, the report tells the user where to continue."""
+    """Tracks each line by its number. After a failure, the report tells the user where to continue.
+
+    A line is `missing` after `read`, `unsure` after `begin`, and in neither set after `arrived`. A definite failure makes it `missing`
+    again. No line is in both sets.
+    """
 
     def __init__(self) -> None:
         self.count = 0
+        """The number of lines that a broker has stored."""
         self.last = 0
+        """The number of the last line that was taken from the input, also if it was empty."""
         self.whole = False
         """The input was read to its end."""
         self.missing: set[int] = set()
         self.unsure: set[int] = set()
         self.problem: TrmqError | None = None
+        """The error that ends the command: the first one, unless a send has an unknown outcome."""
         self.reading = trio.CancelScope()
+        """The scope in which the input is read. `stop` cancels it."""
 
     def read(self, number: int) -> None:
         self.last = number
@@ -246,6 +271,7 @@ class LineTracker:
         self.count += 1
 
     def failed(self, number: int, error: TrmqError) -> None:
+        """Note a failed send, and stop reading. The line stays `unsure` if a broker may have stored it."""
         unknown = isinstance(error, SendFailed) and error.unknown
         if not unknown:
             self.unsure.remove(number)
@@ -259,7 +285,7 @@ class LineTracker:
         self.reading.cancel()
 
     def report(self, topic: str) -> str:
-        """`7 lines were sent to orders; not sent: 8, 10-12 and all after 12; perhaps sent: 9`."""
+        """Say which lines were sent: `7 lines were sent to orders; not sent: 8, 10-12 and all after 12; perhaps sent: 9`."""
         missing = [text for text in (spans(self.missing), "" if self.whole else f"all after {self.last}") if text]
         said = [f"{self.count} lines were sent to {topic}"]
         if missing:

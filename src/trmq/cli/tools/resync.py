@@ -35,6 +35,7 @@ from trmq.real_host.space import bytes_on_disk
 ROLE = "trmq/role.json"
 TAILS = "trmq/tail-*.log"
 STAY = (ROLE, topics.CHANGES_PATH, offset_changes.CHANGES_PATH, updates.PATH, TAILS)
+"""The files in `trmq/` that do not move, as patterns."""
 PARTS = ("brokerIdentity", "trmq", "epochFileCheckpoint", "consumequeue", "batchconsumequeue", "index", "checkpoint", "abort")
 """These move first, in this order. The commit log follows. Without its id and its vote, a broker is not elected before it has a log."""
 MOUNT_ERRORS = (errno.EBUSY, errno.EXDEV, errno.EACCES, errno.EROFS)
@@ -43,7 +44,11 @@ MOUNT_ERRORS = (errno.EBUSY, errno.EXDEV, errno.EACCES, errno.EROFS)
 
 @attrs.frozen
 class ResyncPlan:
-    """The paths to move, relative to the store. `size` is in bytes."""
+    """The paths of a store to set aside. `trmq store forget` uses it too.
+
+    `aside` is the folder to move to, and `moves` has the paths in their order. Both are relative to the store. `size` is their bytes, and
+    `free` the free bytes on the log's disk. `role` is the result of `read_role`.
+    """
 
     store: Path
     aside: str
@@ -92,6 +97,7 @@ def resync_store(store: Path, *, yes: bool = False, master_too: bool = False, co
 
 
 def lock_store(folder: Path) -> RealDisk:
+    """Take the store's lock, so that no broker starts on it. The caller must unlock it. Raises `ConfigError` if a broker is running."""
     disk = RealDisk(folder)
     try:
         disk.lock("lock")
@@ -154,6 +160,7 @@ def check_role(found: ResyncPlan, master_too: bool) -> None:
 
 
 def explanation(found: ResyncPlan) -> str:
+    """The text that the operator reads before confirming: what moves, what stays, and any warnings."""
     who = ""
     if found.role.get("role") == "SLAVE":
         who = f", slave {found.role.get('brokerId')} of group {found.role.get('brokerName')}"
@@ -176,6 +183,7 @@ def carry_out(disk: RealDisk, found: ResyncPlan) -> None:
     for move in found.moves:
         place = found.store / move
         try:
+            # The part is a link to a folder elsewhere. Moving the link would make the broker write its new files to the store's disk.
             if place.is_symlink() and place.is_dir():
                 place = place.resolve()
                 set_contents_aside(place, place.with_name(f"{place.name}-{found.aside}"))
@@ -186,7 +194,9 @@ def carry_out(disk: RealDisk, found: ResyncPlan) -> None:
         except OSError as error:
             if error.errno not in MOUNT_ERRORS or not place.is_dir():
                 raise
-            set_contents_aside(place, place / found.aside / "files")  # two levels deep, so that recovery does not read them as queues
+            # The folder is a mount point, or nothing can be created beside it. So its entries move to a folder inside it. They lie two
+            # levels deep, so that recovery does not read them as queues.
+            set_contents_aside(place, place / found.aside / "files")
 
 
 def contents(folder: Path) -> list[Path]:

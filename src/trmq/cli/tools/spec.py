@@ -81,12 +81,14 @@ def show_spec(name: str, *, output: Format = Output.table) -> int:
 
 
 def unknown(what: str, name: str, known: list[str], spelled: dict[str, str] | None = None) -> str:
+    """The error message for an unknown name, with the most similar of `known`. `spelled` maps lower-case names to their true spelling."""
     near = get_close_matches(name.lower(), known, 1, 0.3)
     hint = f" Did you mean {(spelled or {}).get(near[0], near[0])}?" if near else ""
     return f"there is no {what} {name}.{hint} `trmq spec list` prints all."
 
 
 def describe(clause: Clause) -> str:
+    """A clause as text: its id and statement, and below them its facts in two columns."""
     width = max(len(name) for name in facts(clause))
     lines = "".join(f"{name:<{width}}  {with_titles(text).replace('`', '')}\n" for name, text in facts(clause).items())
     return f"{clause.id}  {clause.says}\n\n{indent(lines, '  ')}"

@@ -72,6 +72,7 @@ def check_store(
 
 
 def print_report(folder: Path, report: CheckReport, output: Output) -> None:
+    """Print the report in the chosen format. With jsonl, each finding has a line, and the last line has the rest of the report."""
     if output is Output.json:
         print(json.dumps(report.to_dict(), ensure_ascii=False))
     elif output is Output.jsonl:

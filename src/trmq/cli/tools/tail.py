@@ -69,20 +69,24 @@ def _fields(message: Received, level: str) -> dict[str, Any]:
 
 
 def undelivered(path: Path) -> Iterator[tuple[Received, str]]:
-    """The messages of the file. A delayed message gets its real topic, and is skipped if the file also holds its delivered copy.
+    """Yield the messages of the file that can be sent again, each with the delay level that it still has to wait for, or "".
 
-    Each comes with the level that it still has to wait for, or "". A delivered copy has DELAY too, but has waited already."""
+    A delayed message or a timer gets its real topic, and is skipped if the file also holds its delivered copy. A delivered copy has DELAY
+    too, but has waited already. Half messages, op records, recalls and recalled timers are skipped.
+    """
     last = {_identity(message): number for number, message in enumerate(messages_of(path))}
     recalled = {message.message_id for message in messages_of(path) if TIMER_DEL_UNIQKEY in message.properties}
     for number, message in enumerate(messages_of(path)):
         if message.queue.topic in (HALF_TOPIC, OP_HALF_TOPIC):  # sending a half message again would commit it
             continue
+        # The record is no timer, or its timer was recalled. A recall has the unique key of its timer, so both are skipped.
         if message.queue.topic == TIMER_TOPIC and (TIMER_OUT_MS not in message.properties or message.message_id in recalled):
             continue
         level = message.properties.get(DELAY, "") if message.queue.topic == SCHEDULE_TOPIC else ""
         if message.queue.topic in (SCHEDULE_TOPIC, TIMER_TOPIC):
             queue = message.properties.get(REAL_QID, "")
             message.queue = MessageQueue(message.properties.get(REAL_TOPIC, ""), "", int(queue) if queue.isdigit() else 0)
+            # A later record has this message in its real topic: the broker has delivered it, and that copy is yielded instead.
             if last.get(_identity(message), -1) > number:
                 continue
         yield message, level

@@ -24,6 +24,7 @@ from .topic_retention import masters_with, refuse_to_hide, retention_attributes,
 
 UNKNOWN = "?"
 SORT_KEYS = {"messages": "messages", "bytes": "bytes", "in": "in_per_s", "bytes-in": "bytes_in_per_s", "out": "out_per_s"}
+"""The key in a topic's row for each word of `--sort`."""
 
 
 def list_topic(
@@ -62,6 +63,7 @@ def list_topic(
 
 
 def _for_people(row: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert a topic's row for a table. A value that is not known becomes `UNKNOWN`, and an estimated size begins with ~."""
     shown = {
         "topic": row["topic"],
         "queues": row["queues"],
@@ -78,6 +80,7 @@ def _for_people(row: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _say_unknown(rows: Sequence[Mapping[str, Any]]) -> None:
+    """Print to standard error why values of these rows are unknown, each reason once."""
     for sentence in dict.fromkeys(sentence for row in rows for sentence in row["unknown"]):
         print(inert(sentence), file=sys.stderr)
 
@@ -133,6 +136,7 @@ def create_topic(
     retention = retention_attributes(keep, until_read)
 
     async def work(mq: Client) -> None:
+        # `before` is the topic's largest number of queues on a broker, or 0 for a new topic.
         before, messages = await mq.admin.hidden(topic, queues, cluster=cluster, broker=broker)
         if messages and not yes:
             raise ConfigError(
@@ -143,8 +147,10 @@ def create_topic(
             await refuse_to_hide(mq, topic, retention, [broker] if broker else await masters_with(mq, topic, cluster))
         kind = {"message.type": (type or "priority").upper()} if type or priority else {}
         create = partial(mq.admin.create_topic, topic, queues=queues, perm=perm, order=order, attributes=kind | retention, shrink=True)
+        # Only the retention changes, so only the masters that have the topic are told. New queues in other broker groups would move the
+        # sharding keys.
         if retention and before and not (broker or kind) and (queues, perm, order) == (None, None, None):
-            addresses = await masters_with(mq, topic, cluster)  # new queues in other broker groups would move the sharding keys
+            addresses = await masters_with(mq, topic, cluster)
             for address in addresses:
                 await create(broker=address)
         else:

@@ -18,7 +18,7 @@ from trmq.wire.retention import BROKERS_TIME, GROUP_SEPARATOR, HOUR_MS, RESERVE_
 
 
 def retention_attributes(keep: str | None, until_read: str | None) -> dict[str, str]:
-    """Raises `ConfigError`."""
+    """Convert `--keep` and `--until-read` into topic attributes. A flag that is None gives none. Raises `ConfigError`."""
     attributes = {}
     if keep == "default":
         attributes[RESERVE_TIME] = BROKERS_TIME
@@ -40,6 +40,7 @@ async def masters_with(mq: Client, topic: str, cluster: str | None) -> list[str]
 
 
 async def _attributes(mq: Client, topic: str, addresses: Sequence[str]) -> dict[str, Mapping[str, str]]:
+    """The topic's attributes at each of these masters, by address. They are empty where the topic does not exist."""
     configs = {address: await mq.admin._topic_config(address, topic) for address in addresses}
     return {address: {} if config is None else config.attributes for address, config in configs.items()}
 
@@ -78,12 +79,13 @@ async def tell_retention(mq: Client, topic: str, wanted: Mapping[str, str], addr
 
 
 def _kept(hours: float | None, groups: tuple[str, ...] | list[str]) -> str:
+    """A retention rule in words, to follow "kept". `hours` is None for the broker's own time."""
     time = "for the broker's time (fileReservedTime)" if hours is None else f"for {time_text(hours)}"
     return f"{time}, and until read by {', '.join(groups)}" if groups else time
 
 
 def retention_for_people(row: Mapping[str, Any]) -> dict[str, str]:
-    """The lines of a row of `topic_rows`. A topic without a rule of its own has none."""
+    """The lines about retention in `trmq topic show`, from a row of `topic_rows`. A topic without a rule of its own has none."""
     lines = {"kept": _kept(row["keep_hours"], row["until_read"])} if row["keep_hours"] or row["until_read"] else {}
     holders = [f"{amount(one['bytes'])} at {one['broker']} for {one['group'] or 'its time'}" for one in row["held"]]
     return lines | ({"holds expired files": ", ".join(holders)} if holders else {})

@@ -22,6 +22,7 @@ BrokerGroup = Annotated[str | None, Parameter(name=["--broker", "-b"], help="Onl
 
 
 def _password() -> str:
+    """Ask for a password without echo on a terminal. Otherwise read one line of standard input."""
     return getpass.getpass("Password: ") if sys.stdin.isatty() else sys.stdin.readline().rstrip("\r\n")
 
 

@@ -116,7 +116,10 @@ def verify(
 
 
 async def _main(plan: Plan, host: Host) -> Result | None:
-    """The first signal stops the sending. The second signal cancels the run."""
+    """Run the test, and print its progress to standard error.
+
+    The first signal stops the sending. The second signal cancels the run. Returns None if the run has no result.
+    """
     interrupt = trio.Event()
     begun = trio.current_time()
     scope = trio.CancelScope()
