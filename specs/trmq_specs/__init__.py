@@ -69,6 +69,8 @@ FEATURE_PAGES: tuple[ModuleType, ...] = (
 )
 """Each of these pages has its own events and its own story."""
 PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, healing, sites, proxy, healthy_day, raft, controller, *FEATURE_PAGES)
+"""All pages, in the order of the manual."""
+# The ids of the clauses, in sets by subject. A test names a whole set with `@checks(*STORE)`.
 STORE = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in STORE_PAGES})
 ELECTIONS = tuple(
     id for id, clause in REGISTRY.items() if clause.page == "elections" or (clause.page == "order" and clause.modes == ELECTED)
@@ -82,3 +84,4 @@ RAFT = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ ==
 CONTROLLER = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == controller.__name__)
 FEATURES = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in FEATURE_PAGES})
 CLUSTER = tuple(id for id in REGISTRY if id not in STORE + ELECTIONS + HEALING + SITES + PROXY + HEALTHY_DAY + RAFT + CONTROLLER + FEATURES)
+"""The clauses that are in none of the sets above."""

@@ -62,12 +62,16 @@ BOTH_WROTE = "ref:articles#replication"
 NEED = "org.apache.rocketmq.store.CommitLog#calcNeedAckNums"
 TRANSFER = "org.apache.rocketmq.store.ha.GroupTransferService"
 SLACK_S = 0.25
+"""The time that a master may take to answer "at once", or to notice a closed connection."""
 HELD_S = 10.0
 """With a slow disk, the operating system may block a write and the previous write for this long."""
 RECOVERS_S = 200.0
-"""Mostly a few seconds. A master waits longest if the name servers still list an interim master that lost power (P-RT-8)."""
+"""The time limit of P-ACK-12. Recovery mostly takes a few seconds.
+
+A master waits longest if the name servers still list an interim master that lost power (P-RT-8).
+"""
 SPARES_S = 60.0
-"""A master counts a silent slave as in sync until it closes its connection, after haHousekeepingInterval."""
+"""The time limit of P-ACK-17. A master counts a silent slave as in sync until it disconnects it, after haHousekeepingInterval."""
 
 ROUNDING_S = 1e-6
 TIMEOUTS = ("FLUSH_SLAVE_TIMEOUT", "FLUSH_DISK_TIMEOUT")
@@ -116,7 +120,7 @@ class WriteAnswered(FeatureEvent):
 
 @history_event
 class ReadLimitSeen(FeatureEvent):
-    """A master's slaves let its consumers read up to `limit`."""
+    """The reports of a master's slaves allow its consumers to read up to the log offset `limit`."""
 
     node: str
     limit: int
@@ -134,8 +138,10 @@ class WaitSeen(FeatureEvent):
 
 @history_event
 class ServedWithoutSlave(FeatureEvent):
-    """A whole group's quorum could do without one slave, and that slave got a `fault` that stayed. After `seconds`, several sends had got
-    SEND_OK, and a consumer had got their messages."""
+    """One slave of a healthy broker group got a lasting `fault`, and the master did not need that slave for its copies.
+
+    After `seconds`, several sends had got SEND_OK, and a consumer had got their messages.
+    """
 
     slave: str
     fault: str
@@ -148,9 +154,10 @@ class Reports:
 
     def __init__(self) -> None:
         self.furthest: dict[tuple[str, str], int] = {}  # (master, slave) → the highest valid report
-        self.latest: dict[tuple[str, str], int] = {}
+        self.latest: dict[tuple[str, str], int] = {}  # (master, slave) → the last valid report
 
     def told(self, master: str, slave: str, offset: int) -> None:
+        """Record a valid report of this slave."""
         self.furthest[master, slave] = max(offset, self.furthest.get((master, slave), -1))
         self.latest[master, slave] = offset
 
@@ -158,6 +165,7 @@ class Reports:
         self.furthest = {pair: offset for pair, offset in self.furthest.items() if pair[0] != master}
 
     def holders(self, master: str, end: int) -> int:
+        """How many brokers have the log up to `end`, the master included."""
         return 1 + sum(offset >= end for (to, _), offset in self.furthest.items() if to == master)
 
     def in_sync(self, master: str, slaves: Iterable[str], end: int, gap: int) -> int:
@@ -175,10 +183,10 @@ class ReplicaState:
 
     def __init__(self) -> None:
         self.serving: dict[str, BrokerStarted] = {}  # each node's latest start
-        self.sessions: dict[int, SlaveConnected] = {}
-        self.open: dict[int, None] = {}
-        self.left: dict[int, float] = {}
-        self.stopped: dict[str, float] = {}
+        self.sessions: dict[int, SlaveConnected] = {}  # all connections, also the closed ones
+        self.open: dict[int, None] = {}  # the open sessions, as an ordered set
+        self.left: dict[int, float] = {}  # closed session → since when its master can know that
+        self.stopped: dict[str, float] = {}  # node → the beginning of its last pause
         self.spoke: dict[int, int] = {}  # session → its last valid report
         self.reports = Reports()
         self.need: dict[tuple[str, str], int] = {}  # (message, master) → required copies, fixed when the master reads the send
@@ -190,11 +198,13 @@ class ReplicaState:
                 self.serving[node] = event
                 self.reports.forgotten_by(node)
                 self.open = {number: None for number in self.open if self.sessions[number].master != node}
+                # A new master may have a shorter log, and use the same offsets for other records.
                 if event.broker_id == 0:
                     self.wrote = {name: seen for name, seen in self.wrote.items() if self.group(name) != event.group}
             case NodeStopped(node=node):
                 self.reports.forgotten_by(node)
             case SendReceived(id=id, node=node) if node in self.serving:
+                # A `need` of 0 means all connected slaves that have reported, and at least one.
                 self.need[id, node] = self.serving[node].need or max(2, 1 + len(self.attached(node, heard=True)))
             case SlaveConnected(session=session):
                 self.sessions[session] = event
@@ -208,6 +218,7 @@ class ReplicaState:
                 missed = [number for number, at in self.left.items() if self.sessions[number].master == node]
                 self.left |= {number: event.at for number in missed if self.left[number] >= self.stopped.get(node, event.at)}
             case AckReceived(session=session, offset=offset) if session in self.sessions:
+                # A report that falls, or lies beyond the master's log, is invalid and does not count (P-HA-4).
                 if self.spoke.get(session, 0) <= offset <= event.master_end:
                     self.spoke[session] = offset
                     self.reports.told(self.sessions[session].master, self.sessions[session].slave, offset)
@@ -216,6 +227,7 @@ class ReplicaState:
                 self.wrote[node] = (max(end, event.end), max(durable, event.durable))
 
     def group(self, node: str) -> str:
+        """The node's broker group, or "" if the node has never started as a broker."""
         return self.serving[node].group if node in self.serving else ""
 
     def attached(self, master: str, *, heard: bool = False, now: float | None = None) -> set[str]:
@@ -226,6 +238,7 @@ class ReplicaState:
         return {self.sessions[number].slave for number in links if self.sessions[number].master == master}
 
     def in_sync(self, master: str, end: int, gap: int, now: float) -> int:
+        """How many brokers are less than `gap` bytes behind `end`. The master counts, and so does a slave that has only just left."""
         return self.reports.in_sync(master, self.attached(master, now=now), end, gap)
 
     def connected_reports(self, master: str) -> dict[str, int]:
@@ -234,6 +247,7 @@ class ReplicaState:
         return {self.sessions[number].slave: offset for offset, number in links if self.sessions[number].master == master}
 
     def reports_in_sync(self, master: str, log_end: int) -> list[int]:
+        """The reports of the connected slaves that are less than the master's `gap` behind `log_end`."""
         return [offset for offset in self.connected_reports(master).values() if log_end - offset < self.serving[master].gap]
 
     def copies_needed(self, rules: QuorumSet, log_end: int) -> tuple[int, frozenset[str]]:
@@ -245,6 +259,7 @@ class ReplicaState:
         everyone = rules.registered | present
         wanted = rules.copies or max(2, 1 + len(everyone))
         need = max(min(wanted, 1 + len(self.reports_in_sync(rules.node, log_end))), master.min_in_sync) if rules.lowers else wanted
+        # Particular slaves are required only if the master waits for all, and each of them is connected and has identified itself.
         all_identified = everyone == present and not any(self.serving[slave].plain for slave in present)
         return need, everyone if not rules.copies and need == wanted and all_identified else frozenset()
 
@@ -256,15 +271,16 @@ class Write:
     read: WriteRead
     master: BrokerStarted
     need: int
-    named: frozenset[str]
+    named: frozenset[str]  # the slaves that must have it; if empty, any slaves count
     alone: bool  # it needed a slave, and none had reported
-    is_refused: bool
+    is_refused: bool  # too few replicas were in sync
     held: int = 0  # enough slaves had reported this offset while they were connected together
-    flushed: float = inf
+    flushed: float = inf  # the durable end of the master's log; infinite if the request waits for no flush
     complete_at: float = inf  # from then on its whole batch had all copies
-    answers: list[tuple[WriteAnswered, bool]] = field(default_factory=list)
+    answers: list[tuple[WriteAnswered, bool]] = field(default_factory=list)  # each answer, and whether it was justified
 
     def look(self, reports: dict[str, int], flushed: int, now: float) -> None:
+        """Note how far the request is replicated and flushed, given the connected slaves' reports and the master's durable end."""
         offsets = sorted((offset for slave, offset in reports.items() if slave in self.named or not self.named), reverse=True)
         if self.need == 1 or self.alone:
             self.held = self.read.batch_end
@@ -276,6 +292,7 @@ class Write:
             self.complete_at = min(self.complete_at, now)
 
     def justifies(self, answer: WriteAnswered) -> bool:
+        """Whether the answer has the status that fits the present copies. A timeout must also not come before its time."""
         if self.is_refused:
             status = NOT_ENOUGH
             earliest_s = 0.0
@@ -293,6 +310,7 @@ class Write:
 
 
 def begin_write(read: WriteRead, rules: QuorumSet, board: ReplicaState) -> Write:
+    """Create the model of a request that a master has just read. The copies that it needs are fixed at this moment."""
     master = board.serving[read.node]
     need, named = board.copies_needed(rules, read.log_end) if read.wait else (1, frozenset[str]())
     too_few = master.role == "SYNC_MASTER" and 1 + len(board.reports_in_sync(read.node, read.log_end)) < master.min_in_sync
@@ -314,6 +332,7 @@ def writes(history: History) -> list[Write]:
         elif isinstance(one, WriteAnswered):
             found[one.id].answers.append((one, found[one.id].justifies(one)))
         if isinstance(one, WriteRead | AckReceived | LogEndSeen):
+            # A new request changes nothing for the earlier ones. A report or a flush may complete any of them.
             for write in incomplete[-1:] if isinstance(one, WriteRead) else incomplete:
                 write.look(board.connected_reports(write.read.node), board.wrote.get(write.read.node, (0, 0))[1], one.at)
             incomplete = [write for write in incomplete if write.complete_at == inf]
@@ -339,6 +358,10 @@ def waited_for(event: SendAnswered, board: ReplicaState, unwaited: set[tuple[str
 
 
 def waiting(history: History, minimum: int = 0) -> Iterator[tuple[SendAnswered, ReplicaState]]:
+    """Yields each SEND_OK for which a SYNC_MASTER had to wait for a slave, with the state just before it.
+
+    To save time it yields nothing if no SYNC_MASTER of the history has a minInSyncReplicas of at least `minimum`.
+    """
     unwaited: set[tuple[str, str]] = set()
     for event, board in watched(history, lambda broker: broker.role == "SYNC_MASTER" and broker.min_in_sync >= minimum):
         if isinstance(event, SendReceived) and not event.wait:
@@ -348,7 +371,10 @@ def waiting(history: History, minimum: int = 0) -> Iterator[tuple[SendAnswered, 
 
 
 def is_in_time(ask: SendReceived, answer: SendAnswered, limit_s: float, faults: Faults) -> bool:
-    """While the operating system blocks a write, the producer waits equally long."""
+    """Whether the answer came within `limit_s`.
+
+    While the operating system blocks a write, the producer waits equally long. So a slow disk adds `HELD_S` to the limit.
+    """
     took_s = answer.at - ask.at
     return took_s <= limit_s or (took_s <= limit_s + HELD_S and faults.had(ask.node, {"slow-disk"}, ask.at, answer.at, after_s=HELD_S))
 
@@ -415,7 +441,7 @@ def unwaited_is_answered_at_once(history: History) -> Witnesses:
 def everyone_is_answered(history: History) -> Witnesses:
     end = history.last_time(SendReceived, SendAnswered, NodeStopped, FinalRead, LogSnapshot)
     open_asks: dict[tuple[str, str], tuple[SendReceived, float]] = {}
-    late: dict[str, list[SendAnswered]] = {}
+    late: dict[str, list[SendAnswered]] = {}  # master → its `LATE` answers, whose records it must still have
     faults = Faults.of(history)
     serving: dict[str, BrokerStarted] = {}
     for event in history.of(SendReceived, SendAnswered, SendAbandoned, NodePaused, LogCorrupted, BrokerStarted, NodeStopped, LogSnapshot):
@@ -435,7 +461,7 @@ def everyone_is_answered(history: History) -> Witnesses:
         elif isinstance(event, NodePaused):
             open_asks = {key: value for key, value in open_asks.items() if key[1] != event.node}
         elif isinstance(event, LogCorrupted) or (isinstance(event, BrokerStarted) and event.role == "SLAVE"):
-            late.pop(event.node, None)  # it follows another log now
+            late.pop(event.node, None)  # its log is damaged, or is now a copy of another master's
         elif isinstance(event, NodeStopped):
             open_asks = {key: value for key, value in open_asks.items() if key[1] != event.node}
             if event.how not in ("close", "kill"):
@@ -445,7 +471,9 @@ def everyone_is_answered(history: History) -> Witnesses:
                 continue  # a corrupted log may be unreadable
             ids = {record.id for record in event.records}
             for told in late.get(event.node, ()):
+                # A record below the start of the log has expired.
                 yield told, told.id in ids or told.end <= event.start
+    # A send without an answer passes only if the history ends before its time limit.
     for ask, limit in open_asks.values():
         yield ask, ask.at + limit > end
 
@@ -472,6 +500,7 @@ def refused_is_nowhere(history: History) -> Witnesses:
         elif isinstance(event, LogSnapshot):
             copies = Counter(record.id for record in event.records)
             for id in [id for id, count in refused.items() if count]:
+                # Another attempt with the same id may have been accepted, and may have stored a copy.
                 yield (event.node, id), copies[id] <= asked[id] - refused[id]
 
 
@@ -499,9 +528,9 @@ def never_below_the_minimum(history: History) -> Witnesses:
 )
 def stragglers_do_not_count(history: History) -> Witnesses:
     """Counts the members when the send is read or answered. With several attempts at one master, each answer matches one attempt."""
-    before: dict[tuple[str, str], list[int]] = {}
+    before: dict[tuple[str, str], list[int]] = {}  # (message, master) → the members in sync at each unanswered attempt
     unwaited: set[tuple[str, str]] = set()
-    ends: dict[str, int] = {}
+    ends: dict[str, int] = {}  # master → the end of its log, as last seen
     for event, board in watched(history, lambda broker: broker.min_in_sync > 1):
         if isinstance(event, AckReceived):
             ends[board.sessions[event.session].master] = event.master_end
@@ -515,6 +544,7 @@ def stragglers_do_not_count(history: History) -> Witnesses:
                 continue
             elif event.status in {"OK", *LATE, NOT_ENOUGH}:
                 asked = before.get((event.id, event.node), [])
+                # The history does not say which attempt this answers. Take the one that fits the answer best.
                 mine = min(asked, default=0) if event.status == NOT_ENOUGH else max(asked, default=0)
                 if asked:
                     asked.remove(mine)
@@ -557,7 +587,7 @@ def written_before_ok(history: History) -> Witnesses:
     faults=("close", "kill", "cut"),
 )
 def nobody_there_is_said_at_once(history: History) -> Witnesses:
-    alone: dict[tuple[str, str], SendReceived] = {}
+    alone: dict[tuple[str, str], SendReceived] = {}  # the unanswered first attempts that found no slave connected
     awake: dict[str, float] = {}  # node → when its process resumed
     asked: set[tuple[str, str]] = set()  # an answer after a second attempt may belong to the first
     faults = Faults.of(history)
@@ -621,6 +651,7 @@ def nobody_reads_ahead(history: History) -> Witnesses:
     shown: dict[str, int] = {}  # master → its log end when a slave last connected, or when none was in sync
 
     def in_sync(board: ReplicaState, master: str, end: int, at: float) -> bool:
+        """Whether a slave is less than the gap behind `end`. A slave that disconnects within `SLACK_S` does not count."""
         there = {board.sessions[n] for n in board.open if n in board.spoke and gone.get(n, at + 1) > at + SLACK_S}
         latest = [board.reports.latest.get((master, one.slave), 0) for one in there if one.master == master and one.slave in board.serving]
         return master in board.serving and any(end - offset < board.serving[master].gap for offset in latest)
@@ -653,7 +684,7 @@ def nobody_reads_ahead(history: History) -> Witnesses:
 )
 def sends_succeed_again(history: History) -> Witnesses:
     """`ReplicasIdle` shows that all faults are over, and which brokers are copies of the master."""
-    calm = 0.0
+    calm = 0.0  # the time of the last start, stop, resumption, or beginning or end of a fault
     sends = list[SendFinished]()
     members = dict[str, set[str]]()
     for event in history.of(BrokerStarted, NodeStopped, NodeResumed, FaultBegan, FaultEnded, FaultsHealed, SendFinished, ReplicasIdle):
@@ -664,6 +695,7 @@ def sends_succeed_again(history: History) -> Witnesses:
                 deadline = sends[0].began + RECOVERS_S
                 succeeded = any(send.status == "OK" and send.at <= deadline for send in sends)
                 kept_trying = any(send.began > deadline for send in sends)
+                # A producer that stopped sending before the deadline proves nothing.
                 if succeeded or kept_trying:
                     yield (event, sends[-1]), succeeded
             case BrokerStarted():
@@ -712,6 +744,7 @@ def answers_come_with_the_last_copy(history: History) -> Witnesses:
         due = min(write.complete_at, write.read.at + timeout_s) + SLACK_S
         if write.read.kind == "one-way":
             yield write.read, not times
+        # A missing answer counts only if the history goes on beyond its due time.
         elif times or end > due:
             yield (write.read, times), len(times) == 1 and times[0] <= due
 

@@ -47,6 +47,7 @@ from .loss import Fault, Masters, Owed, strike
 
 ARTICLE = "ref:articles#reliability"
 DEAD = "%DLQ%"
+"""The prefix of a consumer group's topic of dead letters."""
 
 
 @dataclass
@@ -54,10 +55,10 @@ class Debts:
     """Model: the copies promised by SEND_OK and by successful send-backs, and the copies that later faults left."""
 
     masters: Masters = field(default_factory=Masters)
-    sent: dict[str, Owed] = field(default_factory=dict)
+    sent: dict[str, Owed] = field(default_factory=dict)  # message id → the copies of its send
     returned: dict[tuple[str, str], Owed] = field(default_factory=dict)  # (consumer group, id) → the retry copy
     living: dict[str, set[str]] = field(default_factory=dict)  # consumer group → its members
-    gone: set[tuple[str, str]] = field(default_factory=set)
+    gone: set[tuple[str, str]] = field(default_factory=set)  # the retry copies that may have been lost while their group had a member
 
     def step(self, event: object) -> None:
         self.masters.step(event)
@@ -78,11 +79,13 @@ class Debts:
                 self.struck(event, self.masters.serving[event.node].group)
 
     def struck(self, event: Fault, group: str) -> None:
+        """Apply a fault of a broker of this broker group to all promised copies."""
         for debt in self.sent.values():
             strike(debt, event, group)
         for back, debt in self.returned.items():
             safe = not debt.may_be_lost
             strike(debt, event, group)
+            # A running member may already be beyond the message's offset, and will not read it again.
             if safe and debt.may_be_lost and self.living.get(back[0]):
                 self.gone.add(back)
 
@@ -108,6 +111,7 @@ def whatever_is_owed_arrives(history: History) -> Witnesses:
     for event in history.events:
         debts.step(event)
         match event:
+            # A record in the topic %DLQ%GROUP counts as handled by GROUP. Records in other topics get keys that no group has.
             case MessageHandled(consumer_group=of, id=id, good=True) | CopyStored(queue=(of, _), id=id):
                 handled.setdefault(of.removeprefix(DEAD), set()).add(id)
             case TopicDrained(consumer_group=of):
@@ -125,10 +129,10 @@ def whatever_is_owed_arrives(history: History) -> Witnesses:
     mutants=("deleted_topics_come_back",),
 )
 def deleted_is_deleted(history: History) -> Witnesses:
-    last: dict[str, float] = {}
+    last: dict[str, float] = {}  # message → when a broker last read a send of it
     delayed: dict[str, DelayRequested] = {}
     faults = Faults.of(history)
-    deleted = 0.0
+    deleted = 0.0  # the time of the last deletion; 0 if there was none
     for event in history.events:
         match event:
             case SendReceived(id=id):

@@ -44,11 +44,15 @@ DECODER = "org.apache.rocketmq.remoting.netty.NettyDecoder"
 REQUESTS = "org.apache.rocketmq.remoting.netty.NettyRemotingAbstract#processRequestCommand"
 IDLE = "org.apache.rocketmq.remoting.netty.NettyServerConfig, serverChannelMaxIdleTimeSeconds; haHousekeepingInterval"
 AT_ONCE_S = 1.0
+"""Within this time a server closes the connection after input that is no frame, or answers an invalid request."""
 SERVED_S = 1.0
+"""Within this time a regular client gets its answer."""
 BORNE_S = {"half": 60.0 + 8.0, "silence": 120.0 + 16.0}
-"""The timeout, plus an eighth of it for the interval between scans."""
+"""How long a server tolerates an unfinished frame and a silent peer: the timeout, plus about an eighth for the interval between scans."""
 SLAVES_BORNE_S = 20.0 + 1.0
+"""The same for both cases on the replication port."""
 DISK = frozenset({"disk-full", "sync-fails", "write-fails", "read-fails"})
+"""The faults of a disk because of which a broker may exit."""
 EXITS_S = 15.0
 """A broker whose disk has failed has stopped after this time."""
 
@@ -57,9 +61,9 @@ class RogueConnections:
     """Model: the rogue connections that a server must close or answer. A paused or dead server owes nothing."""
 
     def __init__(self) -> None:
-        self.open: dict[int, BadInputReceived] = {}
+        self.open: dict[int, BadInputReceived] = {}  # visit (the number of a rogue connection) → its input
         self.answers: dict[int, list[ErrorAnswered]] = {}
-        self.disturbed: dict[str, float] = {}
+        self.disturbed: dict[str, float] = {}  # node → its last start, stop, pause, resumption or change of role
         self.changing_role: set[str] = set()
         self.faults = Faults()
 
@@ -85,10 +89,12 @@ class RogueConnections:
         return node not in self.changing_role and not self.faults.is_away(node)
 
     def calm(self, node: str, since: float, until: float) -> bool:
+        """Whether the node has served without an interruption during this period."""
         clogged = self.faults.had(node, {"clog"}, since, until)
         return self.serves(node) and not clogged and self.disturbed.get(node, -1.0) < since
 
     def may_exit(self, node: str, at: float) -> bool:
+        """Whether a present or recent fault of its disk allows the node to exit."""
         return self.faults.had(node, DISK, at, at, after_s=EXITS_S)
 
 
@@ -100,7 +106,10 @@ def limit(visit: BadInputReceived) -> float:
 
 
 def endings(history: History, *dues: str) -> Iterator[tuple[BadInputReceived, float, list[ErrorAnswered]]]:
-    """Yields each such input with the time of the disconnect (or the history's end, if it is overdue) and the server's answers."""
+    """Yields each input whose expected reaction is in `dues`, with the time of the disconnect and the server's answers.
+
+    A connection that is still open at the end of the history is yielded with that time, but only if it is overdue.
+    """
     peers = RogueConnections()
     now = 0.0
     for event in history.events:
@@ -157,13 +166,15 @@ def errors_are_told(history: History) -> Witnesses:
             due[event.visit] = event
         if isinstance(event, Disconnected) and event.visit in peers.open and peers.open[event.visit].due == "answer":
             asked = peers.open[event.visit]
-            yield asked, event.at - asked.at > AT_ONCE_S or peers.may_exit(asked.node, event.at)  # it was idle
+            # A later disconnect is no reaction to the request: the connection was idle.
+            yield asked, event.at - asked.at > AT_ONCE_S or peers.may_exit(asked.node, event.at)
         if isinstance(event, ErrorAnswered) and event.visit in due:
             asked = due.pop(event.visit)
             yield asked, event.code != 0 and event.at - asked.at <= AT_ONCE_S
         peers.step(event)
         now = getattr(event, "at", 0.0)
         for visit, asked in list(due.items()):
+            # The connection has ended, or its server has stopped serving. No answer is owed any more.
             if visit not in peers.open:
                 del due[visit]
             elif now > asked.at + AT_ONCE_S:
@@ -186,6 +197,7 @@ def others_are_served(history: History) -> Witnesses:
             case BadInputReceived():
                 visited[event.node] = event.at
             case ServerExited(node=node) if node in visited and not peers.may_exit(node, event.at):
+                # An exit is blamed on the bad input only if it follows at once.
                 yield event, event.at - visited[node] > AT_ONCE_S
             case NeighbourServed(node=node) if peers.calm(node, event.began, event.at):
                 yield event, event.answered and event.at - event.began <= SERVED_S

@@ -23,7 +23,9 @@ from .history import History
 Witnesses = Iterator[tuple[Any, bool]]
 """The result of a check: each case to which the clause applies, and whether the clause held there."""
 Check = Callable[[History], Witnesses]
+"""The function under `@clause`."""
 Sighting = Callable[[History], Iterator[Any]]
+"""The function under `@reachable`. It yields each occurrence of what its sentence describes."""
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -67,6 +69,7 @@ class Clause:
 
 
 REGISTRY: dict[str, Clause] = {}
+"""All clauses by id. Importing a page adds its clauses."""
 
 
 def clause(
@@ -81,7 +84,7 @@ def clause(
     faults: tuple[str, ...] = (),
     visible: str = "inside",
 ) -> Callable[[Check], Check]:
-    """Register the decorated check under `id`."""
+    """Register the decorated check under `id`. The arguments are the fields of `Clause`."""
     assert kind in KINDS, f"{id}: kind {kind!r}"
     assert visible in ("client", "inside"), f"{id}: visible {visible!r}"
     assert set() < set(modes) <= {*MODES, *ELECTED}, f"{id}: modes {modes}"
@@ -118,7 +121,10 @@ def reachable(
 
 
 def once_per_history(compute: Callable[[History], T]) -> Callable[[History], T]:
-    """Caches the result for the latest history, because the clauses that share it run one after another."""
+    """Decorate a function of a history so that it caches its result.
+
+    Only the latest history is cached, because the clauses that share the result run one after another.
+    """
     latest: list[tuple[History, T]] = []
 
     @wraps(compute)
@@ -150,6 +156,7 @@ class Verdict:
     histories: int = 0
 
     def judge(self, history: History, ids: Iterable[str] | None = None) -> Verdict:
+        """Check the history against the clauses `ids` (None: all), and add the results to this verdict. Returns this verdict."""
         self.histories += 1
         for name in REGISTRY if ids is None else ids:
             if found := list(REGISTRY[name].check(history)):

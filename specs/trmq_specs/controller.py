@@ -25,14 +25,17 @@ from .history.event import FeatureEvent
 from .history.event import event as recorded
 
 COMPARE_S = 30.0
+"""How long the election of a rebooted broker waits for the other members, so that their logs can be compared (P-CTL-8)."""
 SETTLES_S = 35.0
+"""The time limit of P-CTL-5."""
 
 
 @recorded
 class LogDescribed(FeatureEvent):
-    """What a trmq broker adds to its heartbeat. `start` is that of its log, and `since` the time of its connection's first heartbeat.
+    """What a trmq broker adds to its heartbeat.
 
-    `all_ack`: its masters wait for every member. `has_room`: True offers to take over, and False asks for a successor.
+    `start` is the first offset of its log. `since` is the time of its connection's first heartbeat. `all_ack`: its masters wait for every
+    member of the SyncStateSet. `has_room`: True offers to take over, False asks for a successor, and None does neither.
     """
 
     id: int
@@ -53,7 +56,7 @@ class ControllerStarted(FeatureEvent):
 
 @recorded
 class GroupLeftAlone(FeatureEvent):
-    """For `SETTLES_S`, no request came and no broker changed."""
+    """For `SETTLES_S`, the controller got no request and no broker changed."""
 
 
 @dataclass
@@ -63,10 +66,11 @@ class Register:
     group: GroupDecided | None = None
     owners: dict[int, str] = field(default_factory=dict)
     removed: set[int] = field(default_factory=set)
-    alive: dict[int, tuple[int, int]] = field(default_factory=dict)
+    alive: dict[int, tuple[int, int]] = field(default_factory=dict)  # broker id → (epoch, log end); the greater pair is the better log
     logs: dict[int, LogDescribed] = field(default_factory=dict)
 
     def live_members(self) -> list[int]:
+        """The ids of the members of the SyncStateSet whose heartbeat is valid."""
         return [id for id in (self.group.members if self.group else ()) if id in self.alive]
 
     def step(self, event: object) -> None:
@@ -204,6 +208,7 @@ def a_live_master_stays(history: History) -> Witnesses:
             continue
         master = model.logs.get(before.master)
         heir = model.logs.get(now.master or 0)
+        # Either there was no election, which passes. Or the winner is no live member, or it or the master is no trmq broker, which fails.
         if now.master_epoch == before.master_epoch or not (master and heir and heir.id in model.live_members()):
             yield (before, now), now.master_epoch == before.master_epoch
             continue
@@ -233,6 +238,11 @@ def the_best_trmq_broker_wins(history: History) -> Witnesses:
 
 
 def _rank(log: LogDescribed, position: tuple[int, int], *, start_first: bool) -> tuple[float, ...]:
+    """The sort key of a candidate: the greatest wins. `position` has its epoch and its log's end.
+
+    With `start_first`, an early start of the log counts before the position. Otherwise it only breaks a tie.
+    """
+    # An empty log may start at 0, but has no old records.
     earliness = -log.start if position[1] else -math.inf
     return (earliness, *position) if start_first else (*position, earliness)
 
@@ -262,5 +272,6 @@ def elections_wait_for_better_logs(history: History) -> Witnesses:
                 yield (before, now, set(heard)), heard >= set(before.members) - {before.master}
             live = [model.logs[id] for id in model.live_members() if id in model.logs]
             if is_failover and len(before.members) > 1 and any(one.id == now.master and one.rebooted for one in live):
+                # These members have heard that the group has no master.
                 final = [one for one in live if before.master is None and one.known_epoch >= before.master_epoch]
                 yield (before, now, live), len(final) == len(before.members) or now.at >= min(one.since for one in live) + COMPARE_S

@@ -64,29 +64,32 @@ EACH_FOR_ITSELF = "ref:articles#components"
 PROCESS_QUEUE = "org.apache.rocketmq.client.impl.consumer.ProcessQueue"
 OFFSETS = "org.apache.rocketmq.broker.offset.ConsumerOffsetManager"
 QUIET_S = 60.0
+"""The time in which consumers must get a message (P-ALO-1, P-BRD-1)."""
 WRITTEN_S = 5.5
 """Offsets are written every 5 s, and writing takes a moment."""
 CATCH_UP_S = 15.0
 """After a fault of its disk, a broker finishes the write that was blocked, and then writes its offsets again."""
 DISK_FAULTS = frozenset({"slow-disk", "disk-full"})
+"""The faults that keep a broker from saving its offsets, also after a restart."""
 PROCESS_FAULTS = frozenset({"write-fails", "sync-fails", "descriptors"})
 """These also keep a broker from saving, but do not outlast its process."""
 CROSSES_S = 1.0
+"""A commit of the former offset may arrive this long after a moved member's pull from its new offset."""
 RETRY = "%RETRY%"
 DEAD = "%DLQ%"
 GroupQueue = tuple[str, str, QueueName]
-"""Consumer group, broker group, queue."""
+"""A consumer group, a broker group and a queue. Variables of this type are called `line`."""
 
 
 class Progress:
     """Model: for each queue of a group, the end of the finished messages without a gap, and the finished offsets beyond it."""
 
     def __init__(self) -> None:
-        self.edge: dict[GroupQueue, int] = {}
+        self.edge: dict[GroupQueue, int] = {}  # the first unfinished offset
         self.beyond: dict[GroupQueue, set[int]] = {}
         self.recent: dict[GroupQueue, set[int]] = {}  # finished since the master started, so certainly in this log
-        self.failed: dict[tuple[str, str, str], list[tuple[GroupQueue, int]]] = {}
-        self.member_of: dict[str, str] = {}
+        self.failed: dict[tuple[str, str, str], list[tuple[GroupQueue, int]]] = {}  # (consumer group, member, id) → not yet sent back
+        self.member_of: dict[str, str] = {}  # member → its consumer group
 
     def step(self, event: Event) -> None:
         match event:
@@ -99,6 +102,7 @@ class Progress:
             case SendBackAnswered(consumer_group=of, client=client, id=id, good=True):
                 for line, offset in self.failed.pop((of, client, id), []):
                     self.done(line, offset)
+            # The group goes on at the broker's offset. Offsets that it finished under an earlier master may now hold other messages.
             case PullAnswered(code="MOVED", client=client) if client in self.member_of:
                 line = (self.member_of[client], event.group, event.queue)
                 self.edge[line] = event.next
@@ -108,6 +112,7 @@ class Progress:
                 self.recent = {line: done for line, done in self.recent.items() if line[1] != group}
 
     def done(self, line: GroupQueue, offset: int) -> None:
+        """Record a finished offset, and advance the edge over all finished offsets that follow it without a gap."""
         beyond = self.beyond.setdefault(line, set())
         beyond.add(offset)
         self.recent.setdefault(line, set()).add(offset)
@@ -142,6 +147,7 @@ class Moves:
             self.until[line] = event.at + CROSSES_S
 
     def before(self, line: GroupQueue, at: float) -> int:
+        """The highest offset that a moved member may still commit for its former position. 0 if it may not do so at this time."""
         return self.former.reached(line) if at <= self.until.get(line, 0.0) else 0
 
 
@@ -150,6 +156,8 @@ class StoredOffsets:
 
     def __init__(self) -> None:
         self.master: dict[str, str] = {}  # broker group → node
+        # Both map a node and then (consumer group, queue): `told` to the (time, offset) of each commit since the master's start, and `left`
+        # to the offsets that its earlier runs may have saved.
         self.told: dict[str, dict[tuple[str, QueueName], list[tuple[float, int]]]] = {}
         self.left: dict[str, dict[tuple[str, QueueName], set[int]]] = {}  # an empty set means unknown
         self.promoted: set[str] = set()  # the offsets that these nodes copied as slaves are unknown
@@ -171,6 +179,7 @@ class StoredOffsets:
             case NodeStopped(node=node) if node in self.told:
                 self.left[node] = {**self.left.get(node, {}), **{key: self.may_be(node, key, event) for key in self.told[node]}}
                 self.told[node] = {}
+            # The first answer of a promoted master shows which offset it had copied. Later answers must agree with it.
             case OffsetAnswered(node=node) if node in self.promoted and node in self.told:
                 self.left.setdefault(node, {}).setdefault((event.consumer_group, event.queue), {max(event.offset, 0)})
             case OffsetCommitted(node=node) if node in self.told and event.client not in self.told:
@@ -192,7 +201,7 @@ class Saving:
         self.faults = Faults()
 
     def dated(self, event: Event) -> Event:
-        """The event; or for a stop, the stop of a healthy node that would keep the same commits."""
+        """Return the event. A stop is replaced by the stop of a healthy node that would keep the same commits."""
         self.faults.step(event)
         if isinstance(event, StepApplied) and event.what.startswith("disk-free "):
             self.faults.end(event.what.split()[1], {"disk-full"}, event.at)
@@ -202,10 +211,12 @@ class Saving:
         for span in reversed(self.faults.spans):
             if span.node == stop.node:
                 stop = self.before(span, stop)
+        # Only the faults of its disk can still hinder the node's next process.
         self.faults.spans = [span for span in self.faults.spans if span.node != stop.node or span.why in DISK_FAULTS]
         return stop
 
     def before(self, span: Span, stop: NodeStopped) -> NodeStopped:
+        """Move the stop back to the beginning of this fault, if the fault may have kept the node from saving until the stop."""
         clean = stop.how == "close"
         if span.why == PAUSED and stop.at <= span.ended and not clean:
             return replace(stop, at=span.began)
@@ -222,8 +233,8 @@ class ServedClients:
     def __init__(self) -> None:
         self.master: dict[str, str] = {}  # broker group → node
         self.struck: set[str] = set()  # nodes whose log may lack messages that members have read
-        self.clients: dict[str, set[tuple[str, QueueName]]] = {}
-        self.dead: set[str] = set()  # members
+        self.clients: dict[str, set[tuple[str, QueueName]]] = {}  # node → the (client, queue) pairs that it has served since its start
+        self.dead: set[str] = set()  # the members that ended without a clean close
 
     def step(self, event: Event) -> None:
         match event:
@@ -270,7 +281,7 @@ class RetryCopies:
 
 
 def asked(history: History) -> Iterator[tuple[OffsetAnswered, StoredOffsets]]:
-    """Yields every answer of a master to an offset query."""
+    """Yields every answer of a master to an offset query, with the model just before it."""
     kept = StoredOffsets()
     served = ServedClients()
     saving = Saving()
@@ -372,11 +383,11 @@ def no_silent_wait(history: History) -> Witnesses:
     faults=("kill", "os-crash", "power"),
 )
 def nobody_starts_behind_the_end(history: History) -> Witnesses:
-    joined: dict[str, float] = {}
+    joined: dict[str, float] = {}  # member → when it last joined
     group_of = {broker.node: broker.group for broker in history.all(BrokerStarted)}
     lost: dict[str, float] = {}  # broker group → when it may last have lost messages
     unsure: set[tuple[str, str, QueueName, int]] = set()  # the commits of clients that may remember lost messages
-    starts: dict[tuple[str, str, QueueName], int] = {}
+    starts: dict[tuple[str, str, QueueName], int] = {}  # (client, master, queue) → the offset that the master told the client
     for event, kept in masters(history):
         match event:
             case ConsumerJoined(consumer=consumer):
@@ -387,6 +398,7 @@ def nobody_starts_behind_the_end(history: History) -> Witnesses:
                 unsure.add((event.consumer_group, event.group, event.queue, event.offset))
             case OffsetAnswered() if event.node in kept and (event.consumer_group, event.group, event.queue, event.offset) not in unsure:
                 starts[event.client, event.node, event.queue] = event.offset
+            # An answer to an offset query does not show the end of the queue. The client's next pull from that offset does.
             case PullAnswered() if starts.pop((event.client, event.node, event.queue), None) == event.asked:
                 yield event, event.asked <= event.max_offset
 
@@ -420,6 +432,7 @@ def everything_is_handled(history: History) -> Witnesses:
                 disturbed = max(disturbed, event.at)
             case SendAnswered(status="OK", id=id):
                 acked.setdefault(id, event.at)
+            # A record in the topic %DLQ%GROUP counts as handled by GROUP. Records in other topics get keys that no group has.
             case MessageHandled(consumer_group=of, id=id, good=True) | CopyStored(queue=(of, _), id=id):
                 handled.setdefault(of.removeprefix(DEAD), set()).add(id)
             case SendBackReceived(id=id):
@@ -439,9 +452,9 @@ def everything_is_handled(history: History) -> Witnesses:
     mutants=("skips_after_rebalance", "commits_max_instead_of_min"),
 )
 def none_is_left_out(history: History) -> Witnesses:
-    following: dict[GroupQueue, int] = {}
+    following: dict[GroupQueue, int] = {}  # the highest offset that the group may get next
     member_of: dict[str, str] = {}
-    given: dict[GroupQueue, set[int]] = {}  # since its master began to serve
+    given: dict[GroupQueue, set[int]] = {}  # the offsets delivered since the present master began to serve
     for event in history.events:
         if isinstance(event, ConsumerJoined):
             member_of[event.consumer] = event.consumer_group
@@ -466,7 +479,7 @@ def none_is_left_out(history: History) -> Witnesses:
     mutants=("broadcasting_is_shared", "broadcasting_repeats"),
 )
 def each_for_itself(history: History) -> Witnesses:
-    living: dict[str, float] = {}
+    living: dict[str, float] = {}  # running broadcasting consumer (a group of its own) → when it joined
     given: dict[str, set[str]] = {}
     seen: set[tuple[str, str, QueueName, int]] = set()
     acked: dict[str, float] = {}

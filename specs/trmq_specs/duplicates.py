@@ -61,7 +61,9 @@ CAUSES = "ref:ha-semantics#P-DUP-1"
 SETTLED_S = 5.0
 """A slave has caught up this long after it connected."""
 MOMENT_S = 0.1
+"""A master's clean stop ends within this time after it has closed the connections of its slaves."""
 Place = tuple[GroupQueue, int]
+"""A consumer group's queue, and an offset in it."""
 
 
 class MemberProgress:
@@ -84,6 +86,7 @@ class MemberProgress:
                 self.start[key] = max(event.offset, 0)
                 self.given[key] = set()
                 self.finished[key] = set()
+            # A broker has moved the member. The member may now get any offset of this queue, also a finished one.
             case PullAnswered(code="MOVED", client=client):
                 for key in [key for key in self.finished if key[0] == client and key[1][1:] == (event.group, event.queue)]:
                     self.finished[key] = set()
@@ -101,6 +104,7 @@ class MemberProgress:
         return end
 
     def allows(self, event: MessageDelivered) -> bool:
+        """Whether the delivery is not below the member's start, and the member has not finished that offset since."""
         key = (event.consumer, (event.consumer_group, event.group, event.queue))
         return event.queue_offset >= self.start.get(key, 0) and event.queue_offset not in self.finished.get(key, ())
 
@@ -149,6 +153,7 @@ def in_two_groups(history: History) -> Iterator[object]:
         for record in seen.records:
             groups.setdefault((seen.moment, record.id), set()).add(seen.group)
     for (moment, id), where in groups.items():
+        # One SEND_OK for this message was lost, and another one reached the producer.
         if len(where) > 1 and any(told == id for told, _ in lost) and any(told == id for told, _ in acked - lost):
             yield moment, id, sorted(where)
 
@@ -177,7 +182,7 @@ class UncleanStops:
         self.faults = Faults()
         self.masters: set[str] = set()
         self.attached: dict[int, SlaveConnected] = {}
-        self.ended: dict[int, float] = {}
+        self.ended: dict[int, float] = {}  # session → when its master closed it
 
     def step(self, event: Event) -> None:
         self.faults.step(event)
@@ -198,6 +203,7 @@ class UncleanStops:
                     self.stops.append(event)
 
     def _handed_over(self, master: str, at: float) -> bool:
+        """Whether all other brokers of the group, but destroyed ones, had been connected for `SETTLED_S` when this master stopped."""
         told = {
             one.slave
             for session, one in self.attached.items()
@@ -227,7 +233,7 @@ def copies_are_counted(history: History) -> Witnesses:
     unclean = UncleanStops()
     members: set[str] = set()
     waiting: dict[tuple[str, str], list[DelayRequested | SendBackReceived]] = {}  # by (group, or "" for the original; message)
-    places: dict[tuple[str, str, bool], set[Place]] = {}
+    places: dict[tuple[str, str, bool], set[Place]] = {}  # (consumer group, message, is a retry) → where the group found it
     for event in history.events:
         unclean.step(event)
         match event:
@@ -258,7 +264,7 @@ def copies_are_counted(history: History) -> Witnesses:
 )
 def nothing_is_left_behind(history: History) -> Witnesses:
     progress = MemberProgress()
-    owed: dict[GroupQueue, int] = {}
+    owed: dict[GroupQueue, int] = {}  # the offset that a member must have committed when it left
     taken: dict[GroupQueue, str] = {}  # the member that last asked for the offset
     held: dict[tuple[str, str], frozenset[tuple[str, int]]] = {}  # member, topic → its queues
     masters: dict[str, str] = {}
@@ -282,7 +288,8 @@ def nothing_is_left_behind(history: History) -> Witnesses:
             case NodeStopped():
                 struck = health.faults.group_of(event.node)
                 owed = {line: offset for line, offset in owed.items() if masters[line[1]] not in struck}
-            case QueuesAssigned(consumer=consumer, topic=topic):  # messages in progress come again when it gives up their queue
+            # A member that gives up a queue owes no commit for it. Its messages in progress come again.
+            case QueuesAssigned(consumer=consumer, topic=topic):
                 for group, number in held.get((consumer, topic), frozenset()) - event.queues:
                     line = (event.consumer_group, group, (topic, number))
                     if taken.get(line) == consumer:
@@ -327,6 +334,7 @@ def died_before_it_committed(history: History) -> Iterator[object]:
 def older_offsets(history: History) -> Iterator[object]:
     for event, _, since in handled_before(history):
         crash = next((number for number, one in enumerate(since) if isinstance(one, NodeStopped) and one.how != "close"), None)
+        # The commits before the first crash. Without a crash the list is empty.
         commits = [one for one in since[: crash or 0] if isinstance(one, OffsetCommitted)]
         if any((one.consumer_group, one.group, one.queue) == line_of(event) and one.offset > event.queue_offset for one in commits):
             yield event
@@ -354,6 +362,7 @@ def given_back_twice(history: History) -> Iterator[object]:
     places: dict[tuple[str, str, int], set[Place]] = {}
     for event in history.events:
         if isinstance(event, SendBackReceived):
+            # The retry copy is delivered with a `times` that is one higher.
             back[event.consumer_group, event.id, event.times + 1] += 1
         elif isinstance(event, MessageDelivered) and event.queue[0] == RETRY + event.consumer_group:
             key = (event.consumer_group, event.id, event.times)

@@ -64,11 +64,15 @@ from .history.event import FeatureEvent
 from .history.event import event as recorded
 
 HEALS_S = 20.0
+"""The time within which a group must serve again (P-EL-10, P-EL-14, P-EL-18)."""
 CONTROLLER = ("controller",)
 VOTE = ("vote",)
 FAULTS = (*STOPS, "disk", "pause", "cut", "link", "disk-full", "clock")
 ONLY_AT_L2 = ("P-EL-13", "P-EL-14", "P-EL-15", "P-EL-16", "P-EL-17", "P-EL-18")
-"""The stories of whole servers do not record the events of these clauses."""
+"""The clauses that only level L2 judges: the simulation of the decision classes, without Trio (docs/internals/verification.md).
+
+The stories of whole servers do not record the events of these clauses.
+"""
 
 
 @recorded
@@ -81,7 +85,7 @@ class SendOkGiven(FeatureEvent):
 
 @recorded
 class TailTruncated(FeatureEvent):
-    """A slave ended this `log` at the offset `end`."""
+    """A slave truncated its log at the offset `end`. `log` has its bytes from before that."""
 
     node: str
     end: int
@@ -143,10 +147,10 @@ class Survival:
     """Model: the table of faults. Records are promised if they were sent or read after `promised_from`."""
 
     group: GroupFormed
-    promised_from: float = -math.inf
-    faults: int = 0
+    promised_from: float = -math.inf  # infinite from faults that the group does not survive until it is whole again
+    faults: int = 0  # since the group was last whole, like the next two
     forgot: list[NodeStopped] = field(default_factory=list)  # the faults that took data from a broker
-    damaged: set[str] = field(default_factory=set)
+    damaged: set[str] = field(default_factory=set)  # the brokers with a damaged tail
 
     def step(self, event: object) -> None:
         match event:
@@ -165,9 +169,11 @@ class Survival:
                     self.promised_from = math.inf
 
     def takes_data(self, stop: NodeStopped) -> bool:
+        """Whether this stop may cost a broker records: its disk is lost, or its page cache under ASYNC_FLUSH."""
         return stop.node in self.group.brokers and (stop.how == "disk" or (stop.how in ("os", "power") and not self.group.sync_flush))
 
     def survives(self) -> bool:
+        """Whether the table on this page allows all the faults since the group was last whole."""
         if self.damaged:
             return len(self.damaged) == 1 and not self.forgot
         if len(self.forgot) == 1:
@@ -187,35 +193,43 @@ def with_survival(history: History) -> Iterator[tuple[object, Survival]]:
 
 @once_per_history
 def promised_from(history: History) -> float:
+    """The time after which a send or read must have begun to be promised, given all faults of the history. Infinite if none is."""
     return next((model.promised_from for _, model in reversed(list(with_survival(history)))), math.inf)
 
 
 def promised(history: History) -> list[SendAcknowledged]:
+    """The acknowledged sends that the group must still have at the end."""
     return [ack for ack in history.all(SendAcknowledged) if ack.began > promised_from(history)]
 
 
 def is_listed(record: SendAcknowledged | RecordRead, queue: QueueListed) -> bool:
+    """Whether the final queue has this message at the same queue offset and the same log offset."""
     return queue.records[record.queue_offset : record.queue_offset + 1] == ((record.id, record.log_offset),)
 
 
 def record_at(log: bytes, at: int) -> bytes:
-    """A record begins with its size."""
+    """The bytes of the record at the log offset `at`. A record begins with its size."""
     return log[at : at + int.from_bytes(log[at : at + 4], "big")]
 
 
 def holds(log: bytes, ack: SendAcknowledged) -> bool:
+    """Whether the log has the acknowledged message at the log offset that the answer named."""
     return ack.id.encode() in record_at(log, ack.log_offset)
 
 
 def holds_an_earlier_try(log: bytes, ack: SendAcknowledged, of_its_master: EpochsSeen | None) -> bool:
-    """A former master stored the message and lost the ack, and its successor stored the retry at the same offset. Both records have the
-    id, but they name different store hosts. The first stays until its log is truncated."""
+    """Whether the log's record is not the acknowledged one, but an earlier try of that send. `of_its_master` is the log of `ack.node`.
+
+    A former master stored the message and lost the ack, and its successor stored the retry at the same offset. Both records have the id,
+    but they name different store hosts. The first stays until its log is truncated.
+    """
     if of_its_master is None or not holds(of_its_master.data, ack):
         return False
     return record_at(log, ack.log_offset) != record_at(of_its_master.data, ack.log_offset)
 
 
 def last_seen(history: History) -> dict[str, EpochsSeen]:
+    """The last observed log of each broker."""
     return {seen.node: seen for seen in history.all(EpochsSeen)}
 
 
@@ -271,6 +285,7 @@ def records_carry_their_epoch(history: History) -> Witnesses:
     mutants=("a_diverged_tail_stays",),
 )
 def equal_epochs_have_equal_bytes(history: History) -> Witnesses:
+    # For each epoch, the longest log seen up to that epoch's end. Logs that agree with it also agree with each other.
     longest: dict[int, tuple[EpochsSeen, int, bytes]] = {}
     for seen in history.all(EpochsSeen):
         ends = [start for _, start in seen.epochs[1:]] + [len(seen.data)]
@@ -345,7 +360,7 @@ def read_is_kept(history: History) -> Witnesses:
     mutants=("half_is_a_majority", "slaves_report_before_the_flush"),
 )
 def a_majority_has_it(history: History) -> Witnesses:
-    forgot: dict[str, float] = {}
+    forgot: dict[str, float] = {}  # broker → when it last lost data
     for event, model in with_survival(history) if any(group.mode == "vote" for group in history.all(GroupFormed)) else ():
         forgot |= {stop.node: stop.at for stop in model.forgot}
         if isinstance(event, SendAcknowledged) and event.began > model.promised_from:
@@ -506,6 +521,7 @@ def answered_changes_are_kept(history: History) -> Witnesses:
             unanswered.append(event)
         elif isinstance(event, EntryRead) and (change := last.get(event.entry)) is not None:
             newest = max(master.epoch for master in history.all(MasterBegan) if master.at <= event.began)
+            # Judge only a read at the newest master that began after the answer to a promised change.
             if promised_from(history) < change.began and change.at <= event.began and event.epoch == newest:
                 yield (event, change), event.value in [one.value for one in (change, *unanswered) if one.entry == event.entry]
 
@@ -593,7 +609,11 @@ def commits_are_safe(history: History) -> Witnesses:
 
 
 def has_no_heir(history: History, served: MajorityServed) -> bool:
-    """Whether only the minority is in the SyncStateSet of the last master from before the fault. A proposal may have been on its way."""
+    """Whether the last master from before the fault has left no successor: its SyncStateSet has only brokers of the minority.
+
+    A proposal may have been on its way, so a change of that set after the beginning of the fault counts too. False for a slow minority, and
+    under a vote.
+    """
     sets = [one for one in history.all(SyncStateSetChanged) if one.at <= served.began + min(served.seconds, HEALS_S)]
     epoch = max((one.master_epoch for one in sets if one.at <= served.began), default=0)
     of_that_master = [one for one in sets if one.master_epoch == epoch]

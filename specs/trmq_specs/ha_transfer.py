@@ -51,12 +51,19 @@ ARTICLE = "ref:articles#master-slave"
 CONNECTION = "org.apache.rocketmq.store.ha.DefaultHAConnection"
 CLIENT = "org.apache.rocketmq.store.ha.DefaultHAClient"
 SILENT_S = 20.0
+"""A master disconnects a peer that is silent for this long."""
 HEARTBEAT_S = 5.0
+"""Each side of a connection sends at least this often."""
 SLACK_S = 1.0
+"""The allowed lateness for both of these times."""
 PLACE_S = 5.0
+"""The time limit of P-HA-10."""
 CROWD = 60
+"""P-HA-10 judges a slave's start only if at least this many replication connections are open."""
 CATCH_UP_S = 10.0
+"""The time limit of P-HA-5."""
 CATCH_UP_AGAIN_S = 15.0
+"""The time limit of P-HA-5 after a reconnect."""
 
 
 @history_event
@@ -72,13 +79,13 @@ class Wire:
     """Model: the valid next traffic of each connection. A slave's reports grow, and the master's pieces have no gaps."""
 
     def __init__(self) -> None:
-        self.first: dict[int, int] = {}
-        self.said: dict[int, int] = {}
-        self.next: dict[int, int] = {}
-        self.refused: dict[int, AckReceived] = {}
+        self.first: dict[int, int] = {}  # session → its first valid report
+        self.said: dict[int, int] = {}  # session → its last valid report
+        self.next: dict[int, int] = {}  # session → the offset at which its next piece must begin
+        self.refused: dict[int, AckReceived] = {}  # session → its first invalid report
 
     def report(self, event: AckReceived) -> bool:
-        """Whether the master may accept this report."""
+        """Record a report, and return whether the master may accept it. After an invalid report, no other is accepted."""
         if event.session in self.refused:
             return False
         good = self.said.get(event.session, 0) <= event.offset <= event.master_end
@@ -94,6 +101,7 @@ class Wire:
         asked = self.first.get(event.session)
         expected = self.next.get(event.session, asked)
         good = asked is not None and (event.offset == expected or (expected == 0 and event.session not in self.next))
+        # A heartbeat at offset 0 leaves it open where the first piece for an empty slave begins.
         if event.size or event.offset:
             self.next[event.session] = event.offset + event.size
         return good
@@ -108,6 +116,7 @@ def looks(history: History) -> Iterator[list[LogSnapshot]]:
 
 
 def agree(one: LogSnapshot, other: LogSnapshot) -> bool:
+    """Whether two logs have the same bytes in the range that both have. True if they have no common range."""
     low = max(one.start, other.start)
     high = min(one.end, other.end)
     return one.data[low - one.start : high - one.start] == other.data[low - other.start : high - other.start] or high <= low
@@ -218,7 +227,7 @@ def reports_are_true(history: History) -> Witnesses:
 def liars_are_dropped(history: History) -> Witnesses:
     wire = Wire()
     ended: set[int] = set()
-    carried_after: set[int] = set()
+    carried_after: set[int] = set()  # the sessions on which the master sent something after an invalid report
     for event in history.of(AckReceived, LogSent, SlaveDisconnected):
         if isinstance(event, AckReceived):
             wire.report(event)
@@ -260,9 +269,9 @@ def slaves_catch_up(history: History) -> Witnesses:
 )
 def silence_ends_a_connection(history: History) -> Witnesses:
     end = history.last_time(LogSent, AckSent, AckReceived, NodeStopped, SlaveDisconnected)
-    heard: dict[int, float] = {}
-    spoke: dict[tuple[int, str], float] = {}
-    stopped: dict[str, float] = {}  # node → the end of its pause
+    heard: dict[int, float] = {}  # open session → since when its master has heard nothing
+    spoke: dict[tuple[int, str], float] = {}  # (session, kind of event) → when that side last sent
+    stopped: dict[str, float] = {}  # node → the end of its pause; infinite while the pause lasts
     sessions: dict[int, SlaveConnected] = {}
     for event in history.of(SlaveConnected, AckReceived, AckSent, LogSent, NodePaused, NodeResumed, SlaveDisconnected, NodeStopped):
         match event:
@@ -333,6 +342,7 @@ def empty_slaves_start_at_a_segment(history: History) -> Witnesses:
             first.setdefault(event.session, event)
         elif isinstance(event, LogSent) and event.size and event.session not in begun:
             begun.add(event.session)
+            # Only a slave whose first report is 0 is empty.
             if event.session not in first or first[event.session].offset:
                 continue
             about = sessions[event.session]
@@ -346,7 +356,10 @@ def empty_slaves_start_at_a_segment(history: History) -> Witnesses:
 
 
 def only_filler(data: bytes) -> bool:
-    """Whether this is only the filler at the end of a segment. It is not a message, and the new master may write the same bytes."""
+    """Whether this is only the filler at the end of a segment. It is not a message, and the new master may write the same bytes.
+
+    A filler begins with its size and its magic number, in four bytes each.
+    """
     return data[4:8] == bytes.fromhex("CBD43194") and len(data) <= int.from_bytes(data[:4])
 
 

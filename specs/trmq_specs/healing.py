@@ -27,16 +27,24 @@ from .history import History, MasterBegan, MessageHandled, QueueListed, SendAckn
 from .history.event import FeatureEvent, event
 
 GROUPS = (*PAIRS, *ELECTED)
+"""The deployments whose broker groups have slaves."""
 EVERYWHERE = (*MODES, *ELECTED)
 SAVED_S = 6.0
+"""Within this time a slave saves a commit that it owes to its master."""
 RELIEVED_S = 10.0
+"""Within this time a master with a grey fault has given its role to a slave."""
 QUICK_S = 0.1
+"""A send that takes at most this long was not slowed by a fault."""
 FIRST_PAUSE_S = 15.0
+"""The first pause between two changes of the master, if a grey fault follows the role."""
 
 
 @event
 class ConsumerMoved(FeatureEvent):
-    """A pull got PULL_OFFSET_MOVED. The consumer has handled all messages below `finished`. The broker's queue begins at `first`."""
+    """A pull at the offset `asked` got PULL_OFFSET_MOVED, with the new offset `to`.
+
+    The consumer has handled all messages below `finished`. The broker's queue begins at `first`.
+    """
 
     at: float
     asked: int
@@ -47,7 +55,7 @@ class ConsumerMoved(FeatureEvent):
 
 @event
 class LogSpans(FeatureEvent):
-    """The ends of a running broker's log. An observer looks at the masters first."""
+    """The start and the end of a running broker's log. Of the events of one moment, those of masters come first."""
 
     at: float
     node: str
@@ -66,7 +74,7 @@ class ReplicaReturned(FeatureEvent):
 
 @event
 class SlaveTookCommit(FeatureEvent):
-    """A slave without a master took a group's last commit, and then ran for `ran_s`."""
+    """While its master was down, a slave accepted a consumer group's last commit. The slave then ran for `ran_s`."""
 
     offset: int
     ran_s: float
@@ -74,7 +82,7 @@ class SlaveTookCommit(FeatureEvent):
 
 @event
 class MasterShowedOffset(FeatureEvent):
-    """The group's offset at the master, after that slave has joined it."""
+    """The consumer group's offset at the master, after the slave of `SlaveTookCommit` has joined that master."""
 
     offset: int | None
 
@@ -106,7 +114,10 @@ class StatusChecked(FeatureEvent):
 
 @event
 class GreyFault(FeatureEvent):
-    """The only fault of a group of three in this period. `of` is "master", "all", "load" for overload, or "role" if it follows the role."""
+    """A broker group of three had a grey fault in this period, and no other fault.
+
+    `of` says who had it: "master", "all" brokers, or "role" if the fault follows the master's role. "load" stands for overload.
+    """
 
     of: str
     began: float
@@ -245,7 +256,7 @@ def timers_outlive_their_file(history: History) -> Witnesses:
     mutants=("a_forced_deletion_is_silent",),
 )
 def deletions_are_reported(history: History) -> Witnesses:
-    """For histories that are shorter than `fileReservedTime`."""
+    """Takes each deletion for one of unexpired messages. So the history must be shorter than `fileReservedTime`."""
     starts: dict[str, int] = {}
     for seen in history.all(LogSpans):
         if seen.is_master and seen.start > starts.get(seen.node, seen.start):
@@ -298,6 +309,7 @@ def the_status_names_the_dead(history: History) -> Witnesses:
 
 
 def _moves(history: History, fault: GreyFault, after_s: float = 0.0) -> list[float]:
+    """The times at which a master began to serve during the fault, or up to `after_s` after its end."""
     return [one.at for one in history.all(MasterBegan) if fault.began < one.at <= fault.ended + after_s]
 
 
@@ -341,7 +353,7 @@ def a_fault_of_all_moves_nothing(history: History) -> Witnesses:
     mutants=("the_back_off_stays_with_the_former_master",),
 )
 def useless_moves_become_rare(history: History) -> Witnesses:
-    """A pause begins with the decision, up to two seconds before the next master."""
+    """A pause begins with the decision to move the role, up to two seconds before the next master serves."""
     for fault in (one for one in history.all(GreyFault) if one.of == "role"):
         for number, (earlier, later) in enumerate(pairwise(_moves(history, fault))):
             yield (earlier, later), later - earlier + 2 >= min(FIRST_PAUSE_S * 2**number, 120)

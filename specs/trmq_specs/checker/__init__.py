@@ -58,14 +58,16 @@ _report_of = once_per_history(check)
 
 
 def rule(name: str) -> Check:
-    """Turns a rule into the check of a clause."""
+    """Turn the rule with this name, such as "H2", into the check of a clause. All rules share one pass over the history."""
 
     def checked(history: History) -> Iterator[tuple[object, bool]]:
         report = _report_of(history)
         broken = [violation for violation in report.violations if violation.rule == name]
         yield from ((violation.witness, False) for violation in broken)
+        # The report only counts the cases in which the rule held, so its name stands for each of them.
         yield from ((name, True) for _ in range(report.witnesses[name] - len(broken)))
 
+    # A clause belongs to the page that is the module of its check.
     checked.__module__ = __name__
     return checked
 

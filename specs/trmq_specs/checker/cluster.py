@@ -1,4 +1,8 @@
-"""The brokers of a history: masters, replication connections and faults."""
+"""What the history checker knows of the brokers: masters, replication connections and faults.
+
+The checker names a point in time by the number of faults that a broker group has had until then. That number is an index into the group's
+list in `Cluster.faults`. Starts and resumptions count as faults too.
+"""
 
 from __future__ import annotations
 
@@ -11,23 +15,24 @@ from .queues import Queues
 
 
 class Cluster:
-    """Tracks the state of the cluster. It checks no rule itself."""
+    """Tracks the state of the cluster for the other parts of the checker. It checks no rule itself."""
 
     def __init__(self) -> None:
         self.queues = Queues()
-        self.serving: dict[str, BrokerStarted] = {}
-        self.masters: dict[str, BrokerStarted] = {}
+        self.serving: dict[str, BrokerStarted] = {}  # node → its latest start, also while it is down
+        self.masters: dict[str, BrokerStarted] = {}  # broker group → the start of its latest master
         self.down: set[str] = set()
-        self.replaced: dict[str, int] = {}
-        self.faults: dict[str, list[tuple[Fault, str]]] = {}
-        self.fault_count = 0
+        self.replaced: dict[str, int] = {}  # former master → the number of its group's faults once its successor had started
+        self.faults: dict[str, list[tuple[Fault, str]]] = {}  # broker group → its faults in order, each with the group's name
+        self.fault_count = 0  # of all groups together
         self.takeovers: set[Fault] = set()  # the starts by which another member became its group's master
         self.corrupted_groups: set[str] = set()  # slaves may copy the damage, so it stays while the group has its log
         self.sessions: dict[int, SlaveConnected] = {}
-        self.served: set[int] = set()
+        self.served: set[int] = set()  # the open sessions on which the master has sent a piece or a heartbeat
         self.copies = Copies()
 
     def record_fault(self, event: Any) -> None:
+        """Add a `Fault` to the list of its node's broker group. A node that is no broker has a list of its own."""
         group = self.serving[event.node].group if event.node in self.serving else event.node
         self.faults.setdefault(group, []).append((event, group))
         self.copies.step(event)
@@ -39,6 +44,7 @@ class Cluster:
         self.fault_count += 1
 
     def broker_started(self, event: BrokerStarted) -> None:
+        """Record a start. It ends the sessions that this broker served, and a start as the master replaces the former master."""
         self.serving[event.node] = event
         self.down.discard(event.node)
         self.record_fault(event)

@@ -1,4 +1,7 @@
-"""The rules about deliveries to consumer groups: H6, H7 and H8."""
+"""The history checker's rules about deliveries to consumer groups: H6 (no skip), H7 (order) and H8 (no repeat without a reason).
+
+Here `who` is a consumer group, `group` a broker group, and `line` a consumer group's progress in one queue.
+"""
 
 from __future__ import annotations
 
@@ -32,10 +35,11 @@ class Deliveries:
         self.sends = sends
         self.reads = reads
         self.witnesses = report.witnesses
-        self.reasons: Counter[str] = Counter()
-        self.had: dict[str, set[str]] = {}
+        self.reasons: Counter[str] = Counter()  # consumer group → the number of its rebalances
+        self.had: dict[str, set[str]] = {}  # consumer group → the ids that it has got
 
     def delivered(self, event: MessageDelivered) -> None:
+        """Check one delivery, and advance the consumer group's progress in its queue."""
         queue = self.cluster.queues[event.group, event.queue]
         offset = event.queue_offset
         who = event.consumer_group
@@ -49,20 +53,24 @@ class Deliveries:
         self.witnesses["H7"] += 1
         if offset > line.next and queue.group not in self.cluster.corrupted_groups:  # damaged records are skipped
             self.report.add("H6", f"group {who} received {queue} offset {offset} and skipped {line.next}")
-        alone = event.times > 0 and not queue.name[0].startswith(SYSTEM_TOPICS)  # a local retry
+        # A retry that comes from no retry topic is the member's own, after a failed send-back. It may come out of order (P-RTY-2).
+        alone = event.times > 0 and not queue.name[0].startswith(SYSTEM_TOPICS)
         if offset < line.next and not alone:
             self.check_redelivery(line, queue, event)
         line.step(event.consumer, offset, alone=alone)
 
     def pulled_before(self, event: MessageDelivered) -> int | None:
-        """The number of faults before the first broker stop after the send. A consumer may have cached the message since then."""
+        """The number of faults before the first broker stop after the send. A consumer may have cached the message since then.
+
+        None if no broker of the group has stopped since the send, or if the send is unknown.
+        """
         attempt = self.sends.tries.get((event.id, event.group))
         faults = self.cluster.faults.get(event.group, [])
         first = len(faults) if attempt is None else attempt.faults
         return next((number for number in range(first, len(faults)) if isinstance(faults[number][0], NodeStopped)), None)
 
     def check_redelivery(self, line: GroupProgress, queue: Queue, event: MessageDelivered) -> None:
-        """Checks a delivery below the group's position."""
+        """Check a delivery below the group's position: it must keep the order (H7), and a committed message needs a reason (H8)."""
         offset = event.queue_offset
         who = event.consumer_group
         happened = self.reasons_for(who, queue.group) > line.reasons
@@ -70,6 +78,7 @@ class Deliveries:
             said = f"after {line.latest(event.consumer)}, and before that up to {line.next - 1}"
             self.report.add("H7", f"group {who} received {queue} offset {offset} {said}")
         self.witnesses["H8"] += 1
+        # There is no violation if a broker has told this member to start at or below this offset.
         if offset < line.committed and not happened and offset < queue.told.get((who, event.consumer), offset + 1):
             said = f"though it had committed {line.committed} and there was no fault or rebalance"
             self.report.add("H8", f"group {who} received {queue} offset {offset} again, {said}")
@@ -79,8 +88,9 @@ class Deliveries:
         return self.reasons[who] + len(self.cluster.faults.get(group, ()))
 
     def committed(self, event: OffsetCommitted) -> None:
+        """Record a commit. Only later faults and rebalances excuse a redelivery below it."""
         queue = self.cluster.queues[event.group, event.queue]
-        if (event.consumer_group, event.client) in queue.told:  # it continues from there, regardless of other members
+        if (event.consumer_group, event.client) in queue.told:  # this member continues from its commit, regardless of the others
             queue.told[event.consumer_group, event.client] = event.offset
         line = queue.lines.get(event.consumer_group)
         if line is not None:
@@ -95,6 +105,7 @@ class Deliveries:
             queue.lines[event.consumer_group].asked_again(event.client, event.offset)
 
     def handled(self, event: MessageHandled) -> None:
+        """Note a failed message, because its member may retry it out of order."""
         line = self.cluster.queues[event.group, event.queue].lines.get(event.consumer_group)
         if line is not None and not event.good:
             line.failed.add((event.consumer, event.queue_offset))

@@ -1,4 +1,4 @@
-"""The rules that need the whole history: H1 to H4, and H8."""
+"""The history checker's last step, after all events: the rules that need the whole history. These are H1 to H4, and H8."""
 
 from __future__ import annotations
 
@@ -24,9 +24,13 @@ class FinalCheck:
         self.reads = reads
         self.deliveries = deliveries
         self.witnesses = report.witnesses
-        self.places: dict[str, list[tuple[Queue, int]]] = {}
+        self.places: dict[str, list[tuple[Queue, int]]] = {}  # id → the queues and offsets that hold it at the end
 
     def run(self) -> Report:
+        """Add the violations of these rules to the report, and return it.
+
+        The final contents come from the `FinalRead` if there is one, and otherwise from the queues that a client has read.
+        """
         if self.reads.found_at_end is not None:
             self._logs_of_masters()
         read = [queue for queue in self.cluster.queues.values() if queue.final is not None]
@@ -39,6 +43,7 @@ class FinalCheck:
             self.reads.check_copies(id, count, "all logs together")
         for id in sorted(self.sends.failed & self.reads.shown):
             self.report.add("H3", f"{id} is stored, though its producer got a definite failure")
+        # Without any read at the end, every message would seem lost.
         if read or self.reads.found_at_end is not None:
             self._nothing_is_lost(copies)
         for queue in read:
@@ -59,6 +64,7 @@ class FinalCheck:
                     self._check_place(queue, record.queue_offset, record.id)
 
     def _check_place(self, queue: Queue, offset: int, id: str) -> None:
+        """H2: if an answer named this offset, the message `id` that is there must be the answered one, unless faults excuse its loss."""
         named = queue.placed.get(offset)
         if named is not None:
             self.witnesses["H2"] += 1
@@ -66,11 +72,13 @@ class FinalCheck:
                 self.report.add("H2", f"{named} was acknowledged at {queue} offset {offset}, but that offset holds {id}")
 
     def _places_are_true(self, queue: Queue) -> None:
+        """Check H2 for each message of a queue that a client has read at the end, and note its place."""
         for offset, id in (queue.final or {}).items():
             self._check_place(queue, offset, id)
             self.places.setdefault(id, []).append((queue, offset))
 
     def _nothing_is_lost(self, there: Counter[str]) -> None:
+        """H1: each acknowledged message is among the ids `there`, unless it has expired or faults allow its loss."""
         for cohort in self.promises.cohorts:
             group = cohort.debt.master.group
             standing = cohort.standing(self.cluster.faults.get(group, []))
@@ -92,6 +100,7 @@ class FinalCheck:
         return attempt is not None and attempt.queue is not None and 0 <= attempt.offset < attempt.queue.start
 
     def _all_is_delivered(self, there: Counter[str]) -> None:
+        """H8: each consumer group that had time to drain its topic has got every message that is `there` in that topic."""
         for rest in self.sends.drains:
             had = self.deliveries.had.get(rest.consumer_group, set())
             topics = self._ids_of(rest.topic)
@@ -110,5 +119,6 @@ class FinalCheck:
         )
 
     def _ids_of(self, topic: str) -> set[str] | None:
+        """The ids in the queues of this topic that a client has read at the end. None if it has read none of these queues."""
         read = [queue for queue in self.cluster.queues.values() if queue.final is not None and queue.name[0] == topic]
         return {id for queue in read for id in (queue.final or {}).values()} if read else None

@@ -1,4 +1,4 @@
-"""Feeds each event of a history to the part of the checker that needs it."""
+"""The entry point of the history checker. It feeds each event of a history to the part of the checker that needs it."""
 
 from __future__ import annotations
 
@@ -62,6 +62,7 @@ def check(history: History) -> Report:
 
 
 def _handlers(cluster: Cluster, sends: Sends, reads: Reads, deliveries: Deliveries) -> dict[type, Callable[[Any], None]]:
+    """The method that takes each kind of event. The checker ignores all other kinds."""
     return {
         SendAttempted: sends.attempted,
         SendReceived: sends.received,

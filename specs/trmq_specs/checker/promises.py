@@ -1,4 +1,7 @@
-"""The copies that each SEND_OK promised, and whether later faults allow their loss."""
+"""The history checker's record of the copies that each SEND_OK promised, and whether later faults allow their loss.
+
+The rules for that are those of the page `loss`. A *debt* is its `Owed`: the promised copies of one message.
+"""
 
 from __future__ import annotations
 
@@ -13,23 +16,27 @@ from .queues import Queue
 
 
 class Cohort:
-    """The messages that one master answered with SEND_OK between two faults. They differ only in age and place, and older ones are
-    safer."""
+    """The messages that one master answered with SEND_OK between two faults.
+
+    They differ only in age and place, and older ones are safer. So those that must survive are a prefix of `ids`.
+    """
 
     __slots__ = ("debt", "ends", "ids", "index", "times")
 
     def __init__(self, debt: Owed, index: int) -> None:
-        self.debt = debt
-        self.index = index
-        self.times: list[float] = []
+        self.debt = debt  # that of the first message
+        self.index = index  # the number of the group's earlier faults, which cannot harm these messages
+        self.times: list[float] = []  # when each of the `ids` was answered, in ascending order
         self.ids: list[str] = []
         self.ends: dict[float, int] = {}
         """For each of the `times`, where its last record ends in the log."""
 
     def at(self, at: float) -> Owed:
+        """The promised copies of the message that was answered at this time."""
         return replace(self.debt, told=replace(self.debt.told, at=at, end=self.ends[at]))
 
     def stands(self, at: float, faults: list[tuple[Fault, str]]) -> bool:
+        """Whether the message that was answered at this time must still be readable. `faults` has all faults of its broker group."""
         return promise(self.at(at), faults[self.index :])
 
     def standing(self, faults: list[tuple[Fault, str]]) -> int:
@@ -44,18 +51,22 @@ class Promises:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.debts: dict[tuple[str, str], tuple[Cohort, float]] = {}
-        self.debts_by_place: dict[tuple[str, Queue, int], tuple[Cohort, float]] = {}
+        self.debts: dict[tuple[str, str], tuple[Cohort, float]] = {}  # (id, broker group) → the cohort and time of its last SEND_OK
+        self.debts_by_place: dict[tuple[str, Queue, int], tuple[Cohort, float]] = {}  # the same for (id, queue, offset)
         self.cohorts: list[Cohort] = []
-        self.current: dict[tuple[str, bool], Cohort] = {}
-        self.current_as_of = 0
+        self.current: dict[tuple[str, bool], Cohort] = {}  # (master, waited) → the cohort that its next SEND_OK joins
+        self.current_as_of = 0  # `current` is valid while the cluster's `fault_count` has this value
 
     def add(self, told: SendAnswered, master: BrokerStarted, waited: bool, index: int | None = None) -> None:
-        """Records the copies that a SEND_OK promises. `index` is the number of earlier faults, if not all came before the send."""
+        """Record the copies that a SEND_OK promises. `waited` is False for a send with WAIT=false.
+
+        `index` is the number of the group's faults before the send, if more have come since. None: only future faults count.
+        """
         if self.current_as_of != self.cluster.fault_count:
             self.current_as_of = self.cluster.fault_count
             self.current = {}
         copies = self.cluster.copies.of(told)
+        # A message gets a cohort of its own if a fault came during its send, or has hit a slave that had already reported it.
         cohort = self.current.get((master.node, waited)) if index is None and not copies else None
         if cohort is None:
             slaves = [one for one in self.cluster.serving.values() if one.group == master.group and one.role == "SLAVE"]
@@ -80,6 +91,7 @@ class Promises:
         if debt is not None:
             left = after(debt[0].at(debt[1]), faults[debt[0].index :])
             return left.may_be_lost if everywhere else left.own_gone
+        # No SEND_OK covers this copy. Any fault that can destroy records excuses its loss.
         return any(
             isinstance(fault, LogCorrupted)
             or fault in self.cluster.takeovers
@@ -88,6 +100,9 @@ class Promises:
         )
 
     def _debt_as_of(self, id: str, group: str, faults: int) -> tuple[Cohort, float] | None:
-        """A SEND_OK that came after further faults answered a retry. It promises nothing for a copy that was seen before them."""
+        """The cohort and time of the message's SEND_OK, if at most this number of `faults` came before it.
+
+        A SEND_OK that came after further faults answered a retry. It promises nothing for a copy that was seen before them.
+        """
         debt = self.debts.get((id, group))
         return debt if debt is not None and debt[0].index <= faults else None

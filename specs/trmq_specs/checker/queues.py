@@ -1,4 +1,4 @@
-"""The checker's knowledge of each queue."""
+"""What the history checker knows of each queue: the ids at its offsets, and the progress of each consumer group."""
 
 from __future__ import annotations
 
@@ -15,15 +15,16 @@ class GroupProgress:
     __slots__ = ("committed", "failed", "first", "given", "last", "lasts", "next", "reasons")
 
     def __init__(self, first: int, reasons: int) -> None:
-        self.first = self.next = first
-        self.last = first - 1
-        self.lasts: dict[str, int] = {}
-        self.given: set[int] = set()
-        self.failed: set[tuple[str, int]] = set()
+        self.first = self.next = first  # the lowest delivered offset, and the offset after the highest
+        self.last = first - 1  # the latest delivery to any member, apart from retries out of order
+        self.lasts: dict[str, int] = {}  # the same for each member
+        self.given: set[int] = set()  # all delivered offsets
+        self.failed: set[tuple[str, int]] = set()  # (member, offset) of the failed messages that were not yet retried
         self.committed = 0
-        self.reasons = reasons
+        self.reasons = reasons  # the number of faults and rebalances at the last commit, or else at the first delivery
 
     def step(self, consumer: str, offset: int, *, alone: bool = False) -> None:
+        """Record a delivery. `alone`: it is a retry out of order, which does not move the member's position."""
         self.first = min(self.first, offset)
         self.next = max(self.next, offset + 1)
         self.given.add(offset)
@@ -39,10 +40,11 @@ class GroupProgress:
         self.lasts[consumer] = max(self.lasts.get(consumer, -1), offset - 1)
 
     def latest(self, consumer: str) -> int:
+        """The offset after which this member may go on in order."""
         return max(self.last, self.lasts.get(consumer, -1))  # a member that is losing the queue still delivers its cached messages
 
     def may_return(self, consumer: str, offset: int, *, happened: bool) -> bool:
-        """Whether the member may get this offset, which is below the group's position."""
+        """Whether the member may get this offset, which is below the group's position. `happened`: there was a fault or a rebalance."""
         alone = (consumer, offset) in self.failed
         return alone or (offset < self.first and happened) or self.first <= offset <= self.latest(consumer) + 1
 
@@ -51,7 +53,9 @@ class Queue:
     """The observations of one queue.
 
     `placed`: offset -> the id whose answer named it. `seen`: offset -> (the id read there, the number of earlier faults). `front`: the last
-    acknowledged position. `told`: (consumer group, member) -> the offset that a broker gave it.
+    acknowledged position, as (offset, id, the number of earlier faults). `lines`: consumer group -> its progress. `told`: (consumer group,
+    member) -> the offset that a broker gave it, or its later commit. `final`: offset -> id, as a client read the queue at the end; None
+    without such a read. `start`: the first offset at that read.
     """
 
     __slots__ = ("final", "front", "group", "lines", "name", "placed", "seen", "start", "told")

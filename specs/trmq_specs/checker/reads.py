@@ -1,4 +1,4 @@
-"""The rules about messages read from queues and logs: H3 to H6, and H10."""
+"""The history checker's rules about messages read from queues and logs: H3 to H6, and H10."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ class Reads:
         self.promises = promises
         self.sends = sends
         self.witnesses = report.witnesses
-        self.shown: set[str] = set()
-        self.snapshots: dict[str, LogSnapshot] = {}
+        self.shown: set[str] = set()  # the ids that were found stored or were delivered
+        self.snapshots: dict[str, LogSnapshot] = {}  # node → its latest snapshot
         self.found_at_end: FinalRead | None = None
 
     def check_sent(self, id: str, group: str | None, where: str, *place: object) -> None:
@@ -36,19 +36,25 @@ class Reads:
             self.report.add("H3", f"{id}, {where.format(*place)}, was never sent before")
 
     def check_stable(self, queue: Queue, offset: int, id: str, since: int | None = None) -> None:
-        """Records `id` at an offset. `since` is the number of faults when it was certainly there; None means now."""
+        """H5: record `id` at an offset, and check that no other message was there before, unless faults excuse its loss.
+
+        `since` is the number of faults when it was certainly there; None means now.
+        """
         self.witnesses["H5"] += 1
         before = queue.seen.get(offset)
         if before is None or before[0] != id:
+            # In a corrupted log, an id that was never sent may be the damaged id of the same message.
             altered = (
                 {before[0], id} - self.sends.attempts.keys() if before is not None and queue.group in self.cluster.corrupted_groups else ()
             )
+            # The broker itself writes the due copy of a delayed message, and the records of system topics. No SEND_OK covers them.
             later = before is not None and (before[0] in self.sends.delayed or queue.name[0].startswith(SYSTEM_TOPICS))
             if before is not None and not altered and not self.promises.excused(before[0], queue, offset, before[1], later=later):
                 self.report.add("H5", f"{queue} offset {offset} held {before[0]} and now holds {id}")
             queue.seen[offset] = (id, len(self.cluster.faults.get(queue.group, ())) if since is None else since)
 
     def check_copies(self, id: str, count: int, where: str) -> None:
+        """H4: check that a message with `count` copies was sent at least as often. `where` is for the text of the violation."""
         if count > 1 and id in self.sends.attempts:  # a message that was never sent is a phantom (rule H3)
             sent = max(1, self.sends.attempts[id])
             if id in self.sends.delayed:
@@ -58,6 +64,7 @@ class Reads:
                 self.report.add("H4", f"{id} is stored {count} times in {where}, and was sent {sent} times")
 
     def queue_read(self, event: QueueRead) -> None:
+        """Keep the final contents of a queue, and check each of its messages (H3, H5)."""
         queue = self.cluster.queues[event.group, event.queue]
         queue.start = event.start
         queue.final = dict(enumerate(event.ids, event.start))
@@ -76,6 +83,7 @@ class Reads:
         self._compare_replicas(event)
 
     def _check_records(self, event: LogSnapshot) -> None:
+        """Check one log: each message was sent (H3), none is there too often (H4), and no queue has a gap (H6)."""
         ends: dict[QueueName, int] = {}
         copies: Counter[str] = Counter()
         self.witnesses["H6"] += len(event.records)
@@ -91,6 +99,7 @@ class Reads:
             self.check_copies(id, count, event.node)
 
     def _compare_replicas(self, event: LogSnapshot) -> None:
+        """H10: compare this log with that of its master or of each slave that it serves, if both snapshots are of the same moment."""
         for link in [self.cluster.sessions[session] for session in sorted(self.cluster.served)]:
             one = self.snapshots.get(link.master)
             other = self.snapshots.get(link.slave)

@@ -1,4 +1,4 @@
-"""The rules about sends and their answers: H2, H4, H7 and H9."""
+"""The history checker's rules about sends and their answers: H2, H4, H7 and H9."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from .queues import Queue
 from .report import Report
 
 GOOD = frozenset({"OK", *LATE})
+"""The answers that count as a success. Only SEND_OK also promises copies."""
 
 
 class Attempt:
@@ -30,8 +31,8 @@ class Attempt:
     def __init__(self, queue: Queue | None, front: tuple[int, str, int] | None, faults: int) -> None:
         self.queue = queue
         self.front = front
-        self.faults = faults
-        self.offset = -1
+        self.faults = faults  # the number of the group's faults before the first attempt
+        self.offset = -1  # the queue offset that SEND_OK named; -1 before that
 
 
 class Sends:
@@ -42,17 +43,18 @@ class Sends:
         self.cluster = cluster
         self.promises = promises
         self.witnesses = report.witnesses
-        self.attempts: dict[str, int] = {}
-        self.tries: dict[tuple[str, str], Attempt] = {}
-        self.good: set[str] = set()
-        self.failed: set[str] = set()
-        self.unwaited: set[tuple[str, str]] = set()
+        self.attempts: dict[str, int] = {}  # id → the number of its attempts at all broker groups
+        self.tries: dict[tuple[str, str], Attempt] = {}  # by (id, broker group)
+        self.good: set[str] = set()  # the ids whose producer got a success
+        self.failed: set[str] = set()  # the ids whose producer got a definite failure
+        self.unwaited: set[tuple[str, str]] = set()  # (id, node) of the sends with WAIT=false
         self.delayed: set[str] = set()
         self.drains: list[TopicDrained] = []  # since the last send
 
     def attempted(self, event: SendAttempted) -> None:
+        """Record an attempt, and check that it follows no success (H4)."""
         id = event.id
-        self.drains.clear()  # the run continues
+        self.drains.clear()  # the run goes on, so the consumers have not yet had time for all messages
         self.attempts[id] = self.attempts.get(id, 0) + 1
         self.witnesses["H4"] += 1
         if id in self.good:
@@ -70,6 +72,7 @@ class Sends:
             self.unwaited.add((event.id, event.node))
 
     def answered(self, event: SendAnswered) -> None:
+        """Check that a SEND_OK comes from the running master (H9), and record its promise and its position."""
         server = self.cluster.serving.get(event.node)
         if server is None or event.status != "OK":
             return
@@ -85,6 +88,7 @@ class Sends:
             self.place(event.id, attempt.queue, event.queue_offset, attempt)
 
     def answer_received(self, event: AnswerReceived) -> None:
+        """Record a success that the producer has read. If the history lacks the broker's SEND_OK, check H9 with the client's events."""
         if event.status in GOOD:
             self.good.add(event.id)
             server = self.cluster.serving.get(event.node)
@@ -104,15 +108,21 @@ class Sends:
         self.good.add(event.id)
         if event.status == "OK" and event.queue is not None and (event.id, event.group) not in self.promises.debts:
             attempt = self.tries.get((event.id, event.group)) or Attempt(None, None, len(self.cluster.faults.get(event.group, ())))
+            # If the history names no master, assume the weakest promise: one copy, and no flush.
             master = self.cluster.masters.get(event.group) or BrokerStarted(event.group, event.group, 0, "ASYNC_MASTER", False)
             told = SendAnswered(event.id, master.node, "OK", event.queue_offset, at=event.at)
+            # The client does not know when the record was stored. So each fault since the first attempt may have destroyed it.
             same = attempt.faults == len(self.cluster.faults.get(event.group, ()))
             self.promises.add(told, master, True, None if same else attempt.faults)
             if event.queue_offset >= 0:
                 self.place(event.id, self.cluster.queues[event.group, event.queue], event.queue_offset, attempt)
 
     def place(self, id: str, queue: Queue, offset: int, attempt: Attempt) -> None:
-        """Records that an answer named `offset` of `queue` for `id`."""
+        """Record that an answer named `offset` of `queue` for `id`, and check that offset.
+
+        No other answer may have named it (H2), and it must be above the offset that was acknowledged before the first attempt (H7). Faults
+        that may have destroyed the other message excuse both.
+        """
         other = queue.placed.get(offset)
         self.witnesses["H2"] += 1
         if other is not None and other != id and not self.promises.excused(other, queue, offset, attempt.faults):
@@ -127,6 +137,7 @@ class Sends:
                 said = f"{id} was sent after {front[1]} had been acknowledged at {queue} offset {front[0]}"
                 self.report.add("H7", f"{said}, but got offset {offset}")
         last = queue.front
+        # The front moves back if faults may have destroyed its message, because the offsets are then used again.
         if last is None or offset > last[0] or self.promises.excused(last[1], queue, last[0], last[2]):
             queue.front = (offset, id, len(self.cluster.faults.get(queue.group, ())))
 

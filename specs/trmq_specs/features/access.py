@@ -29,6 +29,7 @@ from trmq_specs.history.event import FeatureEvent
 SIGNATURES = "ref:features#5.1"
 POLICIES = "ref:features#5.2"
 FREE_GUESSES = 21
+"""How many wrong passwords a connection may try before `GUESSES_A_SECOND` limits it."""
 GUESSES_A_SECOND = 10
 
 
@@ -42,12 +43,17 @@ class RightChanging(FeatureEvent):
 
 @dataclass(frozen=True)
 class RightConfirmed(FeatureEvent):
+    """The master has confirmed the change that the user's last `RightChanging` began."""
+
     user: str
 
 
 @dataclass(frozen=True)
 class SendBegan(FeatureEvent):
-    """`forgery` says how the request was made without the user's password. It is empty for a genuine request."""
+    """A client begins a send in the name of `user`.
+
+    `forgery` says how the request was made without the user's password. It is empty for a genuine request.
+    """
 
     id: str
     user: str
@@ -56,7 +62,7 @@ class SendBegan(FeatureEvent):
 
 @dataclass(frozen=True)
 class SendEnded(FeatureEvent):
-    """The newest master has answered. `refused`: with NO_PERMISSION."""
+    """The newest master has answered a send. `refused`: with NO_PERMISSION."""
 
     id: str
     refused: bool
@@ -64,6 +70,8 @@ class SendEnded(FeatureEvent):
 
 @dataclass(frozen=True)
 class Consumed(FeatureEvent):
+    """A client of this user has got the message."""
+
     id: str
     user: str
 
@@ -114,9 +122,9 @@ class Rights:
     """Model: each user's right, which is unknown during a change, and the sends that were under way with a known right."""
 
     def __init__(self) -> None:
-        self.known: dict[str, bool] = {}
-        self.wanted: dict[str, bool] = {}
-        self.sending: dict[str, tuple[str, bool]] = {}
+        self.known: dict[str, bool] = {}  # user → its confirmed right; absent during a change
+        self.wanted: dict[str, bool] = {}  # user → the right that its last change asks for
+        self.sending: dict[str, tuple[str, bool]] = {}  # message → its user, and that user's right when the send began
         self.hidden: dict[str, set[str]] = defaultdict(set)  # user → the messages sent since it has lost its right
 
     def step(self, event: object) -> None:
@@ -136,6 +144,7 @@ class Rights:
 
 
 def steps(history: History) -> Iterator[tuple[object, Rights]]:
+    """Each event, with the model after it."""
     rights = Rights()
     for event in history.events:
         rights.step(event)
@@ -143,6 +152,7 @@ def steps(history: History) -> Iterator[tuple[object, Rights]]:
 
 
 def consumed(history: History) -> set[str]:
+    """The ids of the messages that any user has got."""
     return {event.id for event in history.events if isinstance(event, Consumed)}
 
 

@@ -24,7 +24,9 @@ from trmq_specs.history.event import event
 Queue = tuple[str, int]
 """A broker group and a queue id."""
 FINISH_S = 300.0
+"""The time limit of P-APP-1."""
 LEASE_S = 30.0
+"""For this long, the lock of a queue protects an orderly handler (P-APP-5)."""
 
 
 @event
@@ -37,7 +39,10 @@ class WorkAccepted(FeatureEvent):
 
 @event
 class KeyPlaced(FeatureEvent):
-    """The message got SEND_OK in `queue`. A selector chose that by its key from the queues `among`. A key has one kind of client."""
+    """A message with the sharding key `key` got SEND_OK in `queue`.
+
+    A selector chose that queue by the key, from the queues `among`. Only one kind of client sends a given key.
+    """
 
     number: int
     key: int
@@ -48,6 +53,8 @@ class KeyPlaced(FeatureEvent):
 
 @event
 class HandlerBegan(FeatureEvent):
+    """A member's handler was called with the message `number`."""
+
     member: str
     consumer_group: str
     orderly: bool
@@ -58,7 +65,7 @@ class HandlerBegan(FeatureEvent):
 
 @event
 class HandlerEnded(FeatureEvent):
-    """`outcome` is success, failure, or crash."""
+    """The call that `began` describes has ended. `outcome` is success, failure, or crash."""
 
     began: HandlerBegan
     outcome: str
@@ -67,7 +74,7 @@ class HandlerEnded(FeatureEvent):
 
 @event
 class LocksForgotten(FeatureEvent):
-    """A master of a broker group without elections has ended or begun."""
+    """A master of a broker group without elections has ended or begun, so the group's queue locks are lost."""
 
     broker_group: str
     at: float
@@ -97,6 +104,7 @@ class Backlog:
             self._handled[one.began.consumer_group].add(one.began.number)
 
     def unfinished(self, consumer_group: str, queue: Queue) -> set[int]:
+        """The numbers of the queue's acknowledged messages that this group has not yet handled with success."""
         return self._accepted[queue] - self._handled[consumer_group]
 
 
@@ -189,6 +197,7 @@ def one_handler_at_a_time(history: History) -> Witnesses:
     forgotten_at: dict[str, float] = {}
 
     def may_overlap(first: HandlerBegan, second: HandlerBegan) -> bool:
+        """Whether `second` may begin while `first` runs: its lock may have expired, or a master may have forgotten it."""
         was_forgotten = forgotten_at.get(first.queue[0], float("-inf")) >= first.at - LEASE_S
         return second.at - first.at > LEASE_S or (was_forgotten and first.member != second.member)
 

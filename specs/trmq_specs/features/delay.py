@@ -48,11 +48,14 @@ from trmq_specs.rebalance import ClusterHealth
 NONE_LOST = "ref:articles#reliability"
 SCHEDULE = "org.apache.rocketmq.broker.schedule.ScheduleMessageService"
 LEVELS_S = (1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200)
+"""The delay of each level. Level 1 is the first."""
 FIRST_RETRY = 3
+"""The delay level of a message's first retry. Each further retry takes the next level."""
 
-# The allowed lateness, and the time that consumers need to find a restarted broker or to take over queues.
 PUNCTUAL_S = 2.0
+"""The allowed lateness of a delivery."""
 FINDS_S = 45.0
+"""The time that consumers need to find a restarted broker, or to take over queues."""
 
 CLOCK_S = 0.002
 """Wall clocks count milliseconds."""
@@ -61,6 +64,7 @@ RECORDED_S = 70.0
 
 
 def delay_s(level: int) -> float:
+    """The delay of this level. A level above the highest counts as the highest."""
     return float(LEVELS_S[min(level, len(LEVELS_S)) - 1])
 
 
@@ -80,8 +84,8 @@ class DelayedMessages:
 
     def __init__(self) -> None:
         self.due: dict[str, float] = {}
-        self.smooth: dict[str, float] = {}  # by broker group
-        self.group_of: dict[str, str] = {}  # by broker
+        self.smooth: dict[str, float] = {}  # broker group → the time from which nothing excuses a late delivery
+        self.group_of: dict[str, str] = {}  # broker → its broker group
         self.health = ClusterHealth()
         self.requested: dict[str, DelayRequested] = {}
 
@@ -100,18 +104,22 @@ class DelayedMessages:
                 self._disturb(event.at, None)
 
     def _disturb(self, at: float, struck: str | None) -> None:
-        """`struck` is a broker group, or None for all. Another group's queues may be changing hands, for which all masters are asked."""
+        """Excuse late deliveries of the broker group `struck` (None: of all) for `FINDS_S`, or without an end while a fault lasts.
+
+        A group that is still excused gets the new time too: its queues may be moving between consumers, which ask all masters for that.
+        """
         until = float("inf") if self.health.troubled() else at + FINDS_S
         for group in set(self.group_of.values()):
             if struck in (None, group) or at <= self.smooth[group]:
                 self.smooth[group] = until
 
     def expected_at(self, id: str) -> float:
+        """When the message should arrive: at its due time, or when its broker group is no longer excused."""
         return max(self.due[id], self.smooth[self.group_of[self.requested[id].node]])
 
 
 def arrivals(history: History) -> Iterator[tuple[MessageDelivered, DelayedMessages]]:
-    """Yields the first delivery of each delayed message to each group."""
+    """Yields the first delivery of each delayed message to each consumer group. Retries and dead letters do not count."""
     waiting = DelayedMessages()
     seen: set[tuple[str, str]] = set()
     for event in history.events:

@@ -27,6 +27,8 @@ Condition = tuple[Any, ...]
 
 @event
 class FilterChosen(FeatureEvent):
+    """A consumer group subscribes with this condition."""
+
     at: float
     group: str
     condition: Condition
@@ -44,6 +46,8 @@ class CandidateSent(FeatureEvent):
 
 @event
 class MatchReceived(FeatureEvent):
+    """A consumer of this group has got the message."""
+
     at: float
     group: str
     id: int
@@ -73,9 +77,11 @@ class Filters:
         self.sent = {each.id: each for each in events if isinstance(each, CandidateSent)}
 
     def selects(self, group: str, id: int) -> bool:
+        """Whether the group's condition is true for this message."""
         return self.truth(self.conditions[group], dict(self.sent[id].properties)) == 1
 
     def truth(self, condition: Condition, properties: dict[str, str]) -> float:
+        """Evaluate a condition in SQL's logic of three values."""
         match condition:
             case ("AND", *parts):
                 return min(self.truth(part, properties) for part in parts)

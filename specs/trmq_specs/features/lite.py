@@ -34,7 +34,10 @@ class LineSent(FeatureEvent):
 
 @event
 class LineReceived(FeatureEvent):
-    """`offset` counts within the lite topic. A send that was repeated may have two."""
+    """A consumer has got a message of the lite topic `name`.
+
+    `offset` counts within the lite topic. A message whose send was repeated may have two offsets.
+    """
 
     at: float
     group: str
@@ -74,9 +77,9 @@ class Lines:
     """Model: the messages of each lite topic, and what each group has done with them."""
 
     def __init__(self) -> None:
-        self.sent: dict[str, list[int]] = {}
-        self.done: set[tuple[str, int]] = set()
-        self.acked: set[tuple[str, int, int]] = set()
+        self.sent: dict[str, list[int]] = {}  # lite topic → the ids of its messages
+        self.done: set[tuple[str, int]] = set()  # (consumer group, id)
+        self.acked: set[tuple[str, int, int]] = set()  # (consumer group, id, offset)
 
     def step(self, event: Event) -> None:
         match event:
@@ -88,6 +91,7 @@ class Lines:
                 self.acked.add((group, id, offset))
 
     def waiting(self, group: str, name: str) -> list[int]:
+        """The ids of the lite topic's messages on which this group has not worked yet."""
         return [id for id in self.sent.get(name, ()) if (group, id) not in self.done]
 
 

@@ -28,12 +28,18 @@ ROUTES = "ref:client#3"
 STARTS = "ref:client#5"
 RECALL = "ref:features#2.4"
 NO_PERMISSION = 16
+"""The response code of a refused send."""
 CLOCK_S = 0.002
+"""The tolerance for a due time, because wall clocks count milliseconds."""
 
 
 @dataclass(frozen=True)
 class GroupAdded(FeatureEvent):
-    """`add` has ended. `offsets` has what each consumer group of the topic has in each new queue; None for no offset."""
+    """The command `add` has added a broker group.
+
+    `offsets` has (consumer group, queue id, offset) for each consumer group of the topic and each new queue; None for no offset. `stopped`
+    has the consumer groups that were not running.
+    """
 
     offsets: tuple[tuple[str, int, int | None], ...]
     stopped: tuple[str, ...]
@@ -60,9 +66,10 @@ class MoveHandled(FeatureEvent):
 
 @dataclass(frozen=True)
 class MoveSettled(FeatureEvent):
-    """The drained groups were stopped for good right after their drain, and all times have passed since.
+    """The run has ended. The drained broker groups were stopped for good right after their drain, and all messages are due.
 
-    `dead_letters` has the consumer group and the id of each dead letter in the other groups."""
+    `groups` are the consumer groups. `dead_letters` has the consumer group and the id of each dead letter in the other broker groups.
+    """
 
     groups: tuple[str, ...]
     dead_letters: frozenset[tuple[str, str]]
@@ -79,18 +86,25 @@ class KeyedAccepted(FeatureEvent):
 
 @dataclass(frozen=True)
 class KeyedHandled(FeatureEvent):
+    """The orderly consumer has finished a message that has a sharding key."""
+
     id: str
 
 
 @dataclass(frozen=True)
 class BacklogHandled(FeatureEvent):
+    """A consumer group that starts at the last offset has handled this message."""
+
     group: str
     id: int
 
 
 @dataclass(frozen=True)
 class BacklogSettled(FeatureEvent):
-    """The `stopped` groups had subscribed before the backlog was sent, and run again. The `new` ones have run after it was sent."""
+    """The consumer groups have had time to handle the messages of the `backlog`.
+
+    The `stopped` groups had subscribed before the backlog was sent, and run again. The `new` ones have run after it was sent.
+    """
 
     backlog: tuple[int, ...]
     stopped: tuple[str, ...]
@@ -105,6 +119,7 @@ class Debts:
         self._paid: set[tuple[str, str]] = set()
 
     def pay(self, group: str, id: str) -> None:
+        """Record that this consumer group has handled the message."""
         self._paid.add((group, id))
 
     def is_paid(self, group: str, id: str) -> bool:
@@ -176,7 +191,7 @@ def no_send_is_refused(history: History) -> Witnesses:
     upstream="it has no such command",
 )
 def a_pause_keeps_the_order(history: History) -> Witnesses:
-    handled: dict[str, int] = {}
+    handled: dict[str, int] = {}  # message → the index of the event that first finished it
     for at, event in enumerate(history.events):
         if isinstance(event, KeyedHandled):
             handled.setdefault(event.id, at)

@@ -32,8 +32,9 @@ POP = "ref:features#3.2"
 LATE_S = 0.5
 """The time between a pop at the broker and its delivery to the application, while there is no fault."""
 BY_SLAVE_S = 10.0
+"""The time limit of P-POP-6."""
 NO_ROOM = "disk-full", "descriptors"
-"""Without a free descriptor, a broker cannot make the next file of its log."""
+"""The faults that keep a broker from writing. Without a free descriptor, it cannot make the next file of its log."""
 RESTATED_S = 30.0
 """In this time a master notices that its disk has room again, and records all leases and acks anew."""
 
@@ -49,7 +50,10 @@ class JobSent(FeatureEvent):
 
 @event
 class JobReceived(FeatureEvent):
-    """`times` counts its earlier deliveries. `calm` numbers the periods without faults, and is 0 outside them."""
+    """A consumer has got a message from a pop.
+
+    `times` counts the message's earlier deliveries. `calm` numbers the periods without faults, and is 0 outside them.
+    """
 
     at: float
     group: str
@@ -81,7 +85,10 @@ class JobDone(FeatureEvent):
 
 @event
 class JobAcked(FeatureEvent):
-    """A master has confirmed the ack, `took_s` after it was sent. `manual_masters` led its broker group meanwhile, unless that elects."""
+    """A master has confirmed the ack, `took_s` after it was sent.
+
+    `manual_masters` has the masters of its broker group during that time. It is empty if the group elects its master.
+    """
 
     at: float
     group: str
@@ -92,7 +99,10 @@ class JobAcked(FeatureEvent):
 
 @event
 class JobsAwaited(FeatureEvent):
-    """The group's only waiting pop has waited from `since`, all in the period without faults `calm`. Its messages follow."""
+    """The group's only waiting pop has waited from `since` until `at`, all within the period without faults that has the number `calm`.
+
+    The events of its messages follow this one.
+    """
 
     at: float
     since: float
@@ -116,9 +126,11 @@ class JobsEnded(FeatureEvent):
 @event
 class MasterWasAway(FeatureEvent):
     """The master of a manual group was killed at `since`, and is about to start again. Its slave had copied everything, and was up.
-    `group` is not orderly. Its first member started after the kill, and has worked on each message that it got.
 
-    With `may_lack_older`, the group starts at the slave's first message, and retention has removed earlier ones."""
+    The consumer group `group` is not orderly. Its first member started after the kill, and has worked on each message that it got.
+
+    With `may_lack_older`, the group starts at the slave's first message, and retention has removed earlier ones.
+    """
 
     at: float
     since: float
@@ -131,10 +143,10 @@ class Jobs:
 
     def __init__(self) -> None:
         self.sent: list[JobSent] = []
-        self.done: set[tuple[str, int]] = set()
+        self.done: set[tuple[str, int]] = set()  # (consumer group, id), which is also the key of the next three
         self.acked: dict[tuple[str, int], list[JobAcked]] = {}
-        self.visible: dict[tuple[str, int], float] = {}
-        self.last: dict[tuple[str, int], JobReceived] = {}
+        self.visible: dict[tuple[str, int], float] = {}  # when the invisible time of the last delivery ends, if that is known
+        self.last: dict[tuple[str, int], JobReceived] = {}  # the last delivery
 
     def step(self, event: Event) -> None:
         match event:
@@ -185,6 +197,7 @@ def no_popped_message_is_lost(history: History) -> Witnesses:
 )
 def invisible_for_its_time(history: History) -> Witnesses:
     for one, jobs in steps(history):
+        # Both deliveries must lie in the same period without faults.
         if isinstance(one, JobReceived) and (key := (one.group, one.id)) in jobs.visible and one.calm == jobs.last[key].calm > 0:
             yield one, one.at >= jobs.visible[key] - LATE_S
 
@@ -216,6 +229,7 @@ def may_be_unrecorded(ack: JobAcked, history: History, now: float) -> bool:
 )
 def a_confirmed_ack_is_final(history: History) -> Witnesses:
     for one, jobs in steps(history):
+        # Each ack counts as a witness. Otherwise a run in which no acknowledged message comes again would have none.
         if isinstance(one, JobAcked):
             yield one, True
         elif isinstance(one, JobReceived) and not one.by_slave and (one.group, one.id) in jobs.acked:
@@ -278,9 +292,11 @@ def visible_since(jobs: Jobs, wait: JobsAwaited, sent: JobSent) -> float | None:
         return None
     since = sent.at
     if (last := jobs.last.get(key)) is not None:
+        # A fault came since the last delivery, or the message has no attempt left, or its invisible time is unknown.
         if last.calm != wait.calm or last.times >= wait.retries_max or key not in jobs.visible:
             return None
         since = jobs.visible[key]
+    # An orderly group can get the message only after the acks of all earlier messages of its queue.
     for earlier in jobs.sent if wait.orderly else ():
         if earlier.queue_id == sent.queue_id and earlier.id < sent.id:
             before = wait.group, earlier.id

@@ -24,24 +24,28 @@ from trmq_specs.history.faults import Faults
 
 SOURCE = "ref:client#4"
 SLACK = 0.1
+"""The fraction by which a measured rate may differ from its limit."""
 BURST_S = 2.0
+"""A burst may have the messages of this many seconds, on top of the rate."""
 LATE_S = 45.0
 """For so long after a fault, clients may still see what a broker has allowed earlier."""
 
 
 @event
 class RateSet(FeatureEvent):
-    """The operator's request has returned. `name` is a group or a topic, and nothing has used it before."""
+    """The operator's request to set a rate limit has returned. `name` is a group or a topic, and nothing has used it before."""
 
     at: float
     name: str
     rate: int
     brokers: tuple[str, ...]
-    """Of the broker group that counts."""
+    """The brokers of the broker group that counts the messages."""
 
 
 @event
 class PauseSet(FeatureEvent):
+    """The operator's request to pause the group has returned."""
+
     at: float
     group: str
 
@@ -56,6 +60,8 @@ class PauseLifted(FeatureEvent):
 
 @event
 class LimitedReceived(FeatureEvent):
+    """A consumer of a limited or paused group has got one message."""
+
     at: float
     group: str
 
@@ -83,18 +89,18 @@ class Budgets:
 
     def __init__(self, history: History) -> None:
         self.limits = {each.name: each for each in history.events if isinstance(each, RateSet)}
-        self.used = dict.fromkeys(self.limits, 0.0)
+        self.used = dict.fromkeys(self.limits, 0.0)  # name → the messages counted so far, plus the credit that has expired
         self.faults = Faults.of(history)
         self.starts = [each for each in history.events if isinstance(each, NodeRestarted | MasterBegan)]
-        self.used_at = {name: limit.at for name, limit in self.limits.items()}
+        self.used_at = {name: limit.at for name, limit in self.limits.items()}  # name → the time of the last `take`
 
     def take(self, name: str, at: float, count: int = 1) -> bool:
-        """Whether something was left. A batch may take more than that."""
+        """Count messages against a limit, and return whether any credit was left before them. A batch may take more than is left."""
         limit = self.limits[name]
         before = self.used[name]
         starts = [each.at for each in self.starts if each.node in limit.brokers]
         earned = limit.rate * (1 + SLACK) * (at - limit.at)
-        before -= limit.rate * BURST_S * sum(self.used_at[name] < start <= at for start in starts)  # the bucket is full again
+        before -= limit.rate * BURST_S * sum(self.used_at[name] < start <= at for start in starts)  # each start allows another burst
         self.used_at[name] = at
         follows_a_start = any(limit.at < start <= at <= start + LATE_S for start in starts)
         if not follows_a_start and not any(span.began <= at <= span.ended + LATE_S for span in self.faults.spans):
@@ -153,7 +159,7 @@ def nothing_while_paused(history: History) -> Witnesses:
 )
 def sends_within_the_rate(history: History) -> Witnesses:
     model = Budgets(history)
-    next_single_at = dict[str, float]()
+    next_single_at = dict[str, float]()  # topic → when a single message may pass, while a large batch is being paid for
     for each in (each for each in history.events if isinstance(each, LimitedSent)):
         rate = model.limits[each.topic].rate
         due = next_single_at.pop(each.topic, float("inf"))

@@ -26,7 +26,7 @@ Place = tuple[str, int, int]
 
 @event
 class PlaceTold(FeatureEvent):
-    """A send was answered with SEND_OK."""
+    """A send was answered with SEND_OK, and the answer named this place. An offset of -1 means that it named none."""
 
     at: float
     id: int
@@ -36,6 +36,8 @@ class PlaceTold(FeatureEvent):
 
 @event
 class PlaceRead(FeatureEvent):
+    """A consumer of this group has got the message at this place."""
+
     at: float
     group: str
     id: int
@@ -44,7 +46,10 @@ class PlaceRead(FeatureEvent):
 
 @event
 class GroupReturned(FeatureEvent):
-    """The faults are healed, and the group has had 60 s. Its consumer has left in order, and a new one begins. It reads `tag`, or all."""
+    """The faults are healed, and the group has had 60 s. Its consumer has closed cleanly, and a new one begins.
+
+    The group reads the messages with `tag`, or all if that is None.
+    """
 
     at: float
     group: str
@@ -56,9 +61,9 @@ class Places:
 
     def __init__(self, events: tuple[Event, ...]) -> None:
         told = [each for each in events if isinstance(each, PlaceTold)]
-        self.due: list[tuple[str, PlaceTold]] = []
-        self.read: dict[tuple[str, int], set[Place]] = {}
-        self.again: dict[str, list[PlaceRead]] = {}
+        self.due: list[tuple[str, PlaceTold]] = []  # each consumer group with each message that it must get
+        self.read: dict[tuple[str, int], set[Place]] = {}  # (consumer group, id) → the places, before the group returned
+        self.again: dict[str, list[PlaceRead]] = {}  # consumer group → what it got after it returned
         for each in events:
             if isinstance(each, GroupReturned):
                 self.due += [(each.group, sent) for sent in told if each.tag in (None, sent.tag)]

@@ -30,7 +30,9 @@ DELIVERY = "ref:features#2.1"
 RESTART = "ref:features#2.3"
 RECALL = "ref:features#2.4"
 CLOCK_S = 0.002
+"""The tolerance for a due time, because wall clocks count milliseconds."""
 PUNCTUAL_S = 0.5
+"""The allowed lateness without faults."""
 SLOT_S = 1.0
 """A delay counts from the store time, but ends within the second that the broker has noted at the send."""
 
@@ -55,16 +57,22 @@ class TimerAccepted(FeatureEvent):
 
 @dataclass(frozen=True)
 class RecallSent(FeatureEvent):
+    """The producer has tried to recall the timer. The recall may take effect even without an answer."""
+
     id: str
 
 
 @dataclass(frozen=True)
 class RecallAccepted(FeatureEvent):
+    """The broker has answered the recall with success."""
+
     id: str
 
 
 @dataclass(frozen=True)
 class TimerConsumed(FeatureEvent):
+    """A consumer has got the message, during the term with this number."""
+
     id: str
     at: float
     term: int
@@ -72,7 +80,7 @@ class TimerConsumed(FeatureEvent):
 
 @dataclass(frozen=True)
 class TimersSettled(FeatureEvent):
-    """All times have long passed. `copies` has the id and the store time of each message in the topic."""
+    """All timers have long been due. `copies` has the id and the store time of each message in the topic. `terms` counts the terms."""
 
     copies: tuple[tuple[str, int], ...]
     terms: int
@@ -83,14 +91,15 @@ class Timers:
 
     def __init__(self) -> None:
         self.sent: dict[str, TimerSent] = {}
-        self.owed: set[str] = set()
-        self.recalled: set[str] = set()
+        self.owed: set[str] = set()  # these must be delivered
+        self.recalled: set[str] = set()  # these must not be delivered
         self.consumed: set[str] = set()
         self.faults = Faults()
         self.now = 0.0  # the latest time that an event has named
         self.sent_at: dict[str, float] = {}
 
     def may_have_lost_the_time(self, id: str) -> bool:
+        """Whether there was a reboot with wrong wall clocks since this timer was sent (P-TMR-1)."""
         return self.faults.may_have_lost_the_time(self.sent_at[id], self.now)
 
     def step(self, event: object) -> None:
@@ -197,6 +206,8 @@ def recalled_stays_away(history: History) -> Witnesses:
 def delivered_once(history: History) -> Witnesses:
     for event in history.events:
         if isinstance(event, TimersSettled):
+            # Collect the store times of the copies that came again later. One store time stands for one batch of deliveries. The end of
+            # each term but the last may repeat one batch.
             left = Counter(id for id, _ in event.copies)
             repeated = set()
             for id, store_ms in event.copies:

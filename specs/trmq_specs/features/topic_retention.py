@@ -31,14 +31,14 @@ LOOK_S = 10.0
 
 @event
 class RuleSet(FeatureEvent):
-    """Messages of this topic are kept for at least `kept_s`, and with `until_read` also until their group has read them."""
+    """A topic got a rule. Its messages are kept for at least `kept_s`, and with `until_read` also until their group has read them."""
 
     at: float
     topic: str
     kept_s: float
     until_read: bool
     log_start: int = 0
-    """Of the master's log."""
+    """The first offset of the master's log at this time."""
 
 
 @event
@@ -63,6 +63,8 @@ class KeptRead(FeatureEvent):
 
 @event
 class PurgeBegan(FeatureEvent):
+    """An operator is about to purge the topic."""
+
     at: float
     topic: str
 
@@ -78,8 +80,11 @@ class PurgeEnded(FeatureEvent):
 
 @event
 class TopicListed(FeatureEvent):
-    """A broker has named the queue's `first` offset, and has shown the messages `ids` to pulls or to a query by key. With `settled`, the
-    group is whole and had no fault for the topic's time."""
+    """A client has listed a topic at the broker `node`, from `began` until `at`.
+
+    The broker has named the queue's `first` offset, and has shown the messages `ids` to pulls or to a query by key. With `settled`, the
+    broker group is whole and had no fault for the topic's retention time.
+    """
 
     began: float
     at: float
@@ -90,7 +95,7 @@ class TopicListed(FeatureEvent):
     settled: bool
     by_slave: bool = False
     log_start: int = 0
-    """Of this broker's log, when the listing began."""
+    """The first offset of this broker's log, when the listing began."""
 
 
 class Shelf:
@@ -102,14 +107,14 @@ class Shelf:
         self.first_rules: dict[str, RuleSet] = {}
         self.read: set[int] = set()
         self.may_be_purged: dict[str, float] = {}
-        """A message whose send began before this time."""
+        """By topic: a message may be purged if its send began before this time. Infinite during a purge."""
         self.purged: dict[str, float] = {}
-        """A message that was acknowledged before this time."""
+        """By topic: a message must be hidden if it was acknowledged before this time."""
 
     def pairs(self, events: tuple[Event, ...]) -> Iterator[tuple[TopicListed, KeptSent]]:
         """Each listing with each earlier message of its topic. The model then has the state at that listing."""
         asked: dict[str, float] = {}
-        confirmed: list[tuple[float, str, float]] = []
+        confirmed: list[tuple[float, str, float]] = []  # (end, topic, beginning) of each confirmed purge
         for each in events:
             match each:
                 case RuleSet():
@@ -130,17 +135,25 @@ class Shelf:
                     yield from ((each, sent) for sent in self.sent if sent.topic == each.topic and sent.at < each.began)
 
     def is_unpurged(self, sent: KeptSent) -> bool:
+        """Whether no purge can have hidden this message."""
         return sent.began > self.may_be_purged.get(sent.topic, -inf)
 
 
 def _is_gone(model: Shelf, listed: TopicListed, sent: KeptSent) -> bool:
-    """Each broker deletes its own files, and a master hides only messages that it has."""
+    """Whether the listing lacks the message, or shows it only under the exception of P-KEEP-4.
+
+    Each broker deletes its own files, and a master hides only messages that it has. So a slave may show a message that the master had
+    deleted before the topic's first rule.
+    """
     is_left_over = listed.by_slave and listed.log_start <= sent.log_offset < model.first_rules[sent.topic].log_start
     return sent.id not in listed.ids or is_left_over
 
 
 def _is_there(listed: TopicListed, sent: KeptSent) -> bool:
-    """During faults, a broker may show only a part of its queue."""
+    """Whether the listing shows that the message is kept.
+
+    During faults, a broker may show only a part of its queue. Then it is enough that the queue does not begin beyond the message.
+    """
     return sent.offset >= listed.first and (sent.id in listed.ids or not listed.settled)
 
 
@@ -206,7 +219,7 @@ def purged_is_gone(history: History) -> Witnesses:
 )
 def expired_is_gone(history: History) -> Witnesses:
     model = Shelf()
-    gone_at = dict[int, float]()
+    gone_at = dict[int, float]()  # message → when a settled listing first lacked it after its expiry
     for listed, sent in model.pairs(history.events):
         if gone_at.get(sent.id, inf) <= listed.began:
             yield (sent, listed.node, listed.at), _is_gone(model, listed, sent)

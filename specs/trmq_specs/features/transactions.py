@@ -28,11 +28,15 @@ from trmq_specs.history.faults import Faults
 
 SOURCE = "ref:features#1"
 CLOCK_S = 0.002
+"""The tolerance for a due time, because wall clocks count milliseconds."""
 
 
 @event
 class WorkDone(FeatureEvent):
-    """A producer has finished or undone its own work, after its half message got SEND_OK. Checkers know this from now on."""
+    """A producer has finished or undone its own work, after its half message got SEND_OK.
+
+    From now on, the producers answer the broker's checks with this outcome. `delay_s` is the message's delay, or 0.
+    """
 
     id: str
     committed: bool
@@ -42,7 +46,7 @@ class WorkDone(FeatureEvent):
 
 @event
 class TransactionDelivered(FeatureEvent):
-    """A consumer got a message. Each try to send the half message has its own `born_ms`."""
+    """A consumer got a message at `place`: a queue's number and an offset. Each try to send the half message has its own `born_ms`."""
 
     id: str
     born_ms: int
@@ -63,7 +67,7 @@ class Outcomes:
 
     def __init__(self) -> None:
         self.committed: dict[str, WorkDone] = {}
-        self.places: dict[tuple[str, int], set[tuple[int, int]]] = {}
+        self.places: dict[tuple[str, int], set[tuple[int, int]]] = {}  # (id, born_ms), which is one half message → its places
 
     def step(self, event: object) -> None:
         if isinstance(event, WorkDone) and event.committed:
@@ -73,6 +77,7 @@ class Outcomes:
 
 
 def steps(history: History) -> Iterator[tuple[object, Outcomes]]:
+    """Each event of this page, with the model after it."""
     model = Outcomes()
     for one in history.of(WorkDone, TransactionDelivered, TransactionsDrained):
         model.step(one)
