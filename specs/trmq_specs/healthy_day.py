@@ -33,14 +33,20 @@ from .history.faults import Faults
 SOURCE = "ref:client#4"
 EVERYWHERE = (*MODES, *ELECTED)
 PLANNED = ("close", "transfer")
+"""The values of `Span.why` that belong to a planned change, and so are no fault on this page."""
 PROMPT_S = 1.0
-"""It covers a few round trips and syncs."""
+"""The time for a commit, a pull or a delivery. It covers a few round trips and syncs."""
 FINDS_S = 35.0
-"""An official client polls its routes and sends a heartbeat every 30 s, and pauses for 3 s after an error."""
+"""The time in which an official client notices a new master or a reset.
+
+Such a client polls its routes and sends a heartbeat every 30 s, and pauses for 3 s after an error.
+"""
 
 
 @event
 class PlannedChange(FeatureEvent):
+    """A clean restart or a hand-over started at `began`. At `at` the broker group was whole and listed again."""
+
     what: str
     began: float
     at: float
@@ -56,7 +62,7 @@ class OffsetStored(FeatureEvent):
 
 @event
 class ConsumerRuns(FeatureEvent):
-    """Its process has started. Each consumer is the only member of its group, and keeps its name across a restart."""
+    """A consumer's process has started. Each consumer is the only member of its group, and keeps its name across a restart."""
 
     consumer: str
     at: float
@@ -64,6 +70,8 @@ class ConsumerRuns(FeatureEvent):
 
 @event
 class PlaceChosen(FeatureEvent):
+    """The application has chosen the offset of its next message. With `by_operator`, an operator is resetting its group to that offset."""
+
     consumer: str
     offset: int
     at: float
@@ -81,9 +89,10 @@ class OffsetGiven(FeatureEvent):
 
 @event
 class PullReturned(FeatureEvent):
-    """A pull has its answer. `moved_to` is set if that names another offset, or is PULL_OFFSET_MOVED.
+    """A pull at the offset `asked` has got its answer.
 
-    `is_anonymous`: it had no subscription, and the consumer had sent no heartbeat on its connection.
+    `moved_to` is set if the answer names another offset, or is PULL_OFFSET_MOVED. `is_anonymous`: the pull had no subscription, and the
+    consumer had sent no heartbeat on its connection.
     """
 
     consumer: str
@@ -98,6 +107,8 @@ class PullReturned(FeatureEvent):
 
 @event
 class CommitSent(FeatureEvent):
+    """A consumer has sent its group's offset to a broker, in a request of its own or with a pull."""
+
     consumer: str
     offset: int
     at: float
@@ -117,6 +128,8 @@ class CommitRead(FeatureEvent):
 
 @event
 class DayEnded(FeatureEvent):
+    """The run ends. P-DAY-2 then judges the stored messages for which consumers still wait."""
+
     at: float
 
 
@@ -126,13 +139,14 @@ class Places:
     def __init__(self) -> None:
         self.next: dict[str, int] = {}
         self.pending: defaultdict[str, set[int]] = defaultdict(set)
-        """The places to which it may still go back."""
+        """The offsets of resets, to which the consumer may still go back."""
         self.resets: defaultdict[str, list[PlaceChosen]] = defaultdict(list)
         self.commits: defaultdict[str, list[CommitSent]] = defaultdict(list)
         self.since: dict[str, float] = {}
-        """When it last started, chose a place or got a message."""
+        """When the consumer last started, chose a place or got a message."""
 
     def allowed(self, consumer: str) -> set[int]:
+        """The offsets that the consumer may get next."""
         return {self.next[consumer], *self.pending[consumer]}
 
     def step(self, one: object) -> None:
@@ -150,6 +164,7 @@ class Places:
             case CommitSent():
                 self.commits[one.consumer].append(one)
             case OffsetGiven():
+                # The consumer has left its place. If a reset led here, that reset has taken effect and excuses no further jump.
                 if one.offset != self.next[one.consumer]:
                     self.pending[one.consumer].discard(one.offset)
                 self.next[one.consumer] = one.offset + 1
@@ -157,7 +172,7 @@ class Places:
 
 
 def healthy(history: History) -> Iterator[tuple[FeatureEvent, Places]]:
-    """The events before the first fault, each with the model before it."""
+    """Yields each event before the first fault, with the model as it was before that event."""
     ends_at = min((span.began for span in Faults.of(history).spans if span.why not in PLANNED), default=inf)
     places = Places()
     for one in history.events:
@@ -172,11 +187,12 @@ def changes(history: History) -> list[PlannedChange]:
 
 
 def meets_a_change(history: History, since: float, until: float) -> bool:
+    """Whether a planned change overlaps the period."""
     return any(change.began <= until and since <= change.at for change in changes(history))
 
 
 def due_at(history: History, usually_at: float, after_a_change_s: float) -> float:
-    """A deadline, as the planned changes move it."""
+    """Postpones the deadline `usually_at` to `after_a_change_s` after the end of each planned change that has begun by the deadline."""
     for change in changes(history):
         if change.began <= usually_at:
             usually_at = max(usually_at, change.at + after_a_change_s)
@@ -189,11 +205,16 @@ def fresh_resets(history: History, places: Places, consumer: str, at: float) -> 
 
 
 def may_be_lost(history: History, commit: CommitSent) -> bool:
+    """Whether the master may never get this commit, because it went to a slave or met a planned change."""
     return commit.is_at_slave or meets_a_change(history, commit.at, commit.at + PROMPT_S)
 
 
 def possible_commits(history: History, commits: list[CommitSent], at: float) -> set[int | None]:
-    """The newest commit that has surely arrived, and all later ones. Before any, a broker may have none, or answer 0."""
+    """The offsets that the master may return to a query that began at `at`.
+
+    These are the newest commit that has surely arrived, and all later ones. If none has surely arrived, the master may also have no offset
+    (None), or answer 0.
+    """
     found: set[int | None] = set()
     for commit in reversed(commits):
         found.add(commit.offset)
@@ -218,6 +239,7 @@ def never_moved(history: History) -> Witnesses:
                 yield one, one.moved_to is None or one.moved_to in fresh_resets(history, places, one.consumer, one.at)
             case OffsetGiven():
                 allowed = places.allowed(one.consumer)
+                # A lower offset skips nothing. P-DAY-3 judges it.
                 yield one, one.offset in allowed or one.offset < max(allowed)
             case CommitRead(is_at_slave=False):
                 possible = possible_commits(history, places.commits[one.consumer], one.began)
@@ -243,6 +265,7 @@ def never_held(history: History) -> Witnesses:
 
     for one, places in healthy(history):
         match one:
+            # The exception of the clause: a reset may still be taking effect.
             case PullReturned() if fresh_resets(history, places, one.consumer, one.at):
                 pass
             case PullReturned(is_anonymous=False, moved_to=None) if one.asked in stored_at:
@@ -252,6 +275,7 @@ def never_held(history: History) -> Witnesses:
                 yield one, is_prompt and (one.has_messages or may_be_empty)
             case OffsetGiven() if one.offset in stored_at:
                 yield one, is_in_time(places, one.consumer, one.offset, one.at)
+            # A consumer that is held for ever causes no `OffsetGiven`, so only this case notices it.
             case DayEnded():
                 waiting = [(consumer, offset) for consumer, offset in places.next.items() if offset in stored_at]
                 yield from (((consumer, offset), is_in_time(places, consumer, offset, one.at)) for consumer, offset in waiting)
@@ -266,11 +290,12 @@ def never_held(history: History) -> Witnesses:
     mutants=("a_new_store_counts_as_a_loss", "a_clean_restart_counts_as_a_loss"),
 )
 def never_again(history: History) -> Witnesses:
-    starts_at: dict[str, int | None] = {}
+    starts_at: dict[str, int | None] = {}  # consumer → the offset that it has read after a commit that may be lost
     for one, places in healthy(history):
         match one:
             case CommitRead() if any(may_be_lost(history, commit) for commit in places.commits[one.consumer][-1:]):
                 starts_at[one.consumer] = one.offset
             case OffsetGiven():
                 allowed = places.allowed(one.consumer)
+                # A higher offset repeats nothing. P-DAY-1 judges it.
                 yield one, one.offset == starts_at.pop(one.consumer, None) or one.offset in allowed or one.offset > max(allowed)

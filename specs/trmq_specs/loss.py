@@ -54,10 +54,14 @@ from .history import (
 
 ARTICLE = "ref:articles#reliability"
 FLUSHED_S = 10.5
+"""After a broker has run for this long, a copy in its page cache counts as durable."""
 TAKES_CACHE = frozenset({"os", "power"})
+"""The kinds of stop that destroy the page cache."""
 TAKES_ALL = frozenset({"machine", "disk"})
+"""The kinds of stop that destroy durable copies too."""
 
 
+# The arguments of `may_lose`: the deployments, the faults of the master, and the two ways in which such a fault ends.
 SINGLE = "single master"
 MASTERS = "several masters"
 ASYNC_PAIR = "asynchronous pair"
@@ -91,23 +95,24 @@ class Owed:
     told: SendAnswered
     master: BrokerStarted
     slaves: int  # at least this many slaves had written it
-    slaves_durable: bool
-    flushed: set[str] = field(default_factory=set)
-    since: dict[str, float] = field(default_factory=dict)
-    own_gone: bool = False
+    slaves_durable: bool  # all slaves use SYNC_FLUSH
+    flushed: set[str] = field(default_factory=set)  # the nodes whose copy was durable when they stopped or paused
+    since: dict[str, float] = field(default_factory=dict)  # node → since when it can flush; infinite while it is paused or down
+    own_gone: bool = False  # a fault destroyed the master's copy, or another member became the master
     own_struck: bool = False  # a fault destroyed the master's copy
-    slaves_gone: set[str] = field(default_factory=set)
-    leads: str = ""  # the node promoted since
+    slaves_gone: set[str] = field(default_factory=set)  # the slaves whose copy may be lost
+    leads: str = ""  # the node that has last started as the master since the answer
 
     def replaced(self, event: BrokerStarted) -> None:
         """A member became the master. Records that only the previous master has are no longer in the group's log."""
+        # The new master lacks the record, so the copy of a slave that was promoted before it is lost too.
         if self.own_struck and event.log_end < self.told.end:
             self.slaves_gone |= {self.leads} - {"", event.node, self.master.node}
         self.own_gone |= event.node != self.master.node
         self.leads = event.node
 
     def stands_still(self, node: str, at: float, until: float) -> None:
-        """A node flushes nothing while it is paused or down."""
+        """Notes that the node flushes nothing from `at` to `until`, because it is paused or down."""
         self.flushed |= {node} if self.flushed_by(node, at) else set()
         self.since[node] = until
 
@@ -115,6 +120,7 @@ class Owed:
         return node in self.flushed or at - self.since.get(node, self.told.at) >= FLUSHED_S
 
     def hit(self, event: NodeStopped) -> None:
+        """Notes the copy that this stop of a member destroys, if any."""
         own = event.node == self.master.node
         durable = self.flushed_by(event.node, event.at) or (self.master.sync_flush if own else self.slaves_durable)
         if event.how in TAKES_ALL or (event.how in TAKES_CACHE and not durable):
@@ -132,26 +138,34 @@ Fault = BrokerStarted | NodeStopped | NodePaused | NodeResumed | LogCorrupted
 
 
 SlaveEvent = tuple[int, float, Fault | None]
-"""(position in the history, time, fault) of a slave. No fault means that the slave truthfully reported the record."""
+"""(position in the history, time, fault) of a slave. None in place of a fault: the slave truthfully reported the record."""
 
 
 class Copies:
-    """The reports of slaves, and the faults of nodes. `step` takes every relevant event."""
+    """Remembers the reports of slaves and the faults of nodes, to tell which copies were lost before a SEND_OK.
+
+    A slave may write and report a record, and lose it in a fault before the master answers. `step` must get every relevant event.
+    """
 
     def __init__(self) -> None:
         self.moment = 0
+        """Counts the events. It orders reports and faults that have the same time."""
         self.slaves: dict[int, str] = {}
+        """Connection -> its slave."""
         self.links: dict[str, list[int]] = {}
         """Master -> its connections since its start."""
         self.said: dict[int, list[tuple[int, int, float]]] = {}
         """Connection -> (end, moment, at) of each report that raised the end."""
         self.faults: dict[str, list[tuple[int, Fault]]] = {}
+        """Node -> (moment, event) of each of its faults."""
         self.corrupted: set[str] = set()
+        """The nodes whose log is corrupted, until their disk is replaced."""
 
     def step(self, event: SlaveConnected | AckSent | Fault) -> None:
         self.moment += 1
         if isinstance(event, AckSent):
             said = self.said.setdefault(event.session, [])
+            # A report counts only as far as the slave really has the log.
             end = min(event.offset, event.held)
             if not said or end > said[-1][0]:
                 said.append((end, self.moment, event.at))
@@ -167,11 +181,15 @@ class Copies:
                 self.corrupted.add(event.node)
             elif isinstance(event, NodeStopped) and event.how == "disk":
                 self.corrupted.discard(event.node)
-            elif isinstance(event, NodeStopped) and event.node in self.corrupted:  # its next start may truncate at the damage
+            # The node's next start may truncate its log at the damage, so each stop counts as a new corruption.
+            elif isinstance(event, NodeStopped) and event.node in self.corrupted:
                 faults.append((self.moment, LogCorrupted(event.node, event.at)))
 
     def of(self, told: SendAnswered) -> dict[str, list[SlaveEvent]]:
-        """The reports and later faults of each slave that reported this record to this master. Empty if no such slave had a fault."""
+        """For each slave that reported this answer's record to this master: those reports, and the slave's later faults.
+
+        The result is empty if no such slave had a fault.
+        """
         found: dict[str, list[SlaveEvent]] = {}
         for session in self.links.get(told.node, ()) if told.end else ():
             said = self.said.get(session, [])
@@ -197,12 +215,16 @@ def promised_copies(
     slaves: Iterable[BrokerStarted],
     copies: dict[str, list[SlaveEvent]] | None = None,
 ) -> Owed:
-    """The copies that a SEND_OK promises: the master's, and those of `need` - 1 slaves if a SYNC_MASTER waited. `copies` comes from
-    `Copies.of` and shows which of them are already lost."""
+    """The copies that a SEND_OK promises: the master's, and those of `need` - 1 slaves if a SYNC_MASTER waited.
+
+    `waited` is False if the master waited for neither flush nor slaves. `copies` comes from `Copies.of`, and shows which of the slaves'
+    copies are already lost.
+    """
     waits = master.role == "SYNC_MASTER" and waited
     told_by = master if waited else replace(master, sync_flush=False)
     debt = Owed(told, told_by, (master.need or 2) - 1 if waits else 0, all(slave.sync_flush for slave in slaves))
     gone = {slave for slave, words in (copies or {}).items() if _gone(debt, slave, words)}
+    # A fault before the answer counts only if fewer than the promised number of slaves still have the record.
     if len(copies or ()) - len(gone) < debt.slaves:
         debt.slaves_gone |= gone
     return debt
@@ -213,6 +235,7 @@ def _gone(debt: Owed, slave: str, words: list[SlaveEvent]) -> bool:
     copy: Owed | None = None
     for _, at, fault in sorted(words, key=lambda word: word[0]):
         if fault is None:
+            # The slave has written the record, for the first time or again after a loss. The time until its flush begins now.
             if copy is None or copy.slaves_gone:
                 copy = replace(debt, flushed=set(), since={slave: at}, slaves_gone=set())
         elif copy is not None and not (isinstance(fault, BrokerStarted) and fault.broker_id == 0):
@@ -221,7 +244,7 @@ def _gone(debt: Owed, slave: str, words: list[SlaveEvent]) -> bool:
 
 
 def strike(debt: Owed, fault: Fault, group: str) -> None:
-    """Applies a fault to the promised copies. `group` is the group of the faulty node."""
+    """Applies a fault to the promised copies, and changes `debt`. `group` is the group of the faulty node."""
     ours = group == debt.master.group
     match fault:
         case BrokerStarted(node=node, at=at):
@@ -242,7 +265,7 @@ def strike(debt: Owed, fault: Fault, group: str) -> None:
 
 
 def after(debt: Owed, faults: Iterable[tuple[Fault, str]]) -> Owed:
-    """The promised copies after these faults. Each fault comes with the group of its node."""
+    """The promised copies after these faults; `debt` stays unchanged. Each fault comes with the group of its node."""
     left = replace(debt, flushed=set(debt.flushed), since=dict(debt.since), slaves_gone=set(debt.slaves_gone))
     for fault, group in faults:
         strike(left, fault, group)
@@ -258,8 +281,8 @@ def promise(debt: Owed, faults: Iterable[tuple[Fault, str]]) -> bool:
 class Masters:
     """Model: the started brokers, and the copies that a master's answer promises."""
 
-    serving: dict[str, BrokerStarted] = field(default_factory=dict)
-    unwaited: set[tuple[str, str]] = field(default_factory=set)
+    serving: dict[str, BrokerStarted] = field(default_factory=dict)  # node → its latest start, even if it has stopped since
+    unwaited: set[tuple[str, str]] = field(default_factory=set)  # (message, node) of each send with WAIT=false
     copies: Copies = field(default_factory=Copies)
 
     def step(self, event: object) -> None:
@@ -274,6 +297,7 @@ class Masters:
                 self.copies.step(event)
 
     def promised_copies(self, told: SendAnswered, *, waited: bool) -> Owed:
+        """The copies that this answer promises. A send with WAIT=false counts as not `waited`."""
         master = self.serving[told.node]
         slaves = [one for one in self.serving.values() if one.group == master.group and one.role == "SLAVE"]
         return promised_copies(told, master, waited and (told.id, told.node) not in self.unwaited, slaves, self.copies.of(told))
@@ -291,7 +315,8 @@ def owed(history: History) -> Iterator[tuple[Owed, bool]]:
             group = masters.serving[event.node].group
             for debt in debts:
                 strike(debt, event, group)
-                if isinstance(event, NodeStopped) and event.node in masters.copies.corrupted:  # its next start may truncate at the damage
+                # The node's next start may truncate its log at the damage, so each stop counts as a new corruption.
+                if isinstance(event, NodeStopped) and event.node in masters.copies.corrupted:
                     strike(debt, LogCorrupted(event.node, event.at), group)
         elif isinstance(event, FinalRead):
             found = set(event.ids)

@@ -55,6 +55,7 @@ from .rebalance import ClusterHealth
 SOURCE = "ref:articles#practice; ref:design#D6"
 NO_WINDOW = "has no such window"
 NOTICE_S = 0.1
+"""The time in which a waiting send must reach a new master (P-ONCE-5)."""
 
 
 @recorded
@@ -66,7 +67,10 @@ class CallMade(FeatureEvent):
 
 @recorded
 class CallEnded(FeatureEvent):
-    """`offset` is None after an `error`. `is_one_failover`: the group was whole, and has met at most one fault, which struck its master."""
+    """The call of a `CallMade` has ended. `offset` is the queue offset of the answer, or None after an `error`.
+
+    `is_one_failover`: the group was whole, and has met at most one fault, which struck its master.
+    """
 
     id: str
     offset: int | None
@@ -76,7 +80,7 @@ class CallEnded(FeatureEvent):
 
 @recorded
 class CallsListed(FeatureEvent):
-    """The messages in that queue at the end."""
+    """The messages that are in the queue of the calls at the end of the run, from offset 0 on."""
 
     ids: tuple[str, ...] = field(repr=False)
 
@@ -87,8 +91,8 @@ class Window:
     def __init__(self, keys: int, seconds: float) -> None:
         self.keys = keys
         self.seconds = seconds
-        self.count = 0
-        self.entered: dict[str, tuple[int, float]] = {}
+        self.count = 0  # the number of entries so far; a repeated id counts again
+        self.entered: dict[str, tuple[int, float]] = {}  # id → (count, time) at its first entry
 
     def add(self, id: str, now: float) -> None:
         self.entered.setdefault(id, (self.count, now))
@@ -99,7 +103,7 @@ class Window:
 
 
 def group_windows(history: History) -> dict[str, Window]:
-    """An empty window for each broker group whose members had one at every start. It has their smallest limits."""
+    """An empty window for each broker group whose members had one at every start. It has the smallest limits of the members."""
     group_of = {broker.node: broker.group for broker in history.all(BrokerStarted)}
     starts = Counter(broker.group for broker in history.all(BrokerStarted))
     windows = {}
@@ -131,6 +135,7 @@ def stored_once(history: History) -> Witnesses:
                 in_time[group, event.id] = window.has(event.id, event.at)
             window.add(event.id, event.at)
     for log in history.all(LogSnapshot) if in_time else ():
+        # Only the records in the topic of the send count. A copy in a retry topic is no duplicate.
         copies = Counter(record.id for record in log.records if record.queue[0] == topic_of.get(record.id))
         for id, count in copies.items():
             if in_time.get((log.group, id)):
@@ -151,7 +156,7 @@ def answers_name_the_message(history: History) -> Witnesses:
             case SendAnswered(node=node) if node in told and event.status in {"OK", *LATE}:
                 told[node].append(event)
             case NodeStopped(node=node) if node in told:
-                told[node] = []  # its log may lose its end now
+                told[node] = []  # the log may lose its tail in this stop, so the earlier answers no longer bind it
             case LogSnapshot(node=node) if node in told:
                 ids = {record.end: record.id for record in event.records}
                 yield from ((answer, ids[answer.end] == answer.id) for answer in told[node] if answer.end in ids)
@@ -167,13 +172,14 @@ def answers_name_the_message(history: History) -> Witnesses:
 )
 def stays_in_the_group(history: History) -> Witnesses:
     seconds = {event.producer: event.seconds for event in history.all(ProducerStays)}
-    unknown: dict[str, list[SendAttempted]] = {}  # the attempts without a clear answer
+    unknown: dict[str, list[SendAttempted]] = {}  # message → its attempts without a definite answer
     for event in history.of(SendAttempted, AnswerReceived) if seconds else ():
         if isinstance(event, SendAttempted) and event.producer in seconds:
             earlier = unknown.setdefault(event.id, [])
             if earlier:
                 yield event, event.group == earlier[0].group or event.at >= earlier[0].at + seconds[event.producer]
             earlier.append(event)
+        # An answer settles the latest attempt. Only the code 1 (SYSTEM_ERROR) leaves its outcome unknown.
         elif isinstance(event, AnswerReceived) and unknown.get(event.id) and event.status != "REFUSED 1":
             unknown[event.id].pop()
 
@@ -214,10 +220,9 @@ def handled_once(history: History) -> Witnesses:
 )
 def finds_the_new_master(history: History) -> Witnesses:
     staying = {event.producer for event in history.all(ProducerStays)}
-    # group → address; id → the group of its last attempt
     health = ClusterHealth()
-    masters = dict[str, str]()
-    waiting = dict[str, str]()
+    masters = dict[str, str]()  # broker group → its master's address
+    waiting = dict[str, str]()  # unfinished send → the broker group of its last attempt
     for event in history.events if staying else ():
         health.step(event)
         match event:
@@ -251,6 +256,7 @@ def a_repeat_is_stored_once(history: History) -> Witnesses:
         later_calls = (call.id for call in history.all(CallMade))
         for offset, id in enumerate(queue.ids):
             yield f"{id} at offset {offset}", id in later_calls  # this consumes the calls up to the match
+        # Each success takes its record out of this table, so two calls cannot share one record.
         unclaimed = dict(enumerate(queue.ids))
         for call in history.all(CallEnded):
             if call.offset is not None:

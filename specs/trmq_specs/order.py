@@ -53,7 +53,9 @@ TAKEN = "ref:articles#components"
 IN_ORDER = "org.apache.rocketmq.client.impl.consumer.ConsumeMessageOrderlyService"
 LOCKS = "org.apache.rocketmq.broker.client.rebalance.RebalanceLockManager"
 LOCK_S = 60.0
+"""How long a broker keeps a lock without a renewal."""
 LEASE_S = 30.0
+"""How long a member relies on its lock without a renewal."""
 SLACK_S = 0.01
 
 
@@ -77,10 +79,10 @@ class Turn:
     """Model: for each queue of an orderly group, the next message and the member that is handling it."""
 
     def __init__(self) -> None:
-        self.groups: set[str] = set()
-        self.next: dict[GroupQueue, int] = {}
-        self.hand: dict[GroupQueue, str] = {}
-        self.failed: dict[tuple[str, str], tuple[GroupQueue, int]] = {}
+        self.groups: set[str] = set()  # the orderly consumer groups
+        self.next: dict[GroupQueue, int] = {}  # the offset after the highest finished message
+        self.hand: dict[GroupQueue, str] = {}  # the member that is handling a message of the queue
+        self.failed: dict[tuple[str, str], tuple[GroupQueue, int]] = {}  # (consumer group, message) → its queue and offset
 
     def step(self, event: Event) -> None:
         match event:
@@ -97,6 +99,7 @@ class Turn:
                     self.done(line, event.queue_offset)
                 else:
                     self.failed[of, event.id] = (line, event.queue_offset)
+            # A broker has taken the failed message back, so it no longer blocks its queue.
             case SendBackAnswered(consumer_group=of, id=id, good=True) if (of, id) in self.failed:
                 self.done(*self.failed.pop((of, id)))
 
@@ -104,6 +107,7 @@ class Turn:
         self.next[line] = max(offset + 1, self.next.get(line, 0))
 
     def allows(self, event: MessageDelivered, leases: Leases, history: History) -> bool:
+        """Whether this delivery skips no unfinished message, and the queue is free or its holder's lock protects it no longer."""
         line = (event.consumer_group, event.group, event.queue)
         holder = self.hand.get(line)
         if holder is not None and (holder == event.consumer or is_protected(history, leases.latest.get((holder, line)), event)):
@@ -115,9 +119,10 @@ class Leases:
     """Model: the last holder of each queue's lock, and the time of the grant. A broker forgets its locks when it restarts."""
 
     def __init__(self) -> None:
+        # (consumer group, broker group, queue) → the holder, and the time of its grant
         self.granted: dict[tuple[str, str, QueueName], tuple[str, float]] = {}
         self.latest: dict[tuple[str, GroupQueue], QueuesLocked] = {}  # member, queue → its last grant of the lock
-        self.group: dict[str, str] = {}
+        self.group: dict[str, str] = {}  # node → broker group
 
     def step(self, event: Event) -> None:
         match event:
@@ -136,7 +141,10 @@ class Leases:
 
 
 def is_protected(history: History, grant: QueuesLocked | None, event: MessageDelivered) -> bool:
-    """Whether the holder's lease still runs, and each recent master of the queue has known of it."""
+    """Whether `grant` still keeps other members from the queue of this delivery.
+
+    It does while its lease runs, if each master that has started in the last `LEASE_S` has known of it.
+    """
     if grant is None or event.at - grant.at >= LEASE_S:
         return False
     masters = [start for start in history.all(BrokerStarted) if (start.group, start.broker_id) == (event.group, 0)]
@@ -145,7 +153,9 @@ def is_protected(history: History, grant: QueuesLocked | None, event: MessageDel
 
 
 def has_record(history: History, start: BrokerStarted, grant: QueuesLocked) -> bool:
-    if start.at < grant.at:  # another master may have granted it, which this one has replaced
+    """Whether the master that began with `start` knows of this grant, because it gave the grant itself or has it in its log."""
+    # The grant came after this start. Another master may have given it, such as one that this master has replaced.
+    if start.at < grant.at:
         return start.node == grant.node
     copied = copied_log(history, grant.node, grant.at)
     return copied is not None and start.node in (grant.node, *copied.since) and start.log_end >= copied.end
@@ -163,17 +173,19 @@ def offsets_ascend(history: History) -> Witnesses:
     has_window = {window.node for window in history.all(BrokerRemembers)}
     group_of = {broker.node: broker.group for broker in history.all(BrokerStarted)}
     retried: set[str] = set()
-    last: dict[tuple[str, str, int], int] = {}
-    place: dict[tuple[str, str], tuple[str, str, int]] = {}
-    floor: dict[tuple[str, str], int] = {}
-    told: dict[tuple[str, str], SendAnswered] = {}
-    masters: dict[str, str] = {}
+    last: dict[tuple[str, str, int], int] = {}  # (broker group, topic, queue id) → the highest acknowledged offset
+    place: dict[tuple[str, str], tuple[str, str, int]] = {}  # (message, broker group) → the queue of its latest attempt
+    floor: dict[tuple[str, str], int] = {}  # (message, broker group) → that queue's value in `last` at the attempt
+    told: dict[tuple[str, str], SendAnswered] = {}  # (message, node) → the broker's SEND_OK
+    masters: dict[str, str] = {}  # broker group → node
     for event in history.events:
         match event:
             case BrokerStarted(broker_id=0, node=node, group=group):
+                # The master was replaced. The new one may lack the last messages, and give their offsets again.
                 if masters.setdefault(group, node) != node:
                     last = {key: offset for key, offset in last.items() if key[0] != group}
                 masters[group] = node
+            # A machine has failed, so the group's log may have lost its tail.
             case NodeStopped(node=node) if event.how not in ("close", "kill"):
                 last = {key: offset for key, offset in last.items() if key[0] != group_of.get(node)}
                 floor = {key: offset for key, offset in floor.items() if key[1] != group_of.get(node)}
@@ -283,6 +295,7 @@ def one_lease_across_masters(history: History) -> Witnesses:
         for queue in sorted(event.queues):
             grant = last.get(key := (event.consumer_group, queue))
             if isinstance(event, QueuesLocked):
+                # Only a grant counts whose later faults the group survives.
                 if grant is not None and grant.at > promised_from(history):
                     yield (event, grant), grant.client == event.client or event.at - grant.at >= LEASE_S
                 last[key] = event
@@ -301,8 +314,8 @@ def one_lease_across_masters(history: History) -> Witnesses:
     mutants=("an_inherited_lock_has_expired",),
 )
 def a_copied_lease_outlives_its_master(history: History) -> Witnesses:
-    latest: QueuesLocked | None = None
-    copied: dict[tuple[str, QueueName], QueuesLocked] = {}
+    latest: QueuesLocked | None = None  # the latest grant, unless a release has followed it
+    copied: dict[tuple[str, QueueName], QueuesLocked] = {}  # (consumer group, queue) → the grant that the slave has copied
     for event in history.of(QueuesLocked, QueuesUnlocked, LocksCopied) if any(history.all(LocksCopied)) else ():
         if isinstance(event, LocksCopied) and latest is not None:
             copied |= {(latest.consumer_group, queue): latest for queue in latest.queues}
@@ -330,10 +343,12 @@ def a_copied_lease_outlives_its_master(history: History) -> Witnesses:
 def a_free_lock_is_granted(history: History) -> Witnesses:
     leases = Leases()
     started_at: dict[str, float] = {}
+    # (consumer group, broker group, queue) → the members whose lock a later master may have inherited
     former_holders: dict[tuple[str, str, QueueName], set[str]] = {}
     for event in history.events if any(history.all(QueuesRefused)) else ():
         if isinstance(event, BrokerStarted) and event.broker_id == 0:
             started_at[event.node] = event.at
+            # `Leases` forgets the locks at this start, but the real master may read them from its log.
             for key, (client, _) in leases.granted.items():
                 former_holders.setdefault(key, set()).add(client)
         elif isinstance(event, QueuesUnlocked):

@@ -1,4 +1,7 @@
-"""The pages and clauses as text and plain data, for `trmq spec`. A page's text is its module's docstring."""
+"""Turns the pages and clauses into text and plain data, for `trmq spec` and for the generated manual.
+
+A page is a module of this package about one subject. Its text is the module's docstring.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from .citations import with_titles
 from .clause import MODES, REGISTRY, Clause
 
 EXEMPTIONS = re.compile(r"(?<=\.) (?=Exceptions?: |This requires |That excludes )")
-"""With these words a clause's exemptions begin. They come last."""
+"""Matches the space before the words with which a clause's exemptions begin. The exemptions come last in a clause."""
 
 
 def name_of(page: ModuleType) -> str:
@@ -20,11 +23,13 @@ def name_of(page: ModuleType) -> str:
 
 
 def prose(page: ModuleType) -> str:
+    """The page's text in Markdown, with its title line."""
     return (getdoc(page) or "").strip()
 
 
 def printed_prose(page: ModuleType) -> str:
     """The page's text for a terminal: titles replace the citations, and paragraphs and list items are wrapped again."""
+    # Join the lines of each paragraph. Empty lines, rows of tables and list items still begin a line.
     lines = re.sub(r"(?<=.)\n(?![\n|]|- ) *", " ", with_titles(prose(page))).split("\n")
     return "\n".join(fill(line, 120, subsequent_indent="  " * line.startswith("- "), break_on_hyphens=False) for line in lines)
 
@@ -34,6 +39,7 @@ def title(page: ModuleType) -> str:
 
 
 def clauses(page: ModuleType) -> list[Clause]:
+    """The clauses that this page defines."""
     return [clause for clause in REGISTRY.values() if clause.check.__module__ == page.__name__]
 
 
@@ -42,7 +48,10 @@ def sentences(text: str) -> list[str]:
 
 
 def promise_and_exemptions(clause: Clause) -> tuple[str, list[str]]:
-    """The two parts of `says`. Each sentence of the second is an exemption, and so is each item after "Exceptions:"."""
+    """Splits `clause.says` into the promise and a list of exemptions, each written as a sentence.
+
+    Each sentence behind the promise is one exemption. After "Exceptions:", each item between semicolons is one.
+    """
     promise, *rest = EXEMPTIONS.split(clause.says)
     items = list[str]()
     for sentence in (sentence for part in rest for sentence in sentences(part)):

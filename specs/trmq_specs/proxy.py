@@ -36,13 +36,16 @@ from .history.event import FeatureEvent, event
 
 EVERYWHERE = (*MODES, *ELECTED)
 LISTED_S = 2.3
-"""A send has 3 s. The proxy may need 0.5 s for its next poll, and then leaves the former master 0.1 s for its last answers."""
+"""A send survives a failover if the name server lists the next master at most this long after the send began.
+
+A send has 3 s. The proxy may need 0.5 s for its next poll, and then leaves the former master 0.1 s for its last answers.
+"""
 ELECTION_S = 2.4
-"""The proxy lets connections wait for 2.5 s."""
+"""The longest time without a listed master that a send survives. The proxy lets connections wait for 2.5 s."""
 STAND_IN_S = 3.2
-"""One poll, and that wait."""
+"""The time until a slave serves a pull in the master's place: one poll of the proxy, and its wait of 2.5 s for a master."""
 NO_FAILOVER = ("close", "disk-full", "read-fails", "jump", "reset")
-"""A history shows a stop with a hand-over as a transfer."""
+"""The faults of a master that begin no failover. "close" is among them, because a history shows a stop with a hand-over as a transfer."""
 TIMEOUT_S = DELIVERED_S = 3.0
 LOCK_TIMEOUT_S = 1.0
 FAILOVER_FAULTS = ("close", "kill", "power", "pause", "cut")
@@ -50,7 +53,7 @@ RAFT_MODE = ("vote",)
 MACHINE_FAULTS = ("close", "kill", "power")
 MACHINE_DELIVERED_S = 5.0
 TWO_POLLS_S = 70.0
-"""The first poll may go to the dead machine, and run into its timeout."""
+"""The time for two route polls of an official client. The first poll may go to the dead machine, and run into its timeout."""
 ONE_FAILOVER = "Exception: a further fault or change of the master ends this promise until the group is settled again."
 
 
@@ -103,7 +106,7 @@ class PortAnswered(FeatureEvent):
 
 @event
 class GroupSettled(FeatureEvent):
-    """`nodes` are the group's servers, the shared ones, and the clients of the next events."""
+    """A broker group is settled, as the page defines it. `nodes` are its servers, the shared ones, and the clients of the next events."""
 
     at: float
     group: str
@@ -122,7 +125,10 @@ class TryBegan(FeatureEvent):
 
 @event
 class TryEnded(FeatureEvent):
-    """`offset` is the queue offset of a SEND_OK. A status such as SLAVE_NOT_AVAILABLE has none, and is no `error`."""
+    """The send of a `TryBegan` has ended.
+
+    `offset` is the queue offset of a SEND_OK. A status such as SLAVE_NOT_AVAILABLE has none, and is no `error`.
+    """
 
     id: str
     began: float
@@ -133,7 +139,7 @@ class TryEnded(FeatureEvent):
 
 @event
 class SendPassedOn(FeatureEvent):
-    """The proxy has written a send to a broker."""
+    """The proxy has written a send to a broker. It had read that send from the client at `read_at`."""
 
     id: str
     read_at: float
@@ -142,20 +148,22 @@ class SendPassedOn(FeatureEvent):
 
 @event
 class ConnectionEnded(FeatureEvent):
-    """That producer or its consumer has lost its connection to the master's port."""
+    """The producer that never retries, or its consumer, has lost its connection to the master's port."""
 
     at: float
 
 
 @event
 class MessagesPulled(FeatureEvent):
+    """The consumer has got these messages in the answer to a pull."""
+
     ids: tuple[str, ...]
     at: float
 
 
 @event
 class PullFailed(FeatureEvent):
-    """It explains a late delivery to the reader of a history."""
+    """A pull of the consumer has failed. No clause reads this event; it explains a late delivery to the reader of a history."""
 
     at: float
     error: str
@@ -163,7 +171,7 @@ class PullFailed(FeatureEvent):
 
 @event
 class MembersTold(FeatureEvent):
-    """The consumer has asked for the members of its group, as for a rebalance."""
+    """The consumer has asked for the members of its group, as for a rebalance. `is_member`: the answer listed this consumer."""
 
     began: float
     at: float
@@ -192,7 +200,10 @@ class RequestRead(FeatureEvent):
 
 @event
 class RequestPassedOn(FeatureEvent):
-    """The proxy has written it to a broker. `may_skip_pops`: that broker is a slave of Apache's."""
+    """The proxy has written the request `id` to a broker.
+
+    `is_marked`: the request has the mark of a repeat. `may_skip_pops`: that broker is a slave of Apache's.
+    """
 
     id: int
     is_marked: bool
@@ -201,7 +212,7 @@ class RequestPassedOn(FeatureEvent):
 
 @event
 class RequestServed(FeatureEvent):
-    """A broker has carried it out, and the proxy has read any answer."""
+    """A broker has carried out the request `id`, and the proxy has read the answer, if there is one."""
 
     id: int
 
@@ -216,7 +227,7 @@ class AnswerPassedOn(FeatureEvent):
 
 @event
 class BrokerAwaited(FeatureEvent):
-    """For this time the proxy had no connection to a broker for the client."""
+    """From `began` to `at`, the proxy had no connection to a broker for the client."""
 
     began: float
     at: float
@@ -224,7 +235,10 @@ class BrokerAwaited(FeatureEvent):
 
 @event
 class LinkEnded(FeatureEvent):
-    """The proxy has ended the client's connection. `was_served`: a master had answered all that it got."""
+    """The proxy has ended the client's connection.
+
+    `was_served`: a master had answered all requests that it got. `held_bytes` is the memory that the proxy still holds for requests.
+    """
 
     was_served: bool
     held_bytes: int
@@ -232,7 +246,10 @@ class LinkEnded(FeatureEvent):
 
 @event
 class QuestionSettled(FeatureEvent):
-    """A client has replied to a broker's own request. `heard` has the opaque of each reply that the present broker got for it."""
+    """A client has replied to a request that a broker had sent to it under the request id `opaque`.
+
+    `asker_is_connected`: that broker is still the present one. `heard` has the opaque of each reply that the present broker got.
+    """
 
     opaque: int
     asker_is_connected: bool
@@ -241,7 +258,7 @@ class QuestionSettled(FeatureEvent):
 
 @event
 class MachineWentDown(FeatureEvent):
-    """With its name server, its voter and its proxy. `how` is stop, kill or power. The other two machines run."""
+    """One of three machines went down, with its name server, its voter and its proxy. `how` is stop, kill or power. The other two run."""
 
     at: float
     how: str
@@ -250,7 +267,10 @@ class MachineWentDown(FeatureEvent):
 
 @event
 class ApplicationSent(FeatureEvent):
-    """A send with the client's defaults has ended. `way` is "beside" for a proxy of its own, or "list" for those of the machines."""
+    """A send with the client's defaults has ended.
+
+    `way` is "beside" if the application has a proxy of its own, or "list" if it uses the proxies of the machines.
+    """
 
     id: str
     way: str
@@ -269,7 +289,10 @@ class ApplicationGot(FeatureEvent):
 
 @event
 class OwnProxyCalled(FeatureEvent):
-    """`is_entitled`: the call has a valid signature, of a user with the right for it."""
+    """A client has called the proxy beside an application.
+
+    `is_local`: the call came over loopback. `is_entitled`: the call has a valid signature, of a user with the right for it.
+    """
 
     is_local: bool
     is_entitled: bool
@@ -284,7 +307,8 @@ class Failover:
         self.former = ""
         self.is_whole = False
         self.whole_at = math.inf
-        self.struck: tuple[str, float] | None = None
+        self.struck: tuple[str, float] | None = None  # (node, time) of the fault that began the failover; None: no promise
+        # When the name server began to list no master, and the next master. Infinite: not yet.
         self.unlisted = self.ended = math.inf
 
     def step(self, one: object) -> None:
@@ -293,6 +317,7 @@ class Failover:
                 self.is_whole = True
                 self.whole_at = one.at
                 self.struck = None
+            # Several events of one node at one moment are one fault.
             case FaultBegan() | NodeStopped() if (one.node, one.at) != self.struck:
                 why = one.why if isinstance(one, FaultBegan) else one.how
                 deposes = why == "transfer" or (one.node == self.master and why not in NO_FAILOVER)
@@ -303,6 +328,7 @@ class Failover:
                 self.ended = math.inf
             case MasterListed():
                 self.master = one.node
+                # The master has changed a second time, or the former master is listed again. The promise covers neither.
                 if self.ended < math.inf or one.node == self.former:
                     self.struck = None
                 elif one.node:
@@ -311,6 +337,7 @@ class Failover:
                     self.unlisted = one.at
 
     def spares(self, send: SendEnded) -> bool:
+        """Whether P-PXY-1 promises that this send succeeds."""
         in_time = self.ended <= min(send.began + LISTED_S, self.unlisted + ELECTION_S)
         return self.struck is not None and send.began >= self.whole_at and in_time
 
@@ -331,6 +358,7 @@ def a_failover_fails_no_send(history: History) -> Witnesses:
     """A send that fails quickly ends before the new master is listed, so the sends are judged when their failover is over."""
     failover = Failover()
     sends = list[SendEnded]()
+    # The final None makes the loop judge the sends that are left at the end.
     for one in (*history.of(GroupWhole, FaultBegan, NodeStopped, MasterListed, SendEnded), None):
         if isinstance(one, SendEnded):
             sends.append(one)
@@ -399,12 +427,12 @@ class Period:
     """Model: the time from a settled group on, with at most one failover."""
 
     settled: GroupSettled
-    struck: float = math.inf
-    unlisted: float = math.inf
-    listed: float = math.inf
-    ended: float = math.inf
+    struck: float = math.inf  # when the master's fault or hand-over began; infinite means "not yet", here and below
+    unlisted: float = math.inf  # when the name server began to list no master
+    listed: float = math.inf  # when it listed the next master
+    ended: float = math.inf  # when a further fault or change, or the next `GroupSettled`, ended the period
     may_return: bool = False
-    """Only the master's process has ended, so the proxy has noticed."""
+    """The same broker may be the next master: only its process has ended, so the proxy has noticed."""
 
     def step(self, one: object) -> None:
         master = self.settled.master
@@ -432,12 +460,13 @@ class Period:
             self.ended = at
 
     def is_smooth(self, began: float, at: float) -> bool:
-        """Whether this time is in the period, and no slow failover has begun."""
+        """Whether the time from `began` to `at` is in the period, and no failover of more than `LISTED_S` has begun by then."""
         is_quick = self.listed <= self.struck + LISTED_S
         return self.settled.at <= began and at < self.ended and (at < self.struck or is_quick)
 
 
 def periods(history: History) -> list[Period]:
+    """One period for each `GroupSettled`, with the later events applied until it ends."""
     found: list[Period] = []
     for one in history.of(GroupSettled, FaultBegan, NodeStopped, MasterListed):
         if found and found[-1].ended == math.inf:
@@ -483,6 +512,7 @@ def a_send_is_stored_once(history: History) -> Witnesses:
     for queue in history.all(QueueRead):
         for id, copies in Counter(queue.ids).items():
             yield f"{id} was sent {sends[id]} times, and has {copies} records", copies <= sends[id]
+        # Each SEND_OK takes its record out of this table, so two sends cannot share one record.
         unclaimed = dict(enumerate(queue.ids, queue.first))
         for send in history.all(TryEnded):
             if send.offset is not None and send.offset >= queue.first:
@@ -523,6 +553,7 @@ def sends_keep_their_order(history: History) -> Witnesses:
     mutants=("the_next_master_gets_no_heartbeat", "a_held_pull_is_forgotten", "a_pull_comes_before_the_first_commit"),
 )
 def a_consumer_goes_on(history: History) -> Witnesses:
+    # The pulls are read backwards, so that each message keeps the time of its first delivery.
     pulled_at = {id: pull.at for pull in reversed(list(history.all(MessagesPulled))) for id in pull.ids}
     acks = [send for send in history.all(TryEnded) if send.offset is not None]
     for period in periods(history):
@@ -532,6 +563,7 @@ def a_consumer_goes_on(history: History) -> Witnesses:
             meets_failover = ack.at + DELIVERED_S >= period.struck
             due = (max(ack.at, first_ack) if meets_failover else ack.at) + DELIVERED_S
             at = pulled_at.get(ack.id, math.inf)
+            # The promise must last until the delivery or the deadline, whichever comes first.
             if period.is_smooth(ack.began, min(at, due)):
                 yield ack, at <= due
 
@@ -579,6 +611,11 @@ def each_request_has_one_answer(history: History) -> Witnesses:
 
 
 def _answer_is_due(history: History, request: RequestRead) -> float:
+    """The latest time for the answer to this request, or infinity if P-PXY-10 sets none.
+
+    A lock has a fixed time. A poll or a pop has none. Any other request is due at the first moment at which it is `TIMEOUT_S` old and the
+    proxy has no broker.
+    """
     if request.kind == "lock":
         return request.at + LOCK_TIMEOUT_S
     waits = () if request.kind in ("poll", "pop") else history.all(BrokerAwaited)
@@ -647,7 +684,7 @@ def a_reply_reaches_the_broker_that_asked(history: History) -> Witnesses:
 
 
 def _during_outages(history: History, way: str) -> Iterator[tuple[MachineWentDown, ApplicationSent]]:
-    """Each send of this way, with the last loss of a machine before its end."""
+    """Yields each send of this `way`, with the last loss of a machine before the send's end. Sends before the first loss are left out."""
     down = None
     for one in history.of(MachineWentDown, ApplicationSent):
         if isinstance(one, MachineWentDown):

@@ -27,7 +27,10 @@ REPLACED_S = 10.0
 
 @event
 class LeadChecked(FeatureEvent):
-    """A leader began a check of its role with the heartbeat `beat`. If the check succeeds, the event is repeated as `confirmed`."""
+    """A leader began a check of its role with the heartbeat `beat`.
+
+    If the check succeeds, the event is recorded a second time, with `confirmed` set.
+    """
 
     term: int
     beat: int
@@ -36,7 +39,10 @@ class LeadChecked(FeatureEvent):
 
 @event
 class LeaderReplaced(FeatureEvent):
-    """A calm group had to change its leader. After `seconds`, the only leader was a right one, and had committed a new entry."""
+    """A calm group had to change its leader, for the reason `why`.
+
+    After `seconds`, it had only one leader. That member was a right choice for this reason, and had committed a new entry.
+    """
 
     why: str
     seconds: float
@@ -44,7 +50,10 @@ class LeaderReplaced(FeatureEvent):
 
 @event
 class FollowersStruck(FeatureEvent):
-    """A fault of a minority of followers began in a calm group, and has ended. `terms` has the leader's before and after, or 0."""
+    """A fault of a minority of followers began in a calm group, and has ended.
+
+    `terms` has the leader's term before and after the fault. The second is 0 if that member no longer leads.
+    """
 
     how: str
     terms: tuple[int, int]
@@ -57,12 +66,13 @@ class Committed:
     entries: dict[int, tuple[object, int]] = field(default_factory=dict)
 
     def step(self, applied: EntriesApplied) -> bool:
-        """Returns whether the entries agree with the log."""
+        """Adds the applied entries to the log. Returns whether they agree with the entries that it has already."""
         numbered = enumerate(applied.entries, applied.last - len(applied.entries) + 1)
         differing = [index for index, entry in numbered if self.entries.setdefault(index, (entry, applied.term))[0] != entry]
         return not differing
 
     def missing_in(self, saved: RaftLogSaved) -> list[int]:
+        """The indexes of the entries that were applied by the term of `saved`, and that this log lacks. Its snapshot is not checked."""
         log: dict[int, object] = dict(enumerate(saved.entries, saved.after + 1))
         return [at for at, (entry, since) in self.entries.items() if since <= saved.term and at > saved.after and log.get(at) != entry]
 
@@ -103,7 +113,7 @@ def votes_are_durable(history: History) -> Witnesses:
 )
 def logs_match(history: History) -> Witnesses:
     """By induction, it is enough to compare each entry and the term before it."""
-    known: dict[tuple[int, int], tuple[object, int]] = {}
+    known: dict[tuple[int, int], tuple[object, int]] = {}  # (index, term) → the entry, and the term of the entry before it
     for saved in history.all(RaftLogSaved):
         terms = (saved.snapshot_term, *(term for term, _ in saved.entries))
         pairs = enumerate(zip(saved.entries, terms, strict=False), saved.after + 1)
@@ -130,6 +140,7 @@ def leaders_are_complete(history: History) -> Witnesses:
         if isinstance(one, EntriesApplied):
             committed.step(one)
         elif isinstance(one, RaftCalmed):
+            # The group is calm, so the leader's log must reach every index that a member has ever applied.
             yield one, one.last >= len(committed.entries)
         elif isinstance(one, RaftLogSaved) and one.leading:
             yield (one, missing := committed.missing_in(one)), not missing
@@ -189,6 +200,7 @@ def a_majority_has_saved_it(history: History) -> Witnesses:
     latest: dict[str, RaftLogSaved] = {}
     for one in history.of(RaftLogSaved, CommitRaised, NodeStopped):
         if isinstance(one, RaftLogSaved):
+            # The member's previous log ended with an entry of its present term. The new log must still have that entry.
             if (before := latest.get(one.member)) and before.entries and before.entries[-1][0] == one.term:
                 yield (before, one), has_entry(one, before.after + len(before.entries), one.term)
             logs.append(one)
@@ -201,6 +213,7 @@ def a_majority_has_saved_it(history: History) -> Witnesses:
 
 
 def has_entry(log: RaftLogSaved, index: int, term: int) -> bool:
+    """Whether the log has an entry of `term` at `index`. An index within its snapshot counts, whatever the term."""
     return index <= log.after or (index <= log.after + len(log.entries) and log.entries[index - log.after - 1][0] == term)
 
 
@@ -218,6 +231,7 @@ def one_vote_per_term(history: History) -> Witnesses:
         if isinstance(one, VoteGiven):
             yield one, votes.setdefault((one.member, one.term), one.candidate) == one.candidate
         elif isinstance(one, NodeStopped) and one.how == "disk":
+            # The exception of the clause: forget only the votes that this member gave to itself.
             votes = {(member, term): chosen for (member, term), chosen in votes.items() if not member == chosen == one.node}
 
 
@@ -229,8 +243,8 @@ def one_vote_per_term(history: History) -> Witnesses:
     mutants=("a_leader_confirms_itself",),
 )
 def the_deposed_are_not_confirmed(history: History) -> Witnesses:
-    newest = 0
-    newest_at_check = dict[tuple[int, int], int]()
+    newest = 0  # the highest term that has had a leader
+    newest_at_check = dict[tuple[int, int], int]()  # (term, heartbeat) → `newest` when that check began
     for one in history.of(RaftLogSaved, LeadChecked):
         if isinstance(one, RaftLogSaved) and one.leading:
             newest = max(newest, one.term)

@@ -60,11 +60,13 @@ SETTLES_S = 21.0
 LOCK_S = 60.0
 """A broker keeps a dead member's locks for this long, because it cannot know that the member has stopped working."""
 
-# A silent connection expires after 120 s, with a scan every 10 s. Clients refresh routes every 30 s.
 SILENT_S = 130.0
+"""The time until a broker drops a silent member. A silent connection expires after 120 s, with a scan every 10 s."""
 RETURN_S = 40.0
+"""The time until all members know of a change in the cluster. Clients refresh routes every 30 s."""
 
 Held = frozenset[tuple[str, int]]
+"""The queues of one member, as (broker group, queue id)."""
 
 
 class ClusterHealth:
@@ -72,15 +74,15 @@ class ClusterHealth:
 
     def __init__(self) -> None:
         self.faults = Faults()
-        self.queues: set[tuple[str, int]] = set()
+        self.queues: set[tuple[str, int]] = set()  # (broker group, queue id)
         self._joined: dict[str, set[str]] = {}  # consumer → the groups that it has ever joined
 
     def troubled(self, bystanders: Container[str] = ()) -> bool:
-        """Whether a fault is active at another node than these, so that requests and notifications may be late."""
+        """Whether a node other than the `bystanders` is paused or has a lasting fault. Requests and notifications may then be late."""
         return self.faults.calm_since(bystanders) == float("inf")
 
     def other_consumers(self, of: str) -> set[str]:
-        """The consumers that were never in this group. A former member's commits and locks may still be on their way."""
+        """The consumers that were never in the consumer group `of`. A former member's commits and locks may still be on their way."""
         return {consumer for consumer, groups in self._joined.items() if of not in groups}
 
     def groups(self, *, led: bool) -> set[str]:
@@ -99,27 +101,34 @@ class MessagesInProgress:
     """Model: the messages that applications are handling. In an orderly group such a message keeps its queue from the new owner."""
 
     def __init__(self) -> None:
-        self.given: dict[tuple[str, str, str, QueueName], float] = {}  # group, member, queue → since when
+        # (consumer group, member, broker group, queue) → since when the member is handling a message of that queue
+        self.given: dict[tuple[str, str, str, QueueName], float] = {}
         self.finished: dict[str, float] = {}  # group → when it finished the last message that may have blocked a queue
 
     def step(self, event: Event, calm: Mapping[str, float]) -> None:
+        """Notes the beginning or end of a handling. `calm` has the time from which each consumer group is stable (`Membership.calm`)."""
         match event:
             case MessageDelivered(consumer_group=of):
                 self.given[of, event.consumer, event.group, event.queue] = event.at
             case MessageHandled(consumer_group=of):
                 since = self.given.pop((of, event.consumer, event.group, event.queue), event.at)
+                # The message was handed out before the rebalance had to be over, so it may have delayed the move of its queue.
                 if since <= calm.get(of, 0.0) + SETTLES_S:
                     self.finished[of] = event.at
             case ConsumerLeft(consumer_group=of):
                 self.given = {key: at for key, at in self.given.items() if key[:2] != (of, event.consumer)}
 
     def kept_until(self, of: str, calm: float) -> float:
+        """Until when messages in progress have kept queues of the group `of` from moving. Infinite while one still does."""
         waits = any(key[0] == of and at <= calm + SETTLES_S for key, at in self.given.items())
         return float("inf") if waits else self.finished.get(of, 0.0)
 
 
 def missed_s(event: ConsumerLeft, orderly: bool) -> float:
-    """The time until the queues of a departed member are free."""
+    """The time until the queues of a departed member are free.
+
+    After a power cut its connection must expire first. After a kill in an orderly group, its locks must expire.
+    """
     return SILENT_S if event.how == "power" else LOCK_S if event.how != "close" and orderly else 0.0
 
 
@@ -127,8 +136,8 @@ class Membership:
     """Model: the members of each group, their queues, and the time since which the group is stable."""
 
     def __init__(self) -> None:
-        self.members: dict[str, dict[str, Held]] = {}
-        self.calm: dict[str, float] = {}
+        self.members: dict[str, dict[str, Held]] = {}  # consumer group → member → its queues
+        self.calm: dict[str, float] = {}  # consumer group → when its last disturbance ends; that may be in the future
         self.orderly: set[str] = set()
         self.hands = MessagesInProgress()
         self.health = ClusterHealth()
@@ -156,11 +165,12 @@ class Membership:
         return {group for group, _ in self.health.queues} <= self.health.groups(led=of in self.orderly)
 
     def since(self, of: str) -> float:
-        """The time since which the group is stable."""
+        """The time since which the consumer group `of` is stable. Infinite while a fault or a message in progress prevents that."""
         calm = float("inf") if self.health.troubled(self.health.other_consumers(of)) else self.calm.get(of, 0.0)
         return max(calm, self.hands.kept_until(of, calm)) if of in self.orderly else calm
 
     def disturb(self, at: float, *groups: str) -> None:
+        """Notes that these consumer groups are not stable before `at`."""
         self.calm |= {of: max(at, self.calm.get(of, 0.0)) for of in groups}
 
 
@@ -175,6 +185,7 @@ def shares_fit_together(history: History) -> Witnesses:
     for event in history.all(AllocationComputed):
         answers = asked.setdefault((event.strategy, event.queues, event.members), {})
         yield event, answers.setdefault(event.me, event.mine) == event.mine
+        # Each member has computed its share from the same two lists, so the shares can be added up.
         if answers.keys() >= set(event.members):
             yield event, sorted(queue for mine in answers.values() for queue in mine) == sorted(event.queues)
 
@@ -192,7 +203,8 @@ def shares_fit_together(history: History) -> Witnesses:
 def every_queue_has_one_owner(history: History) -> Witnesses:
     membership = Membership()
     for event in history.events:
-        told = isinstance(event, ConsumerLeft | NodeStopped) and event.how == "close"  # the others were notified before this event
+        # A clean stop is no moment for a check: the other members were notified before this event, and may be rebalancing already.
+        told = isinstance(event, ConsumerLeft | NodeStopped) and event.how == "close"
         if isinstance(event, ConsumerJoined | ConsumerLeft | TopicCreated | BrokerStarted | NodeStopped | FinalRead) and not told:
             for of, members in membership.members.items():
                 if members and membership.served(of) and event.at - membership.since(of) >= SETTLES_S:

@@ -55,7 +55,9 @@ NOT_LOST = "ref:articles#reliability"
 SEND_BACK = "org.apache.rocketmq.broker.processor.AbstractSendMessageProcessor#consumerSendMsgBack"
 CONCURRENTLY = "org.apache.rocketmq.client.impl.consumer.ConsumeMessageConcurrentlyService"
 SETTLED_S = 30.0
+"""How long a consumer group must be stable before a retry has to be punctual (P-RTY-3)."""
 LOCALLY_S = 25.0
+"""The time in which a consumer handles a message again if no broker accepts its send-back (P-RTY-2)."""
 
 
 class Tries:
@@ -69,6 +71,7 @@ class Tries:
             self.back.setdefault((event.consumer_group, event.id, event.times + 1), []).append(event)
 
     def before(self, event: MessageDelivered) -> list[SendBackReceived]:
+        """The send-backs that can have caused this delivery: those of the try before it."""
         return self.back.get((event.consumer_group, event.id, event.times), [])
 
     def due(self, event: MessageDelivered) -> float | None:
@@ -94,13 +97,14 @@ class SendBacks:
                 self.master[group] = node
             case SendBackReceived():
                 self.unconfirmed.setdefault((event.consumer_group, event.id), []).append(event)
+            # An answer does not name its request. It confirms this member's latest open send-back of the message at this broker.
             case SendBackAnswered(good=True, late=False):
                 backs = self.unconfirmed.get((event.consumer_group, event.id), [])
                 if asked := [back for back in backs if (back.client, back.node) == (event.client, event.node)]:
                     backs.remove(asked[-1])
 
     def in_doubt(self, member: str, copy: MessageDelivered, since: float, until: float) -> bool:
-        """Whether a send-back of this message that the member made in the period is in doubt."""
+        """Whether a send-back of this message that the member made in the period is in doubt, as the page defines it."""
         backs = self.unconfirmed.get((copy.consumer_group, copy.id), ())
         unconfirmed = any(back.client == member and since <= back.at <= until for back in backs)
         struck = any(self.faults.during({member, self.master.get(copy.group, "")}, since, until, after_s=RETURN_S))
@@ -108,11 +112,12 @@ class SendBacks:
 
 
 def is_final(back: SendBackReceived) -> bool:
+    """Whether this send-back makes a dead letter: the consumer asks for one, or the retries are used up."""
     return back.level < 0 or back.times >= back.limit
 
 
 def comebacks(history: History) -> Iterator[tuple[MessageDelivered, float | None]]:
-    """Yields the first delivery of each record in a retry topic, with its due time."""
+    """Yields the first delivery of each record in a retry topic, with its due time (see `Tries.due`)."""
     tries = Tries()
     seen: set[tuple[GroupQueue, int]] = set()
     for event in history.events:
@@ -150,7 +155,8 @@ def never_before_its_delay(history: History) -> Witnesses:
     mutants=("sendback_failure_passes_offset", "sendback_failure_is_forgotten"),
 )
 def again_from_here(history: History) -> Witnesses:
-    open_: dict[tuple[str, str, str], tuple[GroupQueue, int, float]] = {}  # (consumer, group, message)
+    # The failed messages that their consumer must handle again: (consumer, group, message) → (queue, offset, time of the failure).
+    open_: dict[tuple[str, str, str], tuple[GroupQueue, int, float]] = {}
     concurrent: set[str] = set()
     holder: dict[GroupQueue, tuple[str, int]] = {}  # the member that last got the group's offset, and that offset
     held: dict[tuple[str, str], frozenset[tuple[str, int]]] = {}  # (consumer, topic) -> its queues
@@ -168,7 +174,9 @@ def again_from_here(history: History) -> Witnesses:
             case OffsetAnswered(client=client, consumer_group=of):
                 line = (of, event.group, event.queue)
                 holder[line] = client, event.offset
-                mine = {key: value for key, value in open_.items() if key[0] == client and value[1] >= event.offset}  # the rest is finished
+                # A member has asked for the group's offset, so it takes the queue. Only its own failed messages from that offset on stay
+                # open.
+                mine = {key: value for key, value in open_.items() if key[0] == client and value[1] >= event.offset}
                 open_ = {key: value for key, value in open_.items() if value[0] != line or key in mine}
             case MessageHandled(consumer_group=of, good=True):
                 open_.pop((event.consumer, of, event.id), None)
@@ -177,6 +185,7 @@ def again_from_here(history: History) -> Witnesses:
                 client, start = holder.get((of, event.group, event.queue), ("", 0))
                 if client != event.consumer or event.queue_offset < start:  # an old delivery; another member has finished it
                     continue
+                # The consumer has given up the queue while it handled the message.
                 if (event.group, queue_id) not in held.get((event.consumer, topic), ((event.group, queue_id),)):
                     continue
                 open_[event.consumer, of, event.id] = ((of, event.group, event.queue), event.queue_offset, event.at)
@@ -184,6 +193,7 @@ def again_from_here(history: History) -> Witnesses:
                 open_.pop((event.client, event.consumer_group, event.id), None)
             case MessageDelivered() if (event.consumer, event.consumer_group, event.id) in open_:
                 key = (event.consumer, event.consumer_group, event.id)
+                # Only the same record counts, not another copy of the message.
                 if (event.group, event.queue, event.queue_offset) == (*open_[key][0][1:], open_[key][1]):
                     yield event, event.at - open_.pop(key)[2] <= LOCALLY_S
             case OffsetCommitted(client=client, consumer_group=of):
@@ -208,11 +218,12 @@ def again_from_here(history: History) -> Witnesses:
     mutants=("retry_waits_a_level_more", "taken_back_and_dropped"),
 )
 def comes_again(history: History) -> Witnesses:
-    waits: dict[tuple[str, str, int], float] = {}
-    asked: dict[tuple[str, str, str], SendBackReceived] = {}
+    waits: dict[tuple[str, str, int], float] = {}  # (consumer group, message, next try) → when that try is due
+    asked: dict[tuple[str, str, str], SendBackReceived] = {}  # (consumer, node, message) → the latest send-back
     returned = RetryCopies()
     for event, membership in memberships(history):
         returned.step(event)
+        # The exception of the clause: faults may have destroyed these copies.
         waits = {key: due for key, due in waits.items() if key[:2] not in returned.gone} if returned.gone else waits
         match event:
             case SendBackReceived():
@@ -221,6 +232,7 @@ def comes_again(history: History) -> Witnesses:
                 back = asked[event.client, event.node, event.id]
                 if not is_final(back):
                     waits[event.consumer_group, event.id, back.times + 1] = due_at(back)
+            # A copy has also arrived if the consumer's window drops it as a duplicate (P-ONCE-4).
             case MessageDelivered(consumer_group=of) | CopyDropped(consumer_group=of) if (of, event.id, event.times) in waits:
                 due = max(waits.pop((of, event.id, event.times)), membership.since(of) + SETTLED_S)
                 yield event, event.at - due <= PUNCTUAL_S
@@ -251,6 +263,10 @@ def dead_letters(history: History) -> Witnesses:
 
 
 def one_letter_for_each_final_send_back(history: History) -> Witnesses:
+    """The part of P-RTY-4 that counts the dead letters of each message at the end of the run.
+
+    There is at most one for each final send-back, and at least one for each confirmed one, unless faults may have destroyed the copies.
+    """
     backs = SendBacks()
     returned = RetryCopies()
     finals: dict[tuple[str, str], list[SendBackReceived]] = {}  # by (consumer group, message)
@@ -270,16 +286,19 @@ def one_letter_for_each_final_send_back(history: History) -> Witnesses:
                     confirmed = len(sent) - sum(map(is_final, backs.unconfirmed[key]))
                     can_work = bool(membership.members.get(of)) and membership.served(of)
                     had_time = can_work and event.at - max(sent[-1].at, membership.since(of)) >= QUIET_S
+                    # Even if no send-back was confirmed, a stable group must have made a dead letter by now. That is not so if the message
+                    # is lost, or if a handler has succeeded after all.
                     overdue = had_time and id in event.ids and key not in handled
                     least = 0 if key in returned.gone else max(confirmed, int(overdue))
                     yield key, least <= letters[key] <= len(sent)
 
 
 def no_try_after_the_last(history: History) -> Witnesses:
+    """The part of P-RTY-4 that judges the deliveries from a retry topic after a message's final send-back."""
     backs = SendBacks()
     tries = Tries()
     unclean = UncleanStops()
-    last_try: dict[tuple[str, str], int] = {}
+    last_try: dict[tuple[str, str], int] = {}  # (consumer group, message) → the `times` of its final send-back
     handed_out: dict[tuple[str, GroupQueue, int], dict[str, MessageDelivered]] = {}  # a copy → its last delivery to each member
     copies = Counter[tuple[str, str, int]]()  # (group, message, try) → the copies that have come
     for event in history.events:

@@ -45,11 +45,17 @@ ALL = "ref:articles#name-servers"
 SOME_DOWN = "ref:articles#name-servers"
 MANAGER = "org.apache.rocketmq.namesrv.routeinfo.RouteInfoManager"
 LOST_S = 5.0
+"""How long a route may still name a broker whose registration has ended (P-RT-1)."""
 EXPIRED_S = 5.0
+"""The time in which a broker leaves the routes after its connection has ended or its timeout has passed (P-RT-2)."""
 TOLD_S = 1.0
+"""The time in which a registration shows in the routes (P-RT-4)."""
 AGAIN_S = 10.0
+"""The time in which a broker registers again with a restarted name server (P-RT-5)."""
 GIVES_WAY_S = 10.0
+"""The time in which the older of two masters stops accepting messages (P-RT-7)."""
 BACK_S = 200.0
+"""The time in which the only master of a group is in the routes (P-RT-8)."""
 COPIED_S = 65.0
 """A topic of this age has reached all members of its group."""
 
@@ -58,7 +64,7 @@ class Registrations:
     """Model: the registrations at one name server. Addresses and ids match one to one. An older state version replaces no broker."""
 
     def __init__(self) -> None:
-        self.live: dict[tuple[str, int], BrokerRegistered] = {}
+        self.live: dict[tuple[str, int], BrokerRegistered] = {}  # by (broker group, broker id); expired ones stay, see `held`
         self.links: dict[str, float] = {}  # link → when it ended
         self.displaced: dict[BrokerRegistered, BrokerRegistered] = {}  # a registration → the one that took its address or id
 
@@ -66,6 +72,7 @@ class Registrations:
         match event:
             case BrokerRegistered(group=group, broker_id=id, address=address) if not event.refused:
                 before = [one for one in self.live.values() if one.link != event.link]
+                # An address has only one id, so its registration under another id ends.
                 self.live = {key: r for key, r in self.live.items() if r.address != address or key == (group, id)}
                 holder = self.live.get((group, id))
                 fenced = holder is not None and holder.address != address and event.state < holder.state and self.held(holder, event.at)
@@ -78,12 +85,16 @@ class Registrations:
                 self.links[link] = at
 
     def held(self, one: BrokerRegistered, now: float, grace: float = 0.0) -> bool:
+        """Whether at `now` the registration has neither expired nor lost its connection. `grace` moves both ends by that many seconds."""
         ended = self.links.get(one.link)
         lost = ended is not None and ended >= one.at and now > ended + grace
         return not lost and now <= one.at + one.timeout_s + grace
 
     def perhaps_kept(self) -> list[BrokerRegistered]:
-        """A broker died while the name server read its registration. The name server may have dropped it, and kept the earlier one."""
+        """The displaced registrations that the name server may still have.
+
+        A broker died while the name server read its registration. The name server may have dropped that one, and kept the earlier one.
+        """
         return [one for one, successor in self.displaced.items() if self.links.get(successor.link) == successor.at]
 
     def known(self, group: str, id: int, address: str, now: float, grace: float) -> bool:
@@ -94,7 +105,7 @@ class Registrations:
 
 
 def routes(history: History) -> Iterator[tuple[RouteSeen, Registrations]]:
-    """Yields each route with the registrations at its name server."""
+    """Yields each route, with the registrations that its name server had at that time. A name server starts without any."""
     servers: dict[str, Registrations] = {}
     for event in history.events:
         if isinstance(event, NameServerStarted):
@@ -174,12 +185,16 @@ def routes_are_whole(history: History) -> Witnesses:
             master = names.live.get((group, 0))
             if master is None or group in emptied or having.get((event.topic, group)) != master.address:
                 continue
+            # The member and its master must both be registered for `TOLD_S`, and not be about to expire.
             if all(names.held(r, event.at, -TOLD_S) and event.at - r.at >= TOLD_S for r in (one, master)):
                 yield (event, one), event.brokers.get(group, {}).get(id) == one.address
 
 
 def may_lack_the_topic(history: History, seen: RouteSeen) -> set[str]:
-    """The groups that have dropped the route's topic, unless it was created there again and has had time to reach all members."""
+    """The broker groups that may rightly lack the route's topic, because it was deleted there or their master has lost its disk.
+
+    A group is left out if the topic was created there again, and has had time to reach all members.
+    """
     deletions = [(event.began, event.group) for event in history.all(TopicDeleted) if event.topic == seen.topic]
     created = {event.group: event.at for event in history.all(TopicCreated) if event.topic == seen.topic and event.at + COPIED_S < seen.at}
     return {group for at, group in (*deletions, *emptied_masters(history)) if created.get(group, at) <= at <= seen.at}
@@ -187,7 +202,7 @@ def may_lack_the_topic(history: History, seen: RouteSeen) -> set[str]:
 
 @once_per_history
 def emptied_masters(history: History) -> list[tuple[float, str]]:
-    """(time, group) at which a master lost its disk, or a broker first became the master after such a loss."""
+    """(time, broker group) for each time that a master lost its disk, or a broker first became the master after it lost its disk."""
     found: list[tuple[float, str]] = []
     started: dict[str, BrokerStarted] = {}
     wiped: set[str] = set()
@@ -213,10 +228,10 @@ def emptied_masters(history: History) -> list[tuple[float, str]]:
     faults=("kill",),
 )
 def every_name_server_is_told(history: History) -> Witnesses:
-    up: dict[str, float] = {}
+    up: dict[str, float] = {}  # running name server → its start
     since: dict[tuple[str, int, str], float] = {}  # broker → its first registration anywhere, while it has not left
-    links: dict[str, tuple[str, int, str]] = {}
-    nodes: dict[str, tuple[str, int]] = {}
+    links: dict[str, tuple[str, int, str]] = {}  # connection → the broker that registered on it, as (group, id, address)
+    nodes: dict[str, tuple[str, int]] = {}  # node → (group, id)
     having: dict[tuple[str, str], str] = {}  # (topic, group) → the master when a route last listed the topic there
     faults = Faults()
     for event in history.events:
@@ -259,7 +274,7 @@ def every_name_server_is_told(history: History) -> Witnesses:
     faults=("kill",),
 )
 def one_name_server_is_enough(history: History) -> Witnesses:
-    known: set[str] = set()
+    known: set[str] = set()  # all name servers
     down: set[str] = set()
     masters: set[str] = set()
     faults = Faults()

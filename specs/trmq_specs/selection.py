@@ -30,27 +30,31 @@ from .history.faults import Faults
 
 OTHERS = "ref:articles#sending"
 UNLISTED_S = 160.0
-"""A name server drops a silent broker within 125 s, and a producer asks for its route every 30 s."""
+"""The time until a producer stops using a silent master.
+
+A name server drops a silent broker within 125 s, and a producer asks for its route every 30 s.
+"""
 HEARTBEAT_S = 35.0
-"""A producer's next heartbeat shows that a connection has not survived a power cut."""
+"""The time until a producer's next heartbeat, which shows that a connection has not survived a power cut."""
 
 
 class Choice:
     """Model: a message may go to any writable broker not yet tried for it, preferably to one that is not known to be bad."""
 
     def __init__(self) -> None:
-        self.tried: dict[str, set[str]] = {}
+        self.tried: dict[str, set[str]] = {}  # message → the broker groups of its attempts
 
     def fresh(self, event: SendAttempted) -> Set[str]:
         """The brokers not yet tried, or all brokers if all were tried."""
         return event.writable.keys() - self.tried.get(event.id, set()) or event.writable.keys()
 
     def next(self, event: SendAttempted) -> Set[str]:
-        """The allowed brokers: those not yet tried, or all if those are known to be bad."""
+        """The brokers that this attempt may use: those not yet tried, or all brokers if each untried one is known to be bad."""
         fresh = self.fresh(event)
         return event.writable.keys() if fresh <= event.bad else fresh
 
     def good(self, event: SendAttempted) -> Set[str]:
+        """The brokers not known to be bad, or all brokers if all are bad."""
         return event.writable.keys() - event.bad or event.writable.keys()
 
     def step(self, event: SendAttempted) -> None:
@@ -61,10 +65,12 @@ class Silences:
     """Model: until when a send may wait in vain at each master, because nothing has told the producer that its connection is dead."""
 
     def __init__(self) -> None:
-        self.until: dict[str, float] = {}
+        self.until: dict[str, float] = {}  # node → the end of its silence
         self.noticed: dict[str, float] = {}  # node → when producers have replaced their dead connections to it
 
     def stopped(self, event: NodeStopped) -> None:
+        # A failed machine closes no connection. And if the broker stops again soon after its return, producers still have the dead
+        # connections from before that failure.
         if event.how not in ("close", "kill") or event.at < self.noticed.get(event.node, -inf):
             self.until[event.node] = event.at + UNLISTED_S
             self.noticed[event.node] = inf
@@ -76,7 +82,10 @@ class Silences:
 
 
 def attempts(history: History) -> Iterator[tuple[SendAttempted, Choice]]:
-    """Yields each attempt for which the producer chose the queue, with the earlier attempts. A retry in the group is no choice."""
+    """Yields each attempt for which the producer chose the queue, with the model of the earlier attempts.
+
+    A producer that stays in its broker group (P-ONCE-3) chooses only for the first attempt, so its retries are left out.
+    """
     choice = Choice()
     staying = {event.producer for event in history.all(ProducerStays)}
     for event in history.all(SendAttempted):
@@ -132,9 +141,9 @@ def bad_ones_wait(history: History) -> Witnesses:
 def sends_get_through(history: History) -> Witnesses:
     staying = {event.producer for event in history.all(ProducerStays)}
     stays = {attempt.id for attempt in history.all(SendAttempted) if attempt.producer in staying}  # P-ONCE-3
-    masters: dict[str, str] = {}
-    down: set[str] = set()
-    without = 0.0  # until then there was no master at all
+    masters: dict[str, str] = {}  # node → broker group, for each running master
+    down: set[str] = set()  # the broker groups whose master has stopped
+    without = 0.0  # the end of the last time without any master
     faults = Faults()
     silences = Silences()
     for event in history.events:

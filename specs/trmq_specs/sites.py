@@ -31,15 +31,17 @@ from .history import History, MasterBegan, MessageHandled, QueueListed, SendAckn
 from .history.event import FeatureEvent, event
 
 EPOCHS_A_GENERATION = 1 << 20
+"""An epoch divided by this number is its generation."""
 SETTLES_S = 60.0
 QUICK_S = 0.1
+"""The time for a send while only standbys have faults (P-SITE-1)."""
 FAULTS = ("kill", "power", "cut")
 NO_SITES = "it has no standby site under DLedger"
 
 
 @event
 class SitesSettled(FeatureEvent):
-    """A history begins with this event."""
+    """The group is settled, with these voters and this generation. A history begins with this event."""
 
     voters: frozenset[str]
     generation: int
@@ -47,13 +49,15 @@ class SitesSettled(FeatureEvent):
 
 @event
 class NeverSettled(FeatureEvent):
-    """All faults have ended `SETTLES_S` ago. `states` has what each broker says."""
+    """The group is not settled, although all faults ended `SETTLES_S` ago. `states` has what each broker says."""
 
     states: tuple[str, ...]
 
 
 @event
 class SwitchAsked(FeatureEvent):
+    """An operator has asked a master for a planned switch to these voters."""
+
     voters: frozenset[str]
 
 
@@ -66,7 +70,7 @@ class SwitchConfirmed(FeatureEvent):
 
 @event
 class ForceAsked(FeatureEvent):
-    """The operator was told that messages from `complete_until_ms` on may be lost."""
+    """An operator has asked for a forced switch to these voters, and was told that messages from `complete_until_ms` on may be lost."""
 
     voters: frozenset[str]
     complete_until_ms: int
@@ -84,12 +88,14 @@ class AckTimed(FeatureEvent):
 
 @event
 class UndisturbedSendFailed(FeatureEvent):
+    """A send has failed, although only standbys had faults."""
+
     id: str
 
 
 @event
 class RouteListed(FeatureEvent):
-    """A name server that knew this generation gave a route. `master` may be ""."""
+    """A name server that knew this generation gave a route with these brokers. `master` is "" if the route has none."""
 
     brokers: frozenset[str]
     master: str
@@ -98,14 +104,14 @@ class RouteListed(FeatureEvent):
 
 @event
 class MajorityEmptied(FeatureEvent):
-    """All voters have stopped, and these have lost their disks."""
+    """All voters have stopped, and `voters`, a majority, have lost their disks."""
 
     voters: frozenset[str]
 
 
 @event
 class ConsentSought(FeatureEvent):
-    """Some seconds after all have started again, the brokers name these voters as an empty majority."""
+    """Some seconds after the restart that follows `MajorityEmptied`, the brokers name these voters as an empty majority."""
 
     named: frozenset[str]
 
@@ -115,9 +121,9 @@ class Period:
     """Model: what operators have asked for since the group was settled with these `voters`."""
 
     voters: frozenset[str] = frozenset()
-    named: frozenset[str] = frozenset()
-    goal: frozenset[str] | None = None
-    complete_until_ms: float = math.inf
+    named: frozenset[str] = frozenset()  # each broker that a switch has named as a voter
+    goal: frozenset[str] | None = None  # the voters of the last switch, if a master has confirmed it
+    complete_until_ms: float = math.inf  # the earliest moment of a possible loss; infinite if no switch was forced
 
     @property
     def is_forced(self) -> bool:
@@ -134,7 +140,10 @@ class Period:
 
 
 def with_period(history: History) -> Iterator[tuple[object, Period]]:
-    """Each event with its period, which later events go on changing. `SitesSettled` belongs to the period that it ends."""
+    """Yields each event after the first `SitesSettled`, with its period.
+
+    Later events go on changing the yielded period. A `SitesSettled` belongs to the period that it ends.
+    """
     period: Period | None = None
     for one in history.events:
         if period is not None:
@@ -145,7 +154,7 @@ def with_period(history: History) -> Iterator[tuple[object, Period]]:
 
 
 def acks(history: History) -> list[tuple[SendAcknowledged, Period]]:
-    """Each with its complete period."""
+    """Each acknowledged send with its period as it was at its end, so with the switches that came after the send too."""
     return [(one, period) for one, period in with_period(history) if isinstance(one, SendAcknowledged)]
 
 
@@ -161,6 +170,7 @@ def acks(history: History) -> list[tuple[SendAcknowledged, Period]]:
 )
 def a_standby_only_copies(history: History) -> Witnesses:
     for one, period in with_period(history):
+        # Without a switch, a majority of the voters must have the record. Standbys that have it do not count.
         if isinstance(one, SendAcknowledged) and not period.named:
             yield one, 2 * len(one.holders & period.voters) > len(period.voters)
         elif isinstance(one, MasterBegan):
@@ -219,6 +229,7 @@ def a_forced_switch_loses_only_what_it_tells(history: History) -> Witnesses:
         ids = [id for id, _ in queue.records]
         for ack, period in acks(history):
             if period.is_forced:
+                # The message may be at other offsets only if the operator was told that it may be lost, and a resend has brought it back.
                 is_back = ack.id in ids and clock_ms[ack.id] >= period.complete_until_ms
                 yield (ack, clock_ms[ack.id], period), is_listed(ack, queue) or is_back
         for drained in history.all(TopicDrained):
@@ -239,7 +250,7 @@ def a_forced_switch_loses_only_what_it_tells(history: History) -> Witnesses:
 def former_voters_are_fenced(history: History) -> Witnesses:
     if any(history.all(SitesSettled)):
         yield from one_master_per_epoch(history)
-    led: dict[str, int] = {}
+    led: dict[str, int] = {}  # node → the generation in which it was last the master
     for one, period in with_period(history):
         if isinstance(one, MasterBegan):
             led[one.node] = one.epoch // EPOCHS_A_GENERATION
@@ -266,5 +277,6 @@ def an_empty_majority_waits(history: History) -> Witnesses:
             emptied = one.voters
         elif isinstance(one, ForceAsked):
             emptied = frozenset()
+        # No operator has forced a list yet. A `MasterBegan` in this time breaks the clause.
         elif emptied:
             yield one, isinstance(one, ConsentSought) and one.named == emptied

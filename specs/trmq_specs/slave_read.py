@@ -54,12 +54,15 @@ SYNC = "org.apache.rocketmq.broker.slave.SlaveSynchronize"
 REFRESH_S = 30.0
 """How often a client asks for routes."""
 GOES_ON_S = REFRESH_S + 1.0
+"""The time in which a consumer turns to the slave after its master's death (P-SLV-6)."""
 HELD_S = 15.0
 """How long a broker without new messages holds a pull."""
 TABLES_S = 2.0
+"""The time in which a change of a table reaches the master's log, and also the time in which a slave applies it (P-META-1)."""
 SNAPSHOT_S = 65.0
 """In this time a connected slave copies a table whose change its log lacks."""
 MASTER = 0
+"""The broker id of a master."""
 
 
 class Place:
@@ -69,6 +72,7 @@ class Place:
         self.next: dict[tuple[str, str, QueueName], int] = {}
 
     def given(self, event: MessageDelivered) -> bool:
+        """Notes a delivery, and returns whether it skips no message. The first delivery from a queue may have any offset."""
         where = (event.consumer_group, event.group, event.queue)
         expected = self.next.get(where)
         self.next[where] = max(event.queue_offset + 1, expected or 0)
@@ -85,7 +89,7 @@ class Place:
     modes=PAIRS,
 )
 def slaves_serve_the_masters_bytes(history: History) -> Witnesses:
-    known: dict[tuple[str, int], set[int]] = {}
+    known: dict[tuple[str, int], set[int]] = {}  # (broker group, log offset) → the digests of the records that masters had there
     masters: set[str] = set()
     for event in history.events:
         if isinstance(event, BrokerStarted):
@@ -102,6 +106,7 @@ def slaves_serve_the_masters_bytes(history: History) -> Witnesses:
         elif isinstance(event, SlaveConnected) and event.slave in slaves:
             slaves[event.slave] = True
         elif isinstance(event, PullAnswered) and slaves.get(event.node) and event.records:
+            # A record passes if no snapshot of a master has its log offset.
             good = all(digest in known.get((event.group, phy), {digest}) for _, phy, digest in event.records)
             yield event, good and max(offset for offset, _, _ in event.records) < event.max_offset
 
@@ -133,6 +138,7 @@ def consumers_are_sent_where_they_belong(history: History) -> Witnesses:
                 has_slave = any(link.master == node and link.slave in serving for link in linked.values())
                 if serving[node].broker_id != MASTER:
                     yield event, far or event.suggested == MASTER
+                # A master without a connected slave is not judged for a consumer that lags.
                 elif has_slave or not far:
                     yield event, (event.suggested != MASTER) == far
 
@@ -197,13 +203,14 @@ def slaves_do_not_correct(history: History) -> Witnesses:
 def consumers_go_on(history: History) -> Witnesses:
     """An orderly consumer goes on only with the queues that it has locked: the next owner of a released queue must lock it at a master."""
     serving: dict[str, BrokerStarted] = {}
-    died: dict[str, NodeStopped] = {}
-    stopped: set[str] = set()
-    readers: dict[str, set[str]] = {}
+    died: dict[str, NodeStopped] = {}  # broker group → the stop of its master, until a slave has served a reader
+    stopped: set[str] = set()  # the paused brokers
+    readers: dict[str, set[str]] = {}  # broker group → the consumers that have read from it, and must go on
     for event in history.events:
         match event:
             case BrokerStarted(node=node, group=group):
                 serving[node] = event
+                # A master is back before any slave has served a reader. That is right only if the deadline has not passed.
                 if event.broker_id == MASTER and group in died:
                     yield event, event.at - died.pop(group).at <= GOES_ON_S
             case NodeStopped(node=node) if node in serving:
@@ -229,6 +236,7 @@ def consumers_go_on(history: History) -> Witnesses:
                 if group in died and node in serving and serving[node].broker_id != MASTER and (event.code == "FOUND" or nothing_new):
                     yield event, event.at - died.pop(group).at <= GOES_ON_S + HELD_S * nothing_new
     end = max((e.at for e in history.events if isinstance(e, PullAnswered | NodeStopped | LogSnapshot)), default=0.0)
+    # No slave has served a reader of these groups. That is right only if the history ends before the deadline.
     for event in died.values():
         yield event, end - event.at <= GOES_ON_S + HELD_S
 
@@ -247,7 +255,7 @@ def consumers_go_on(history: History) -> Witnesses:
 )
 def tables_arrive(history: History) -> Witnesses:
     serving: dict[str, BrokerStarted] = {}
-    changes: dict[tuple[str, str, str], TableChanged] = {}
+    changes: dict[tuple[str, str, str], TableChanged] = {}  # (broker group, table, key) → the latest change
     log_of = cache(partial(copied_log, history))
     for event in history.events:
         if isinstance(event, BrokerStarted):
@@ -265,7 +273,7 @@ def tables_arrive(history: History) -> Witnesses:
 
 
 def has_applied(slave: BrokerStarted, copied: Copied | None, at: float) -> bool:
-    """Whether the slave has had that log for long enough."""
+    """Whether the slave has had the log with a change for `TABLES_S`, and has not lost it at a restart. `copied` describes that log."""
     if copied is None:
         return False
     since = copied.since.get(slave.node, inf)
@@ -274,7 +282,7 @@ def has_applied(slave: BrokerStarted, copied: Copied | None, at: float) -> bool:
 
 
 def has_snapshot(history: History, slave: BrokerStarted, change: TableChanged, at: float) -> bool:
-    """Whether the slave has had the time to copy the table."""
+    """Whether the slave must have copied the whole table by `at`: `SNAPSHOT_S` have passed, without a fault or a stop of the master."""
     due = max(change.at, slave.at) + SNAPSHOT_S
     master_stopped = any(stop.node == change.node and change.at <= stop.at <= due for stop in history.all(NodeStopped))
     hindrances: list[FaultBegan | NodePaused] = [*history.all(FaultBegan), *history.all(NodePaused)]
@@ -292,10 +300,11 @@ def has_snapshot(history: History, slave: BrokerStarted, change: TableChanged, a
     visible="client",
 )
 def tables_have_no_gap(history: History) -> Witnesses:
-    shown: dict[tuple[str, str], set[str]] = {}
+    shown: dict[tuple[str, str], set[str]] = {}  # (node, table) → the keys that the node has shown since its start
     for event in history.events:
         if isinstance(event, BrokerStarted):
             shown = {key: keys for key, keys in shown.items() if key[0] != event.node}
+        # The master has deleted the entry, so it may disappear.
         elif isinstance(event, TableChanged) and not event.value:
             for (_, table), keys in shown.items():
                 if table == event.table:

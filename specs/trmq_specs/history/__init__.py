@@ -298,14 +298,14 @@ class History:
         return result
 
     def all(self, kind: type[E]) -> Iterator[E]:
-        """The events of one kind. They are cached, because some clauses ask once per event."""
+        """The events of exactly this class, in their order. They are cached, because some clauses ask once per event."""
         if not self._by_kind:
             for one in self.events:
                 self._by_kind.setdefault(type(one), []).append(one)
         return iter(self._by_kind.get(kind, ()))
 
     def of(self, *kinds: type[Event]) -> list[Event]:
-        """The events of these kinds. This is much faster than a `match` that fails for most events."""
+        """The events of these classes, in their order. This is much faster than a `match` that fails for most events."""
         wanted = frozenset(kinds)
         return [one for one in self.events if type(one) in wanted]
 
@@ -314,7 +314,7 @@ class History:
         return max((one.at for kind in kinds for one in self.all(kind)), default=0.0)
 
     def incarnations(self) -> Iterator[list[Event]]:
-        """The events of each incarnation, up to and including its `StoreStopped`."""
+        """Splits the events into incarnations. An incarnation is one run of the store, up to and including its `StoreStopped`."""
         incarnation: list[Event] = []
         for event in self.events:
             incarnation.append(event)

@@ -11,7 +11,10 @@ RaftEntry = tuple[int, object]
 
 @event
 class RaftLogSaved:
-    """A member's durable log: a snapshot up to the index `after`, whose term is `snapshot_term`, and then the entries."""
+    """A member has this log on its disk: a snapshot up to the index `after`, whose term is `snapshot_term`, and then the `entries`.
+
+    `term` is the member's present term. `leading`: the member is the leader of that term.
+    """
 
     member: str
     term: int
@@ -33,7 +36,7 @@ class VoteGiven:
 
 @event
 class CommitRaised:
-    """The leader of `term` committed its log up to `index`, which has an entry of `entry_term`. `members` is its list of them."""
+    """The leader of `term` committed its log up to `index`, which has an entry of `entry_term`. `members` is the leader's member list."""
 
     member: str
     term: int
@@ -63,7 +66,10 @@ class RaftCalmed:
 
 @event
 class IdClaimed:
-    """A broker asked the controller for an id. `offered`: the controller had just named it as the next one."""
+    """A broker asked the controller for an id.
+
+    `check_code` identifies the broker that asked. `offered`: the controller had just named this id as the next one.
+    """
 
     id: int
     check_code: str
@@ -73,12 +79,17 @@ class IdClaimed:
 
 @event
 class IdRemoved:
+    """An operator has removed the broker with this id from the controller's state."""
+
     id: int
 
 
 @event
 class BrokerHeard:
-    """`position` has the epoch and the log end of the broker's heartbeat. None: its connection has closed, or its heartbeat has expired."""
+    """The controller has news of a broker.
+
+    `position` has the epoch and the log end of the broker's heartbeat. None: its connection has closed, or its heartbeat has expired.
+    """
 
     id: int
     position: tuple[int, int] | None
@@ -86,7 +97,7 @@ class BrokerHeard:
 
 @event
 class SetProposed:
-    """The controller has answered a request to change the SyncStateSet."""
+    """The controller has answered a request to change the SyncStateSet. The id and the epochs are those that the request named."""
 
     master: int
     master_epoch: int
@@ -96,7 +107,7 @@ class SetProposed:
 
 @event
 class GroupDecided:
-    """The controller's state after a request. `designated`: an operator has named the master."""
+    """The controller's state after a request. `members` is the SyncStateSet. `designated`: an operator has named the master."""
 
     master: int | None
     master_epoch: int

@@ -1,4 +1,4 @@
-"""Events of consumers and their groups. `group` is always the broker group."""
+"""Events of consumers and their groups. `group` is always the broker group, and `consumer_group` the group of consumers."""
 
 from __future__ import annotations
 
@@ -9,10 +9,13 @@ from .store import QueueName
 
 @dataclass(frozen=True)
 class PullAnswered:
-    """`node` answered a pull.
+    """The broker `node` answered a pull at the queue offset `asked`.
 
-    `records` are (queue offset, physical offset, digest). The node held `behind` bytes of log beyond them. It sends a consumer to a
-    slave when that exceeds `comfortable`.
+    `code` is FOUND, EMPTY, RETRY or MOVED. `next` is the offset for the next pull, and `suggested` the id of the broker that should get it.
+    `min_offset` and `max_offset` are the ends of the queue.
+
+    `records` are (queue offset, log offset, digest). The broker held `behind` bytes of log beyond them. It sends a consumer to a slave when
+    `behind` exceeds `comfortable`.
     """
 
     client: str
@@ -172,8 +175,8 @@ class QueuesUnlocked:
 class SendBackReceived:
     """A broker read that a consumer sends back a message after `times` redeliveries (0: after the first delivery).
 
-    `level` is the wanted delay level; 0 is the default, and a negative level makes a dead letter. `resent`: the request was a send to the
-    retry topic.
+    `level` is the wanted delay level; 0 is the default, and a negative level makes a dead letter. `limit` is the number of retries that the
+    consumer allows. `resent`: the request was a send to the retry topic.
     """
 
     client: str
@@ -189,7 +192,7 @@ class SendBackReceived:
 
 @dataclass(frozen=True)
 class SendBackAnswered:
-    """A broker answered a send-back. `late`: the copy is stored, but not yet as safely as requested."""
+    """A broker answered a send-back. `good`: it has accepted it. `late`: the copy is stored, but not yet as safely as requested."""
 
     client: str
     node: str
@@ -202,10 +205,10 @@ class SendBackAnswered:
 
 @dataclass(frozen=True)
 class CopyStored:
-    """A record in a master's log, with its retry properties.
+    """A master's log has this record: a message, or a copy of it for a retry or a dead letter.
 
-    `own` is its offset message id. In a later copy, `origin` is the id of the first copy and `first_topic` its topic. `body` is a
-    checksum.
+    `own` is the record's offset message id. In a later copy, `origin` is that id of the first copy, and `first_topic` is the topic of the
+    first copy. `body` is a checksum.
     """
 
     node: str

@@ -9,7 +9,7 @@ from .event import event
 
 @event
 class GroupFormed:
-    """The first event. `mode` is vote or controller."""
+    """A broker group was set up. This is the first event of a history. `mode` is "vote" (Raft mode) or "controller"."""
 
     mode: str
     brokers: tuple[str, ...]
@@ -18,7 +18,10 @@ class GroupFormed:
 
 @event
 class GroupWhole:
-    """No fault is in force, one broker is the master, and all others follow it and have caught up. A controller has all in its set."""
+    """The group is whole: no fault is in force, one broker is the master, and all others follow it and have caught up.
+
+    In controller mode, all brokers are also in the SyncStateSet.
+    """
 
     at: float = 0.0
 
@@ -96,7 +99,10 @@ class QueueListed:
 
 @event
 class EntryChanged:
-    """A client asked a broker to give an entry of its tables this value. If a success code comes, the event is repeated as `answered`."""
+    """A client asked a broker to give an entry of its tables this value.
+
+    If a success code comes, the event is recorded a second time, with `answered` set.
+    """
 
     entry: str
     value: int
@@ -107,7 +113,7 @@ class EntryChanged:
 
 @event
 class EntryRead:
-    """The master of `epoch` gave this value to a client that asked at `began`."""
+    """The master of `epoch` gave this value of a table entry to a client that asked at `began`."""
 
     entry: str
     value: int

@@ -14,8 +14,10 @@ from .routes import NameServerStarted
 PAUSED = "paused"
 CORRUPTED = "corrupted"
 REBOOTS = frozenset({"os", "power", "disk"})
+"""The values of `NodeStopped.how` after which the machine boots again, so that a broker loses its steady clock."""
 CRASHES = REBOOTS | {"kill", "machine"}
 DOWN = CRASHES | {"close"}
+"""All kinds of stop."""
 CORRECTED_S = 35.0
 """A master compares its group's clock with the wall clocks every 30 s."""
 STAND_STILL_S = 60.0
@@ -26,25 +28,31 @@ DOUBT_S = 125.0
 
 @dataclass
 class Span:
-    """One fault of one node. `why` is that of `FaultBegan`, the `how` of a stop, `PAUSED` or `CORRUPTED`."""
+    """One fault of one node, from `began` to `ended`. `ended` is infinite while the fault lasts.
+
+    `why` is that of `FaultBegan`, the `how` of a stop, `PAUSED` or `CORRUPTED`.
+    """
 
     node: str
     why: str
     began: float
     ended: float = inf
     announced: bool = False
-    """It came from `FaultBegan`."""
+    """The span came from `FaultBegan`, so `FaultEnded` or `FaultsHealed` ends it."""
 
     @property
     def hinders(self) -> bool:
-        """Whether it makes a running node late: a pause, or a fault of a link, a disk or a clock."""
+        """Whether the fault makes a running node late: a pause, or a fault of a link, a disk or a clock."""
         return self.announced or self.why == PAUSED
 
 
 class Faults:
-    """The faults so far. A stop lasts until the next start, a pause at most until a stop, and corruption until the disk is replaced.
+    """Collects the faults of a history as spans, and answers questions about them.
 
-    A destroyed machine is a fault until it is replaced, or its broker group serves without it.
+    A clause either calls `step` with each event, and so knows the faults so far, or gets all faults at once from `of`.
+
+    A stop lasts until the next start, a pause at most until a stop, and corruption until the disk is replaced. A destroyed machine is a
+    fault until it is replaced, or its broker group serves without it.
     """
 
     EVENTS = frozenset(
@@ -54,9 +62,13 @@ class Faults:
 
     def __init__(self) -> None:
         self.spans: list[Span] = []
+        """In the order of their beginnings."""
         self.serving: dict[str, BrokerStarted] = {}
+        """The start of each broker that has not stopped since, by node."""
         self.destroyed: set[str] = set()
+        """The nodes whose machine is destroyed and not replaced. A node stays here even if its span has ended."""
         self._groups: dict[str, set[str]] = {}
+        """Broker group → its nodes. `GroupFormed` has no name for its group, so there the key is made of the nodes' names."""
 
     @classmethod
     def of(cls, history: History) -> Faults:
@@ -72,6 +84,7 @@ class Faults:
         return faults
 
     def step(self, event: object) -> None:
+        """Begins or ends the spans that this event concerns. Other events are ignored."""
         if type(event) not in self.EVENTS:  # much cheaper than a `match` that fails
             return
         match event:
@@ -106,6 +119,8 @@ class Faults:
                 self._started(event.server, event.at)
             case GroupFormed():
                 self._groups[" ".join(event.brokers)] = set(event.brokers)
+        # A destroyed machine may never return. Its fault ends when its group serves without it, or else it would excuse the rest of the
+        # history.
         if isinstance(event, NodeStopped | BrokerStarted):
             for node in filter(self._group_serves, self.destroyed):
                 self.end(node, DOWN, event.at)
@@ -124,14 +139,16 @@ class Faults:
         return node in self.destroyed or bool(self.lasting(node, DOWN | {PAUSED}))
 
     def end(self, node: str, whys: Container[str], at: float) -> None:
+        """Ends the node's lasting faults of these kinds."""
         for span in self.lasting(node, whys):
             span.ended = at
 
     def lasting(self, node: str, whys: Container[str]) -> list[Span]:
+        """The node's faults of these kinds that have not ended, oldest first."""
         return [span for span in self.spans if span.node == node and span.why in whys and span.ended == inf]
 
     def group_of(self, node: str) -> set[str]:
-        """The brokers of this node's group. Another kind of node is alone."""
+        """The brokers of this node's group. For a node that is no known broker, only that node."""
         return next((nodes for nodes in self._groups.values() if node in nodes), {node})
 
     def around(self, group: Container[str]) -> Iterator[Span]:
@@ -147,15 +164,15 @@ class Faults:
         return self._brokers_outside(self._groups[group]) if group in self._groups else set()
 
     def calm_since(self, bystanders: Container[str] = ()) -> float:
-        """When the last span ended that `hinders`, those of `bystanders` aside. It is infinite while one lasts."""
+        """When the last fault ended that `hinders` a node other than the `bystanders`. Infinite while one lasts; 0 if there was none."""
         return max((span.ended for span in self.spans if span.hinders and span.node not in bystanders), default=0.0)
 
     def calm_around(self, group: str) -> float:
-        """Like `calm_since`, for work that needs no other broker group."""
+        """Like `calm_since`, but ignores the brokers of other groups. It is for work that needs only this broker group."""
         return self.calm_since(self.other_brokers(group))
 
     def unhindered_since(self) -> float:
-        """Like `calm_since`, for work that needs no wall clock."""
+        """Like `calm_since`, but ignores wrong wall clocks. It is for work that needs no wall clock."""
         return max((span.ended for span in self.spans if span.hinders and span.why != "jump"), default=0.0)
 
     def during(self, nodes: Container[str], since: float, until: float, *, after_s: float = 0.0) -> Iterator[Span]:
@@ -163,6 +180,7 @@ class Faults:
         return (span for span in self.spans if span.node in nodes and span.began <= until and since <= span.ended + after_s)
 
     def had(self, node: str, whys: Container[str], since: float, until: float, *, after_s: float = 0.0) -> bool:
+        """Whether a fault of one of these kinds at this node touches the period. See `during`."""
         return any(span.why in whys for span in self.during({node}, since, until, after_s=after_s))
 
     def longest_calm_s(self, nodes: Container[str], since: float, until: float) -> float:
@@ -195,7 +213,7 @@ class Faults:
         return any(since - CORRECTED_S <= at <= until for at in steps)
 
     def may_be_early(self, since: float, until: float, node: str | None = None) -> bool:
-        """The exemptions of P-TMR-1."""
+        """Whether a timer that waited in this period may be delivered early. These are the exemptions of P-TMR-1."""
         return self.may_have_lost_the_time(since, until, node) or self.may_have_seen_a_pause(since, until, node)
 
     def _end_of_doubt(self, group: set[str], reboot: float) -> float:
@@ -215,5 +233,6 @@ class Faults:
         return STAND_STILL_S if was_set else 0.0
 
     def _most_are_wrong(self, group: set[str], since: float, until: float) -> bool:
+        """Whether more than half of these brokers had a wrong wall clock at some time in the period."""
         wrong_clocks = sum(self.had(broker, {"jump"}, since, until) for broker in group)
         return 2 * wrong_clocks > len(group)

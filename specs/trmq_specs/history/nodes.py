@@ -7,10 +7,10 @@ from .event import event
 
 @event
 class BrokerStarted:
-    """A broker began to serve.
+    """A broker began to serve. A master has the `broker_id` 0.
 
-    `need` is the number of members, itself included, that must have written a record before SEND_OK (0: all that are present). A slave
-    that is `gap` bytes behind is not in sync. `log_min` and `log_end` are the ends of its log at the start.
+    `need` is the number of members, itself included, that must have written a record before SEND_OK (0: all that are present). A slave that
+    is `gap` bytes behind is not in sync. `log_min` and `log_end` are the ends of the broker's log at the start.
     """
 
     node: str
@@ -47,7 +47,7 @@ class NodeStopped:
 
 @event
 class NodePaused:
-    """A node's process is suspended, as by SIGSTOP. Its kernel keeps running."""
+    """A node's process is suspended, as by SIGSTOP. Its operating system keeps running."""
 
     node: str
     at: float = 0.0
@@ -80,7 +80,7 @@ class NodeRestarted:
 
 @event
 class FaultEnded:
-    """One fault ended that `FaultBegan` announced with the same `node` and `why`."""
+    """One fault has ended. `FaultBegan` has announced it with the same `node` and `why`."""
 
     node: str
     why: str
@@ -122,8 +122,9 @@ class StepApplied:
 class BadInputReceived:
     """A server has read everything that a rogue peer sent on one connection.
 
-    `port` is clients, names or slaves. `due` is the expected reaction: end (the input is no frame), answer (a frame, but no valid
-    request), half (an unfinished frame) or silence (nothing is wrong).
+    `visit` numbers that connection; `ErrorAnswered` and `Disconnected` refer to it. `port` is clients, names or slaves. `due` is the
+    expected reaction: end (the input is no frame), answer (a frame, but no valid request), half (an unfinished frame) or silence (nothing
+    is wrong).
     """
 
     visit: int

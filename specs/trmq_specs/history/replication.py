@@ -1,4 +1,4 @@
-"""Events of replication between a master and its slaves."""
+"""Events of replication between a master and its slaves. A `session` numbers one replication connection."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class SlaveConnected:
 
 @event
 class SlaveDisconnected:
-    """The connection ended, and the master knows it. `by` is the node that closed it, or "" for the network."""
+    """A replication connection ended, and the master knows it. `by` is the node that closed it, or "" for the network."""
 
     session: int
     by: str = ""
@@ -73,7 +73,7 @@ class LogEndSeen:
 
 @event
 class LogRecord:
-    """A record in a log."""
+    """A record in a `LogSnapshot`. `digest` is a checksum of its bytes."""
 
     id: str
     queue: QueueName
@@ -106,7 +106,10 @@ class LogSnapshot:
 
 @event
 class TailTruncated:
-    """A node dropped the tail [start, end) of its log, which its master lacks. `aside` is the content of the saved copy."""
+    """A node dropped the tail [start, end) of its log, which its master lacks.
+
+    `dropped` has the bytes of that tail. `aside` is the content of the saved copy (the tail file), or None if there is none.
+    """
 
     node: str
     start: int
@@ -129,7 +132,10 @@ class ReplicasIdle:
 
 @event
 class StreamReplayed:
-    """One end of a replication connection read a fixed stream in `pieces` pieces. The results: its `log` and its last report."""
+    """The two ends of a replication connection each read a fixed stream, which was cut into `pieces` pieces.
+
+    `log` is the checksum of the log that the slave's end has got. `said` is the last report that the master's end has read.
+    """
 
     pieces: int
     log: int
@@ -138,7 +144,7 @@ class StreamReplayed:
 
 @event
 class TableChanged:
-    """A master changed a table entry (topics, groups, offsets, delays)."""
+    """A master changed an entry of a table (topics, groups, offsets, delays). An empty `value` means that the entry was deleted."""
 
     node: str
     table: str

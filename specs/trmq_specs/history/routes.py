@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 class BrokerRegistered:
     """A name server read a broker's registration.
 
-    `state` is the broker's state version. The registration is valid for `timeout_s`. `server` names the name server, if there are
-    several.
+    `state` is the broker's state version. `link` names the connection, as in `BrokerLinkLost`. The registration is valid for `timeout_s`.
+    `server` names the name server, if there are several.
     """
 
     group: str
@@ -37,7 +37,7 @@ class BrokerUnregistered:
 
 @dataclass(frozen=True)
 class BrokerLinkLost:
-    """A connection through which brokers had registered ended."""
+    """A connection to a name server has ended. Brokers had registered through it."""
 
     link: str
     at: float = 0.0
@@ -54,7 +54,7 @@ class NameServerStarted:
 
 @dataclass(frozen=True)
 class RouteSeen:
-    """A name server's answer to a client: broker name → id → address, and the writable broker names."""
+    """A name server gave a client this route. `brokers` maps broker group → broker id → address. `writable` are broker groups."""
 
     topic: str
     brokers: dict[str, dict[int, str]] = field(hash=False)

@@ -10,14 +10,15 @@ from .store import QueueName
 LATE = frozenset({"FLUSH_DISK_TIMEOUT", "FLUSH_SLAVE_TIMEOUT", "SLAVE_NOT_AVAILABLE"})
 """Answers that mean: stored, but not yet as safely as requested."""
 NOT_ENOUGH = "IN_SYNC_REPLICAS_NOT_ENOUGH"
+"""The answer of a master that refuses a send because too few replicas are in sync."""
 
 
 @event
 class SendAttempted:
-    """A producer sent the message `id` for the `attempt`-th time.
+    """A producer sent the message `id` for the `attempt`-th time, to the broker group `group`.
 
-    `writable` is its choice: broker name → number of queues. `bad` are the brokers that it knew to be unreachable or isolated.
-    `chosen`: the caller named the queue.
+    `writable` has what it could choose from: broker group → number of queues. `bad` are the broker groups that it knew to be unreachable or
+    isolated. `chosen`: the caller named the queue.
     """
 
     id: str
@@ -53,7 +54,7 @@ class SendAbandoned:
 
 @event
 class SendAnswered:
-    """A broker sent its answer to a send. `end` is the end of the record, or 0 if the broker stored none."""
+    """A broker sent its answer to a send. `end` is the log offset of the record's end, or 0 if the broker stored none."""
 
     id: str
     node: str

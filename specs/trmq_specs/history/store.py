@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 QueueName = tuple[str, int]
+"""A topic and a queue id."""
 
 
 @dataclass(frozen=True)
@@ -68,7 +69,10 @@ class SyncFailed:
 
 @dataclass(frozen=True)
 class RecordDelivered:
-    """A consumer received this record. The broker reported `confirm`, `min_offset` and `max_offset` at that moment."""
+    """A consumer received this record. The broker reported `confirm`, `min_offset` and `max_offset` at that moment.
+
+    `confirm` is the confirm offset. `digest`, `crc_holds` and `intact` are as in `DiskRecord`.
+    """
 
     id: str
     queue: QueueName
@@ -156,7 +160,7 @@ class TimeSearched:
 
 @dataclass(frozen=True)
 class StoreStopped:
-    """An incarnation ended: close (clean), kill (process) or power (unsynced bytes and names may be lost)."""
+    """The store stopped. `how` is close (clean), kill (process) or power (unsynced bytes and names may be lost)."""
 
     how: str
 
@@ -227,8 +231,9 @@ class ConfigLoaded:
 class DiskRecord:
     """A record as found on disk.
 
-    `position` is its real offset, `phy_offset` the offset in its header. `parts_size` is the sum of its parts. `intact`: it equals the
-    sent message. `digest` is a checksum of all its bytes. `by_key`: a query by its id finds it.
+    `position` is its real log offset, `phy_offset` the offset in its header. `parts_size` is the sum of its parts. `crc_holds`: the CRC in
+    its header fits its body. `intact`: it equals the sent message. `digest` is a checksum of all its bytes. `by_key`: a query by its id
+    finds it.
     """
 
     id: str
@@ -271,7 +276,11 @@ class QueueState:
 
 @dataclass(frozen=True)
 class StoreSnapshot:
-    """The whole store after a start, read from its files. `final` is False for a trial start on a copy of the disk."""
+    """The whole store after a start, read from its files.
+
+    `abort_marker_before`: the file that marks an unclean stop existed before the start. `final` is False for a trial start on a copy of the
+    disk.
+    """
 
     records: tuple[DiskRecord, ...]
     queues: dict[QueueName, QueueState]

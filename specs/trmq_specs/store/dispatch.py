@@ -47,10 +47,11 @@ class Rebuilt:
             self.entries.setdefault(r.queue, []).append(QueueEntry(r.queue_offset, r.position, r.size, tags_agree=True))
 
     def true(self, queue: QueueName, unit: QueueEntry) -> bool:
+        """Whether this entry of the queue's files describes a record of that queue correctly."""
         return unit in self.entries[queue]
 
     def whole(self, queue: QueueName, units: Iterable[QueueEntry]) -> bool:
-        """Whether each record has exactly one entry."""
+        """Whether each record of the queue has exactly one entry among `units`."""
         return sorted(unit.phy_offset for unit in units) == [unit.phy_offset for unit in self.entries[queue]]
 
 
@@ -83,7 +84,7 @@ def one_entry_each(history: History) -> Witnesses:
     faults=STOPS,
 )
 def dispatch_is_idempotent(history: History) -> Witnesses:
-    before: dict[tuple[object, str], list[QueueEntry]] = {}
+    before: dict[tuple[object, str], list[QueueEntry]] = {}  # (queue, message) → its entries at the previous start
     for image in history.all(StoreSnapshot):
         names = {r.position: r.id for r in image.records}
         now: dict[tuple[object, str], list[QueueEntry]] = {}
@@ -134,6 +135,7 @@ def rebuilt_queues_are_equal(history: History) -> Witnesses:
     removed = False
     for event in history.events:
         if isinstance(event, PutAccepted):
+            # The log has grown, so the next snapshot cannot be compared with the previous one.
             last = None
         elif isinstance(event, QueuesRemoved):
             removed = True
@@ -153,7 +155,7 @@ def rebuilt_queues_are_equal(history: History) -> Witnesses:
 )
 def ends_only_grow(history: History) -> Witnesses:
     for incarnation in history.incarnations():
-        last: dict[object, tuple[int, int]] = {}
+        last: dict[object, tuple[int, int]] = {}  # queue → the (min, max) that a consumer saw last
         for event in incarnation:
             if isinstance(event, RecordDelivered):
                 low, high = last.get(event.queue, (0, 0))

@@ -40,6 +40,7 @@ EACH_IS_DURABLE = "ref:articles#flush-modes"
 GROUP_COMMIT = "org.apache.rocketmq.store.CommitLog$GroupCommitService"
 SLACK_S = 0.1
 ASYNC_BOUND_S = 0.5
+"""The time from SEND_OK until a message is durable under ASYNC_FLUSH, without the time of the fsyncs (P-FLUSH-5)."""
 
 
 class DurableLog:
@@ -49,7 +50,7 @@ class DurableLog:
     def __init__(self) -> None:
         self.ends: dict[str, int] = {}  # message → its end, since the last start
         self.start = 0  # the log's end at the last start
-        self.line = 0
+        self.line = 0  # the durable offset
 
     def step(self, event: Event) -> None:
         match event:
@@ -65,6 +66,7 @@ class DurableLog:
 
     @property
     def end(self) -> int:
+        """The log offset after the last accepted message."""
         return max(self.ends.values(), default=self.start)
 
     def keeps(self, id: str) -> bool:
@@ -148,6 +150,7 @@ def everyone_is_answered(history: History) -> Witnesses:
         for event in incarnation:
             if isinstance(event, PutAnswered):
                 yield event, answers.count(event.id) == 1 and event.at - puts[event.id].at <= limit
+        # Only a clean close must answer every put. A crash may leave some without an answer.
         if isinstance(incarnation[-1], StoreStopped) and incarnation[-1].how == "close":
             for put in puts.values():
                 yield put, put.id in answers
@@ -173,6 +176,7 @@ def async_flush_catches_up(history: History) -> Witnesses:
             answered.append(event)
         elif isinstance(event, StoreIdle):
             bound_s = ASYNC_BOUND_S + 2 * event.sync_s
+            # `log.ends` has only the messages since the last start, so earlier ones are not judged.
             yield from ((one, log.keeps(one.id)) for one in answered if one.id in log.ends and one.at + bound_s < event.at)
             if event.seconds > bound_s:
                 yield event, event.flushed == log.end <= log.line

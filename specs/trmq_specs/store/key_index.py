@@ -39,6 +39,7 @@ from trmq_specs.history import (
 ARTICLE = "ref:articles#components"
 QUERY = "org.apache.rocketmq.store.DefaultMessageStore#queryMessage"
 MOST = 64
+"""The largest number of messages that one query returns."""
 SECOND_MS = 1000
 
 
@@ -46,8 +47,8 @@ class MessageList:
     """Model: a list of messages with their topics, keys and times. A query by key or by time scans the whole list."""
 
     def __init__(self) -> None:
-        self.there: dict[str, PutAccepted] = {}
-        self.sure: set[str] = set()  # answered OK, or found by a start
+        self.there: dict[str, PutAccepted] = {}  # the messages that the store may have, by id
+        self.sure: set[str] = set()  # those that a query must find: answered OK, or found by a start
 
     def step(self, event: Event) -> None:
         match event:
@@ -66,9 +67,11 @@ class MessageList:
             case RetentionRan(after=after) if after:
                 self.there = {id: put for id, put in self.there.items() if put.phy_offset >= after[0]}
             case StoreStopped():
+                # A stop may lose messages. The snapshot of the next start shows which are left.
                 self.sure = set()
 
     def fits(self, id: str, ask: KeyQueried, slack_ms: int = 0) -> bool:
+        """Whether the message is stored and has the query's topic and key, with a time at most `slack_ms` outside the query's range."""
         put = self.there.get(id)
         if put is None or (put.queue[0], ask.key in put.keys) != (ask.topic, True):
             return False
@@ -83,6 +86,7 @@ class MessageList:
 
 
 def queries(history: History) -> Iterator[tuple[KeyQueried, MessageList]]:
+    """Yields each query by key, with the messages that were stored at that time."""
     stored = MessageList()
     for event in history.events:
         if isinstance(event, KeyQueried):
@@ -97,6 +101,7 @@ def java_hash(text: str) -> int:
     raw = text.encode("utf-16-be")
     for at in range(0, len(raw), 2):
         value = (value * 31 + int.from_bytes(raw[at : at + 2], "big")) & 0xFFFFFFFF
+    # The absolute value of Java's signed 32-bit hash.
     return min(value, 0x100000000 - value)
 
 

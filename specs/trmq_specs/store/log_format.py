@@ -39,6 +39,7 @@ COMMITLOG = "org.apache.rocketmq.store.CommitLog"
 
 
 def records(history: History) -> Iterator[tuple[StoreSnapshot, DiskRecord]]:
+    """Yields each record of each snapshot, with that snapshot."""
     return ((image, r) for image in history.all(StoreSnapshot) for r in image.records)
 
 
@@ -46,10 +47,11 @@ class QueueCounters:
     """Model: one counter per queue. A refused message gives its offset back. After a start, counting continues from the log."""
 
     def __init__(self) -> None:
-        self.next: dict[object, int] = {}
-        self.given: dict[str, tuple[object, int]] = {}
+        self.next: dict[object, int] = {}  # queue → its next offset
+        self.given: dict[str, tuple[object, int]] = {}  # message → its queue and offset
 
     def expected(self, put: PutAccepted) -> int | None:
+        """The queue offset that this put must get. None if the model knows no earlier message of its queue."""
         return self.next.get(put.queue)
 
     def step(self, event: object) -> None:
@@ -86,6 +88,7 @@ def record_is_where_it_says(history: History) -> Witnesses:
 def segments_are_tiled(history: History) -> Witnesses:
     for image in history.all(StoreSnapshot):
         size = image.segment_size
+        # The start of each segment but the last.
         for base in range(image.min_phy, image.max_phy // size * size, size):
             blanks = [b for b in image.blanks if base <= b[0] < base + size]
             pieces = sorted([(r.position, r.size) for r in image.records if base <= r.position < base + size] + blanks)
@@ -102,13 +105,14 @@ def segments_are_tiled(history: History) -> Witnesses:
     mutants=("rewrite_alters",),
 )
 def seen_never_changes(history: History) -> Witnesses:
-    found: dict[int, int] = {}
-    delivered: dict[int, int] = {}
+    found: dict[int, int] = {}  # log offset → the digest of the record that a start found there
+    delivered: dict[int, int] = {}  # log offset → the digest of the record that a consumer got
     for event in history.events:
         if isinstance(event, RecordDelivered):
             if event.phy_offset in found or event.phy_offset in delivered:
                 yield event, event.digest == found.get(event.phy_offset, delivered.get(event.phy_offset))
             delivered[event.phy_offset] = event.digest
+        # Under ASYNC_FLUSH the power loss may take delivered records, and other records may then get their offsets.
         elif isinstance(event, StoreStopped) and event.how == "power" and not history.sync_flush:
             delivered = {at: d for at, d in delivered.items() if at in found}
         elif isinstance(event, StoreSnapshot):
@@ -142,8 +146,8 @@ def queue_offsets_are_dense(history: History) -> Witnesses:
 )
 def refusal_costs_nothing(history: History) -> Witnesses:
     model = QueueCounters()
-    refused: set[object] = set()
-    ids: set[str] = set()
+    refused: set[object] = set()  # the queues that have refused a put, and accepted none since
+    ids: set[str] = set()  # the refused messages whose removal is flushed
     wiped: dict[str, int] = {}  # message → the offset at which it was zeroed in the page cache
     places: dict[str, int] = {}
     for event in history.events:
@@ -153,6 +157,7 @@ def refusal_costs_nothing(history: History) -> Witnesses:
         elif isinstance(event, FlushReported):
             ids |= {id for id, at in wiped.items() if at < event.end}
         elif isinstance(event, StoreStopped) and event.how == "power":
+            # The exception of the clause: the zeros that were not flushed may be lost, so those records may be back.
             wiped.clear()
         elif isinstance(event, PutAccepted):
             places[event.id] = event.phy_offset
@@ -183,6 +188,7 @@ def batches_are_whole(history: History) -> Witnesses:
         yield puts, len({answers.get(p.id) for p in puts}) == 1
         for image in history.all(StoreSnapshot):
             there = [any(r.id == p.id for r in image.records) for p in puts]
+            # The stored messages must be a prefix of the batch, unless retention has removed its beginning.
             yield puts, there == sorted(there, reverse=True) or image.min_phy > puts[0].phy_offset
             yield puts, len({r.position // image.segment_size for r in image.records if r.id in {p.id for p in puts}}) <= 1
 

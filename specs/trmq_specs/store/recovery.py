@@ -67,10 +67,10 @@ class Log:
     def __init__(self, sync_flush: bool) -> None:
         self.sync_flush = sync_flush
         self.order: dict[str, int] = {}  # id → end, in log order
-        self.owed: set[str] = set()  # survives a kill
-        self.safe: set[str] = set()  # survives a power cut
-        self.refused: dict[str, int] = {}  # refused, and perhaps zeroed only in the page cache
-        self.stops: list[str] = []  # since the last start that served
+        self.owed: set[str] = set()  # the messages that must survive a kill
+        self.safe: set[str] = set()  # the messages that must survive a power cut
+        self.refused: dict[str, int] = {}  # id → end, of refused records that are perhaps zeroed only in the page cache
+        self.stops: list[str] = []  # the `how` of each stop since the last start that served
 
     def step(self, event: Event) -> None:
         match event:
@@ -85,6 +85,7 @@ class Log:
                 if self.sync_flush:
                     self.safe.add(id)
             case RecordCorrupted(id=id):
+                # A start may cut the log at the damaged record, so all later records lose their promise too.
                 lost = {i for i, end in self.order.items() if end >= self.order[id]}
                 self.owed = self.owed - lost
                 self.safe = self.safe - lost
@@ -129,6 +130,7 @@ def ids(image: StoreSnapshot) -> list[str]:
 def clean_close_keeps_all(history: History) -> Witnesses:
     for model, image in starts(history):
         if model.stops[:1] == ["close"]:
+            # If further stops followed the close, one of them may have left an abort marker.
             yield image.max_phy, ids(image) == model.kept(image) and (model.stops != ["close"] or not image.abort_marker_before)
             ends = {r.queue: r.queue_offset + 1 for r in image.records}
             yield ends, all(q in image.queues and image.queues[q].max_offset == end for q, end in ends.items())
@@ -164,6 +166,7 @@ def kill_loses_nothing_acked(history: History) -> Witnesses:
 def power_cut_leaves_a_prefix(history: History) -> Witnesses:
     for model, image in starts(history):
         if "power" in model.stops:
+            # A refused record may be back, because its zeros were not flushed (P-LOG-5).
             found = [id for id in ids(image) if id not in model.refused]
             wanted = model.kept(image)
             yield image.max_phy, found == wanted[: len(found)]
@@ -201,6 +204,7 @@ def nothing_altered(history: History) -> Witnesses:
             for r in event.records:
                 yield r, r.intact and r.id in sent
             if damaged is not None:
+                # The store has started in spite of the damage. It may do so only for an unproven record, and must end right before it.
                 yield damaged, not damaged.proven and ids(event) == order[: order.index(damaged.id)]
             order = ids(event)
             damaged = None
@@ -226,6 +230,7 @@ def no_resurrection(history: History) -> Witnesses:
             for id in sorted(dropped):
                 yield id, id not in there
             if event.final:
+                # Only a real start drops records. A trial start works on a copy of the disk.
                 dropped |= put - there
 
 
@@ -301,7 +306,7 @@ def one_owner(history: History) -> Witnesses:
     mutants=("config_in_place",),
 )
 def config_survives(history: History) -> Witnesses:
-    possible: set[str | None] = {None}
+    possible: set[str | None] = {None}  # the contents that a start may load; None stands for no file
     for event in history.events:
         if isinstance(event, ConfigSaving):
             possible.add(event.content)
@@ -339,6 +344,7 @@ def truncation_removes_the_tail(history: History) -> Witnesses:
                 yield began, (found == below) if is_done else (found == before[: len(found)] and len(found) >= len(below))
             if removed:
                 yield sorted(removed), removed.isdisjoint(found)
+            # A trial start works on a copy of the disk, so the real start must be judged too.
             began = None if event.final else began
 
 
@@ -355,6 +361,7 @@ def a_store_starts_again(history: History) -> Witnesses:
         if isinstance(event, StoreSnapshot):
             yield event.max_phy, True
             is_damaged = is_damaged and not event.final
+            # After a real start a process has the store, so a second start may be refused.
             is_in_use = event.final
         elif isinstance(event, StartRefused):
             yield event, is_damaged or is_in_use

@@ -44,8 +44,8 @@ class Segments:
 
     def __init__(self) -> None:
         self.messages: dict[str, PutAccepted] = {}
-        self.ends: dict[QueueName, int] = {}
-        self.size = 1
+        self.ends: dict[QueueName, int] = {}  # queue → its next offset
+        self.size = 1  # the size of a segment; the first snapshot sets it
 
     def step(self, event: Event) -> None:
         match event:
@@ -69,7 +69,7 @@ class Segments:
         return min(kept, default=self.ends.get(queue, 0))
 
     def times(self, base: int) -> list[int]:
-        """The store times of a segment's messages."""
+        """The store times of the messages in the segment that begins at the log offset `base`."""
         return [put.store_ms for put in self.messages.values() if put.phy_offset // self.size * self.size == base]
 
 
@@ -83,6 +83,7 @@ def rounds(history: History) -> Iterator[tuple[RetentionRan, Segments]]:
 
 
 def expired(event: RetentionRan, times: list[int]) -> bool:
+    """Whether all these store times are at least the retention time old in this round."""
     return all(event.now_ms - stored >= event.keep_ms for stored in times)
 
 
@@ -100,6 +101,7 @@ def takes_from_the_front(history: History) -> Witnesses:
             yield event, (event.code, event.next) == ("MOVED", event.min_offset)
         segments.step(event)
         if isinstance(event, RetentionRan) and event.before:
+            # The old segments that remain. Segments that were added during the round are left out.
             left = tuple(base for base in event.after if base <= event.before[-1])
             yield event, left == event.before[len(event.before) - len(left) :] and event.before[-1] in left
             for queue, begins in event.mins.items():
@@ -125,6 +127,7 @@ def full_disk_refuses_puts_only(history: History) -> Witnesses:
             continue
         elif isinstance(event, PutAccepted):
             yield event, full.used <= full.refuse_above
+        # Only a refusal because of the usage limit is judged. A put may be refused for other reasons.
         elif isinstance(event, PutRefused) and "% full" in event.why:
             yield event, full.used > full.refuse_above
         elif isinstance(event, PullAnswered) and full.used > full.refuse_above and event.min_offset <= event.asked < event.max_offset:
@@ -154,9 +157,11 @@ def nothing_goes_too_early(history: History) -> Witnesses:
 )
 def the_old_goes(history: History) -> Witnesses:
     for event, segments in rounds(history):
+        # It is not the hour for deleting, and the disk has room. Then only a forced deletion may remove a segment.
         if not (event.due or event.used > event.due_above):
             yield event, event.used > event.force_above or len(set(event.before) - set(event.after)) == 0
             continue
+        # Count the segments that must go. A segment must go if the first message of the segment behind it has expired.
         due = 0
         for behind in event.before[1:]:
             first = min(segments.times(behind), default=None)
