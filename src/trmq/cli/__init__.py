@@ -1,7 +1,7 @@
-"""The `trmq` command.
+"""The entry point of the `trmq` command: finds the subcommand, runs it, and turns its result or error into an exit code.
 
-`serve`, `namesrv`, `controller` and `testserver` work with the library alone. The other commands need the extra [cli]. A command's
-module is imported only when it runs, so `--help` and the start of a broker stay fast.
+`serve`, `namesrv`, `controller` and `testserver` work with the library alone. The other commands need the extra [cli]. A command's module
+is imported only when it runs, so `--help` and the start of a broker stay fast.
 """
 
 from __future__ import annotations
@@ -24,9 +24,11 @@ from .servers.server_options import SERVERS, parse_options
 HELP = ("--help", "-h")
 EXPECTED_ERRORS = (TrmqError, OSError, KeyboardInterrupt)
 FIRST_COLLECTION_OBJECTS = 200_000
+"""The garbage collector's threshold until its first collection, in a command that is no server."""
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
+    """Run a command line, by default that of this process, and exit with its code."""
     words = list(sys.argv[1:] if arguments is None else arguments)
     if words and words[0] not in SERVERS:  # garbage.py tunes the collector of a server
         _spare_collections()
@@ -38,7 +40,8 @@ def _spare_collections() -> None:
     usual = gc.get_threshold()
 
     def restore(*_: object) -> None:
-        if gc.get_threshold()[0] == FIRST_COLLECTION_OBJECTS:  # a search sets its own threshold
+        # The first collection has come. If the command has set its own threshold meanwhile, as a search of `trmq sim` does, that stays.
+        if gc.get_threshold()[0] == FIRST_COLLECTION_OBJECTS:
             gc.set_threshold(*usual)
         gc.callbacks.remove(restore)
 
@@ -48,6 +51,7 @@ def _spare_collections() -> None:
 
 
 def run(arguments: list[str]) -> int:
+    """Run a command line and return its exit code. An empty one prints the help."""
     return explained(lambda: _dispatch(arguments or ["--help"]))
 
 
@@ -59,6 +63,7 @@ def explained(command: Callable[[], object]) -> int:
         from trmq.runtime.nursery import first_cause  # imported late, to keep `--help` fast
 
         _, bugs = group.split(EXPECTED_ERRORS)
+        # One of the tasks has raised an unexpected error. A sentence would hide its traceback.
         if bugs is not None:
             raise
         return explain(first_cause(group))
@@ -68,6 +73,7 @@ def explained(command: Callable[[], object]) -> int:
 
 
 def _dispatch(arguments: list[str]) -> object:
+    """Run the command that the first word names, and return its result. Servers are parsed with argparse, and tools with Cyclopts."""
     if arguments[0] in HELP:  # `--help serve` means `serve --help`
         arguments = [*arguments[1:], "--help"]
     command, *rest = arguments
@@ -89,11 +95,15 @@ def _dispatch(arguments: list[str]) -> object:
 
 
 def _serve(options: Namespace) -> int:
-    """The keys decide whether this process is a broker, or supervises some. A supervisor needs none of a broker's code."""
+    """Run `trmq serve`, either as one broker or as the supervisor of several broker groups.
+
+    The configuration decides which. A supervisor needs none of a broker's code, so each branch imports its own modules.
+    """
     from .servers.broker_settings import serve_settings
 
     loaded = serve_settings(options)
     has_groups = options.groups is not None or loaded.config.broker_groups or loaded.config.is_machine
+    # A supervisor's brokers load the same keys. `--supervised` keeps them from becoming supervisors too.
     if has_groups and not options.supervised:
         from .servers.serve_groups import serve_groups
 
@@ -104,6 +114,7 @@ def _serve(options: Namespace) -> int:
 
 
 def _has_cli_extra() -> bool:
+    """Whether the packages of the extra [cli] are installed. This does not import them."""
     return all(find_spec(name) for name in ("cyclopts", "rich"))
 
 

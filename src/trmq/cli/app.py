@@ -14,7 +14,10 @@ from .base.exit_codes import EXIT_USAGE, fail
 
 
 def build(*, negations: bool = False) -> App:
-    """The command tree. It lists the servers only for the help. With `negations`, each flag has a `--no-` or `--empty-` form."""
+    """Build the tree of all commands from the table in `base.commands`. A command's module is imported only when it is needed.
+
+    The tree lists the servers only for the help. With `negations`, each flag has a `--no-` or `--empty-` form.
+    """
     app = App(
         name="trmq",
         help=SUMMARY,
@@ -35,7 +38,10 @@ def build(*, negations: bool = False) -> App:
 
 
 def run_tool(arguments: list[str]) -> object:
-    """Run a command and return its result, or the exit code of a usage error."""
+    """Run a command and return its result, or the exit code of a usage error.
+
+    For a command that connects to a cluster, this first loads the file of `-c` or TRMQ_CONFIG.
+    """
     if not WITHOUT_CLUSTER.isdisjoint(" ".join(arguments[:count]) for count in (1, 2)):
         return _run(arguments)
     file, arguments = _without_config_option(arguments)
@@ -49,7 +55,11 @@ def run_tool(arguments: list[str]) -> object:
 
 
 def _without_config_option(arguments: list[str]) -> tuple[str | None, list[str]]:
-    """The file of `-c`, and the other words. So no command has to declare that option, and to pass it on."""
+    """Take `-c FILE` out of the command line. Returns the file, or None, and the other words.
+
+    So no command has to declare that option, and to pass it on. Words after `--` stay. Raises `ConfigError` if the option is given twice,
+    or without a file.
+    """
     file = None
     others = list[str]()
     words = iter(arguments)
@@ -63,7 +73,9 @@ def _without_config_option(arguments: list[str]) -> tuple[str | None, list[str]]
 
 
 def _run(arguments: list[str]) -> object:
-    negations = any(word.startswith(("--no-", "--empty-")) for word in arguments)  # accepted, but they would double the help
+    """Let Cyclopts parse and run the command. A usage error is printed as one line, and its exit code is returned."""
+    # The negated flags would double the help. So they exist only when the command line uses one.
+    negations = any(word.startswith(("--no-", "--empty-")) for word in arguments)
     try:
         return build(negations=negations)(arguments or ["--help"], exit_on_error=False, print_error=False)
     except UnknownCommandError as error:  # its own text would import every command

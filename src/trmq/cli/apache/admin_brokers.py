@@ -1,4 +1,4 @@
-"""mqadmin's commands about brokers."""
+"""mqadmin's commands about brokers. They print what Apache's tool prints. `mqadmin.COMMANDS` has their options."""
 
 from __future__ import annotations
 
@@ -13,8 +13,11 @@ CLUSTER_TITLES = "#BID #Addr #Version #InTPS(LOAD) #OutTPS(LOAD) #Timer(Progress
 
 
 async def masters(mq: Client, options: Options) -> list[str]:
-    """The broker of -b, or the running masters of -c. trmq's own commands would also need the groups that are down, but a broker
-    without a brokerName leaves such a group behind with each new container."""
+    """Return the addresses that a command changes: the broker of -b, or the running masters of the cluster of -c.
+
+    trmq's own commands would also need the broker groups that are down. But a broker without a brokerName leaves such a group behind with
+    each new container.
+    """
     if "brokerAddr" in options:
         return [options["brokerAddr"]]
     found = [one.address for one in await mq.admin.cluster() if (one.cluster, one.broker_id) == (options["clusterName"], 0)]
@@ -24,12 +27,14 @@ async def masters(mq: Client, options: Options) -> list[str]:
 
 
 async def cluster_list(mq: Client, options: Options) -> None:
+    """`clusterList`: print a row for each registered broker, or for those of the cluster of -c."""
     found = await mq.admin.cluster()
     row(CLUSTER_ROW, "#Cluster Name", "#Broker Name", *CLUSTER_TITLES.split())
     for broker in (one for one in found if options.get("clusterName") in (None, "", one.cluster)):
         try:
             runtime = await mq.admin.broker_runtime(broker.address)
-        except TrmqError as error:  # it may announce an address that only works outside the container
+        except TrmqError as error:
+            # The broker may announce an address that only works outside the container. It still gets a row.
             warn(str(error))
             runtime = {}
         figures = _figures(runtime, mq._instance.host.wall_ms())
@@ -37,7 +42,10 @@ async def cluster_list(mq: Client, options: Options) -> None:
 
 
 def _figures(runtime: dict[str, str], now_ms: int) -> list[str]:
+    """Format a broker's runtime information as the columns from #Version on. A missing number counts as 0."""
+
     def number(name: str, default: float = 0) -> float:
+        """The first number of this value. A rate has several, with spaces between them."""
         return float(runtime.get(name, "").partition(" ")[0] or default)
 
     def load(kind: str) -> str:
@@ -57,7 +65,7 @@ def _figures(runtime: dict[str, str], now_ms: int) -> list[str]:
 
 
 async def _titled(mq: Client, options: Options) -> dict[str, str]:
-    """The broker of -b, or the masters and slaves of -c. Each address has its title."""
+    """Map the address of each broker that a command reads to its heading: the broker of -b, or the masters and slaves of -c."""
     if "brokerAddr" in options:
         return {options["brokerAddr"]: options["brokerAddr"]}
     master_of = {master.broker_name: master.address for master in await mq.admin.masters(options["clusterName"])}
@@ -70,12 +78,14 @@ async def _titled(mq: Client, options: Options) -> dict[str, str]:
 
 
 async def status(mq: Client, options: Options) -> None:
+    """`brokerStatus`: print the runtime information of the brokers, one key in each line."""
     for address in await _titled(mq, options):
         for name, value in (await mq.admin.broker_runtime(address)).items():
             row("%s%-32s: %s", "" if "brokerAddr" in options else f"{address:24} ", name, value)
 
 
 async def get_config(mq: Client, options: Options) -> None:
+    """`getBrokerConfig`: print the configuration of the brokers."""
     for address, title in (await _titled(mq, options)).items():
         row("============%s============", title)
         for key, value in (await mq.admin.broker_config(address)).items():
@@ -84,6 +94,7 @@ async def get_config(mq: Client, options: Options) -> None:
 
 
 async def update_config(mq: Client, options: Options) -> None:
+    """`updateBrokerConfig`: set one key in the broker of -b, or in the masters of -c."""
     for address in await masters(mq, options):
         await mq.admin.update_broker_config(address, {options["key"]: options["value"]})
         row("update broker config success, %s", address)

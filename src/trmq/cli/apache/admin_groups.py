@@ -1,4 +1,4 @@
-"""mqadmin's commands about consumer groups."""
+"""mqadmin's commands about consumer groups. They print what Apache's tool prints. `mqadmin.COMMANDS` has their options."""
 
 from __future__ import annotations
 
@@ -22,11 +22,16 @@ from .options import Options
 
 SETTINGS = """s:consumeEnable= m:consumeFromMinEnable= d:consumeBroadcastEnable= o:consumeMessageOrderly= q:retryQueueNums= r:retryMaxTimes=
 p:groupRetryPolicy= i:brokerId= w:whichBrokerWhenConsumeSlowly= a:notifyConsumerIdsChanged= :attributes="""
+"""The options of `updateSubGroup`, in the form that `options.parse` reads."""
 V5_0_0 = 413
-"""Of Apache's version numbers. From 4.0 on, each release has two, and each digit runs from 0 to 9."""
+"""The number by which Apache's clients report release 5.0.0.
+
+From 4.0 on, each release has two numbers: that of its snapshot, and then its own. Each digit of a release runs from 0 to 9.
+"""
 
 
 async def update(mq: Client, options: Options) -> None:
+    """`updateSubGroup`: create or replace a consumer group's settings. A setting that is left out gets its default."""
     try:
         policy = {"type": "CUSTOMIZED"} | msgspec.json.decode(options.get("groupRetryPolicy", "{}"), type=dict[str, Any])
     except msgspec.DecodeError as error:
@@ -55,10 +60,12 @@ async def update(mq: Client, options: Options) -> None:
 
 
 def _object(name: str, fields: object) -> str:
+    """Format `fields` as Java prints an object: the class name, which is `name` with a capital letter, and then the fields."""
     return "null" if fields is None else name[0].upper() + name[1:] + java(fields)
 
 
 async def delete(mq: Client, options: Options) -> None:
+    """`deleteSubGroup`: delete a consumer group. With -c, also delete its retry topic and its dead letter topic."""
     group = options["groupName"]
     cluster = "" if "brokerAddr" in options else options["clusterName"]
     fields = {"groupName": group, "cleanOffset": java(options.is_true("removeOffset"))}
@@ -71,6 +78,7 @@ async def delete(mq: Client, options: Options) -> None:
 
 
 async def progress(mq: Client, options: Options) -> None:
+    """`consumerProgress`: print a consumer group's offsets and lag in each queue. Without -g, print one row for each group."""
     if "groupName" not in options:
         await _all_groups(mq)
         return
@@ -94,7 +102,10 @@ async def progress(mq: Client, options: Options) -> None:
 
 
 async def _stats(mq: Client, group: str, topic: str | None = None) -> tuple[dict[MessageQueue, dict[str, int]], float]:
-    """The offsets of each queue, and the messages a second."""
+    """Return a consumer group's offsets in each queue, and the messages that it consumes in a second.
+
+    Without `topic`, this covers all the group's topics. The route of its retry topic then says which brokers are asked.
+    """
     route = await mq.admin.route(topic or RETRY_PREFIX + group)
     fields = {"consumerGroup": group} | ({"topic": topic} if topic else {})
     answers = await mq.admin._groups.ask(route.brokers, RequestCode.GET_CONSUME_STATS, fields)
@@ -103,13 +114,16 @@ async def _stats(mq: Client, group: str, topic: str | None = None) -> tuple[dict
 
 
 def _ahead(offset: str, *queues: dict[str, int]) -> int:
+    """By how many messages the field named `offset` is ahead of the committed offset, summed over these queues."""
     return sum(one.get(offset, 0) - one["consumerOffset"] for one in queues)
 
 
 async def _all_groups(mq: Client) -> None:
+    """Print a row for the consumer group of each retry topic. A group whose members cannot be read is shown as OFFLINE."""
     layout = "%-64.64s  %-6s  %-24s %-5s  %-14s  %-7s  %s"
     row(layout, "#Group", "#Count", "#Version", "#Type", "#Model", "#TPS", "#Diff Total")
     for topic in (one for one in await mq.admin.topics() if one.startswith(RETRY_PREFIX)):
+        # The retry topic of pops may have the form %RETRY%GROUP+TOPIC.
         group = topic.removeprefix(RETRY_PREFIX).partition("+")[0]
         members = (0, "OFFLINE", "", "")
         figures = (0, 0)
@@ -121,6 +135,10 @@ async def _all_groups(mq: Client) -> None:
 
 
 def _members(told: dict[str, Any]) -> tuple[int, str, str, str]:
+    """Return the columns #Count, #Version, #Type and #Model for a broker's list of a group's connections.
+
+    The version is that of the oldest member.
+    """
     releases, is_final = divmod(min(one["version"] for one in told["connectionSet"]) + 1 - V5_0_0, 2)
     version = "V" + "_".join(str(500 + releases)) + ("" if is_final else "_SNAPSHOT")
     model = told["messageModel"] if told["consumeType"] == "CONSUME_PASSIVELY" else ""

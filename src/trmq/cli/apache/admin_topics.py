@@ -1,4 +1,4 @@
-"""mqadmin's commands about topics."""
+"""mqadmin's commands about topics. They print what Apache's tool prints. `mqadmin.COMMANDS` has their options."""
 
 from __future__ import annotations
 
@@ -22,11 +22,15 @@ from .options import Options
 
 
 async def update(mq: Client, options: Options) -> None:
-    """Unlike `trmq topic create`, it gives the default to each setting that is left out."""
+    """`updateTopic`: create or change a topic.
+
+    Unlike `trmq topic create`, it gives the default to each setting that is left out.
+    """
     queues = options.number("readQueueNums", 8), options.number("writeQueueNums", 8)
     flag = options.is_true("unit") + 2 * options.is_true("hasUnitSub")
     config = TopicConfig(options["topic"], *queues, perm=options.number("perm", 6), topic_sys_flag=flag, order=options.is_true("order"))
     changes = attribute_changes(options.get("attributes", ""))
+    # An ordered topic also needs an entry at the name servers. Check that right before any broker is changed.
     if config.order:
         await mq.admin.name_servers.require_right_to_change()
     for address in await masters(mq, options):
@@ -44,9 +48,14 @@ async def update(mq: Client, options: Options) -> None:
 
 
 async def _set_order(mq: Client, config: TopicConfig, scope: str, groups: list[str]) -> None:
+    """Write an ordered topic's entry at all name servers. It has the form `GROUP:QUEUES;GROUP:QUEUES`.
+
+    With the `scope` "broker", the other broker groups stay in the entry. With "cluster", `groups` replace them.
+    """
     place = {"namespace": "ORDER_TOPIC_CONFIG", "key": config.topic_name}
     before = ""
     if scope == "broker":
+        # The name server refuses if the topic has no entry yet.
         with suppress(RemoteRefused):
             before = (await mq.admin.name_servers.ask(RequestCode.GET_KV_CONFIG, place)).ext["value"]
     own = [f"{name}:{config.write_queue_nums}" for name in groups]
@@ -56,12 +65,14 @@ async def _set_order(mq: Client, config: TopicConfig, scope: str, groups: list[s
 
 
 async def remove(mq: Client, topic: str, cluster: str) -> None:
+    """Delete a topic from the masters of a cluster, and then from all name servers. This prints nothing."""
     for master in await mq.admin.masters(cluster):
         await mq._instance.ask(master.address, RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": topic}, timeout=TABLE_S)
     await mq.admin.name_servers.ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, {"topic": topic, "clusterName": cluster})
 
 
 async def delete(mq: Client, options: Options) -> None:
+    """`deleteTopic`: delete a topic from the cluster of -c."""
     topic = options["topic"]
     cluster = options["clusterName"]
     await remove(mq, topic, cluster)
@@ -69,6 +80,7 @@ async def delete(mq: Client, options: Options) -> None:
 
 
 async def names(mq: Client, options: Options) -> None:
+    """`topicList`: print all topics. With -c, print the cluster and the consumer groups of each, without retry and dead letter topics."""
     topics = await mq.admin.topics()
     if "clusterModel" not in options:
         for topic in topics:
@@ -88,10 +100,12 @@ async def names(mq: Client, options: Options) -> None:
 
 
 async def route(mq: Client, options: Options) -> None:
+    """`topicRoute`: print a topic's route as JSON."""
     print(pretty(msgspec.to_builtins(await mq.admin.name_servers.route_data(options["topic"]))))
 
 
 async def status(mq: Client, options: Options) -> None:
+    """`topicStatus`: print the offsets of each queue of a topic, and the time of its last message."""
     topic = options["topic"]
     layout = "%-32.32s  %-4s  %-20s  %-20s    %s"
     answers = await mq.admin._groups.ask((await mq.admin.route(topic)).brokers, RequestCode.GET_TOPIC_STATS_INFO, {"topic": topic})
@@ -104,6 +118,7 @@ async def status(mq: Client, options: Options) -> None:
 
 
 async def send(mq: Client, options: Options) -> None:
+    """`sendMessage`: send one message, and print its queue, its status and its id."""
     if "qid" in options and "broker" not in options:
         raise ConfigError("-i needs the name of a broker group: give -b")
     topic = options["topic"]

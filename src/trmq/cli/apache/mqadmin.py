@@ -1,4 +1,4 @@
-"""mqadmin: the commands that set-ups use. Source: `MQAdminStartup`.
+"""Stands in for Apache's `mqadmin`, with the commands that set-up scripts use. Source: `MQAdminStartup`.
 
 As in Apache's tool, a wrong command line ends with 1, and a failed request with 0: scripts under `set -e` rely on that.
 """
@@ -28,6 +28,7 @@ from .options import Options, parse
 
 Command = Callable[[Client, Options], Awaitable[None]]
 WHERE = "b:brokerAddr= c:clusterName="
+"""The options that choose the brokers. A command that has both needs one of them."""
 COMMANDS: dict[str, tuple[Command, str]] = {
     "updateTopic": (
         topics.update,
@@ -46,6 +47,7 @@ COMMANDS: dict[str, tuple[Command, str]] = {
     "getBrokerConfig": (brokers.get_config, WHERE),
     "updateBrokerConfig": (brokers.update_config, f"{WHERE} k:key=! v:value=!"),
 }
+"""For each command, its function and its options, in the form that `options.parse` reads."""
 OWN_COMMANDS = {
     "user|acl": "user",
     "^querymsg": "message",
@@ -60,12 +62,14 @@ OWN_COMMANDS = {
 }
 """For a pattern of Apache's other commands, the one of trmq that does their job."""
 
-# Set-ups call mqadmin while their servers start, and rely on the seconds that its JVM needs. So it waits this long for them.
 START_S = 3.0
+"""How long a command waits for its servers. Scripts call mqadmin while those start, and rely on the seconds that its JVM needs."""
 AGAIN_S = 0.1
+"""The pause between two tries to reach the servers."""
 
 
 def mqadmin(words: Sequence[str]) -> int:
+    """Run one mqadmin command line and return its exit code. Raises `ConfigError` for a wrong command line."""
     if len(words) == 2 and words[0] == "help":
         words = [words[1], "-h"]
     if not words or words[0] in ("help", "-h", "--help"):
@@ -88,6 +92,7 @@ def mqadmin(words: Sequence[str]) -> int:
             return _failed(name, error)
         return 0
 
+    # `with_client` reads TLS and the user from trmq's variables. So Apache's settings are copied into those that are not set.
     settings = {setting.key: setting.value for setting in environment_settings()}
     tls = {"TRMQ_" + key.replace(".", "_"): value for key, value in settings.items() if key.startswith(("tls.enable", "tls.client."))}
     for variable, value in (tls | _tools_user()).items():
@@ -96,6 +101,10 @@ def mqadmin(words: Sequence[str]) -> int:
 
 
 def _command_name(word: str) -> str:
+    """Return the key of `COMMANDS` that `word` spells, in any case.
+
+    Raises `ConfigError`, which names trmq's own command if there is one.
+    """
     if name := next((name for name in COMMANDS if name.lower() == word.lower()), None):
         return name
     own = next((f"`trmq {own}`, or " for pattern, own in OWN_COMMANDS.items() if re.search(pattern, word.lower())), "")
@@ -103,7 +112,7 @@ def _command_name(word: str) -> str:
 
 
 def _tools_user() -> dict[str, str]:
-    """The user of `tools.yml`, as trmq's variables."""
+    """Return the user of Apache's `tools.yml` as trmq's environment variables. Empty without that file, or if TRMQ_ACCESS_KEY is set."""
     path = conf_folder() / "tools.yml"
     if not path.is_file() or "TRMQ_ACCESS_KEY" in os.environ:
         return {}
@@ -114,6 +123,10 @@ def _tools_user() -> dict[str, str]:
 
 
 async def _await_servers(mq: Client, options: Options) -> None:
+    """Wait up to `START_S` until the broker of -b accepts a connection, or else until a name server answers and lists the cluster of -c.
+
+    A timeout or a refusal only ends the wait. The command then runs, and reports its own error.
+    """
     with trio.move_on_after(START_S), suppress(RemoteRefused):
         while True:
             with suppress(ConnectionLost):
@@ -127,7 +140,10 @@ async def _await_servers(mq: Client, options: Options) -> None:
 
 
 def _failed(name: str, error: TrmqError) -> int:
-    """Scripts search these two lines for "Exception", "command failed" and the code."""
+    """Print a failure as Apache's tool does, and return its exit code, which is 0.
+
+    Scripts search these two lines for "Exception", "command failed" and the code.
+    """
     cause = str(error)
     if isinstance(error, RemoteRefused):
         cause = f"CODE: {error.code}  DESC: {error.remark}"

@@ -1,4 +1,7 @@
-"""Translates `rmq-proxy.json` into a broker's keys. Source: `ProxyConfig`, `AuthConfig`."""
+"""Translates `rmq-proxy.json`, the file of Apache's proxy, into the broker keys that trmq's proxy reads.
+
+Source: `ProxyConfig`, `AuthConfig`.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +22,7 @@ OF_PROXY = (
     "minInvisibleTimeMillsForRecv",
     *(key for key in attributes(BrokerConfig) if key.startswith(("grpc", "remoting"))),
 )
+"""The keys that are taken from the file in both modes, under the same names."""
 CHECKS = ("authenticationEnabled", "authorizationEnabled")
 PLUG_INS = ("authenticationProvider", "authorizationProvider", "authenticationMetadataProvider", "authorizationMetadataProvider")
 OF_OWN_PROCESS = (
@@ -26,12 +30,16 @@ OF_OWN_PROCESS = (
     "innerClientAuthenticationCredentials",
     *(key for key in attributes(BrokerConfig) if key[:6] == "metric"),
 )
-"""In the mode `local`, the broker's file decides these."""
+"""The keys that are taken only in the mode `cluster`. In the mode `local`, the proxy runs in a broker, whose file decides them."""
 STRING = r'("(?:[^"\\]|\\.)*")'
+"""Matches a JSON string, so that text inside one is not taken for a comment or a last comma."""
 
 
 class ProxyFile:
-    """None stands for an empty file. Raises `ConfigError`."""
+    """The entries of one `rmq-proxy.json`. Reading a key removes it, so the keys that are left have no effect.
+
+    A `path` of None stands for an empty file. Raises `ConfigError`.
+    """
 
     def __init__(self, path: Path | None) -> None:
         self._name = str(path)
@@ -39,7 +47,7 @@ class ProxyFile:
         self._entries = {_folded(key): (key, value) for key, value in table.items() if value is not None}
 
     def take(self, key: str) -> str:
-        """The value as text, or "". The key is then no longer `unused`."""
+        """Remove a key and return its value as text, or "" if the file lacks it. The key is then no longer `unused`."""
         _, value = self._entries.pop(_folded(key), ("", ""))
         return value.strip() if isinstance(value, str) else json.dumps(value)
 
@@ -48,13 +56,18 @@ class ProxyFile:
         return [key for key, _ in self._entries.values()]
 
     def settings(self, *, is_local: bool) -> list[Setting]:
+        """Take all keys that trmq supports, and return them as a broker's settings. `is_local`: the proxy runs in a broker's process.
+
+        Raises `ConfigError` for `enableACL` and `namesrvDomain`.
+        """
         if self.take("enableACL").lower() not in ("", "false"):
             raise ConfigError(f"{self._name}: enableACL is of ACL 1.0, and the proxy would be open: set {' and '.join(CHECKS)}")
         if self.take("namesrvDomain"):
             raise ConfigError(f"{self._name}: namesrvDomain is not supported: list the name servers in namesrvAddr")
         values = {key: self.take(key) for key in (*OF_PROXY, *CHECKS, *PLUG_INS, *(() if is_local else OF_OWN_PROCESS))}
         cluster = self.take("rocketMQClusterName")
-        if is_local:  # either file switches a check on, and this one must not switch the broker's off
+        # Either file can switch a check on. A "false" in this file must not switch off a check that the broker's file asks for.
+        if is_local:
             values |= {key: "" for key in CHECKS if values[key].lower() == "false"}
         else:
             values["brokerClusterName"] = cluster
@@ -68,12 +81,16 @@ class ProxyFile:
 
 
 def _folded(key: str) -> str:
-    """Apache's parser matches names so."""
+    """The key in lower case, without dashes, underscores and spaces. Apache's parser matches names in this form."""
     return re.sub(r"[-_\s]", "", key).lower()
 
 
 def _read(path: Path) -> dict[str, object]:
-    """Apache's parser also takes comments, and a comma after the last entry."""
+    """Parse the file as a JSON object. Like Apache's parser, this allows comments, and a comma after the last entry.
+
+    Raises `ConfigError`.
+    """
+    # A comment leaves its line breaks behind, so that an error names the right line.
     text = re.sub(STRING + r"|//[^\r\n]*|/\*[\s\S]*?\*/", lambda found: found[1] or "\n" * found[0].count("\n"), read_properties(path))
     try:
         table = json.loads(re.sub(STRING + r"|,(?=\s*[}\]])", lambda found: found[1] or "", text))

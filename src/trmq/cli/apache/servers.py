@@ -1,4 +1,7 @@
-"""mqnamesrv, mqbroker and mqproxy. Each imports only its own server. Source: `NamesrvStartup`, `BrokerStartup`, `ProxyStartup`."""
+"""Stands in for Apache's scripts mqnamesrv, mqbroker and mqproxy: reads their options and files, and runs trmq's servers.
+
+Each imports only its own server. Source: `NamesrvStartup`, `BrokerStartup`, `ProxyStartup`.
+"""
 
 from __future__ import annotations
 
@@ -25,9 +28,11 @@ PRINTING = "p:printConfigItem m:printImportantConfig"
 OF_PROXY = "pc:proxyConfigPath= pm:proxyMode= bc:brokerConfigPath="
 PROXY_DEFAULTS = {"grpcServerPort": "8081", "remotingListenPort": "8080", "remotingSharesPort": "true"}
 OPEN_REMOTING = "TRMQ_REMOTING_LISTEN_PORT"
+"""The environment variable with which an operator opens the remoting port of a proxy that checks users."""
 
 
 def mqnamesrv(words: Sequence[str]) -> int:
+    """Run a name server until a signal stops it, and return the exit code."""
     from trmq.cli.servers.namesrv import run_namesrv
 
     options = parse("mqnamesrv", f"c:configFile= {PRINTING}", words)
@@ -40,6 +45,7 @@ def mqnamesrv(words: Sequence[str]) -> int:
 
 
 def mqbroker(words: Sequence[str]) -> int:
+    """Run a broker until a signal stops it, and return the exit code. `--enable-proxy` adds a proxy, as `mqproxy -pm local` does."""
     has_proxy = "--enable-proxy" in words
     options = parse("mqbroker", f"c:configFile= :enable-proxy {PRINTING} {OF_PROXY if has_proxy else ''}", words)
     if has_proxy:
@@ -52,6 +58,7 @@ def mqproxy(words: Sequence[str]) -> int:
 
 
 def _proxy(options: Options) -> int:
+    """Run a proxy: alone in the mode `cluster`, or together with a broker in the mode `local`. Returns the exit code."""
     file = ProxyFile(_given_or_usual(options.get("proxyConfigPath") or java_property(PROXY_FILE), "rmq-proxy.json"))
     mode = file.take("proxyMode")
     broker_file = file.take("brokerConfigPath")
@@ -77,7 +84,12 @@ def _proxy(options: Options) -> int:
 
 
 def _no_more_open(loaded: Loaded[BrokerConfig], *, is_local: bool) -> Loaded[BrokerConfig]:
-    """At its remoting port, Apache's proxy checks users and ends TLS itself. By default, trmq's leaves both to the brokers."""
+    """Change the configuration so that the remoting port is no less protected than that of Apache's proxy.
+
+    At its remoting port, Apache's proxy checks users and ends TLS itself. By default, trmq's leaves both to the brokers. So a proxy that
+    checks users keeps that port closed, unless `OPEN_REMOTING` is set. And in the mode `cluster`, a proxy that accepts TLS ends it itself,
+    unless the user has set remotingTlsEndsAtProxy.
+    """
     config = loaded.config
     warnings = loaded.warnings
     checks_users = config.authentication_enabled or config.authorization_enabled
@@ -92,6 +104,7 @@ def _no_more_open(loaded: Loaded[BrokerConfig], *, is_local: bool) -> Loaded[Bro
 
 
 def _broker(options: Options, loaded: Loaded[BrokerConfig], *logs: str) -> int:
+    """Run one broker, or only print its configuration if the options ask for that. `logs` names Apache's logs that it writes."""
     if loaded.config.machines or loaded.config.broker_groups:
         raise ConfigError("Apache's scripts run one broker: give a file with machines or brokerGroups to `trmq serve`")
     if _only_prints(options, loaded):
@@ -108,21 +121,33 @@ def _broker(options: Options, loaded: Loaded[BrokerConfig], *logs: str) -> int:
 
 
 def _broker_defaults() -> dict[str, str]:
-    """Without a name server, `serve` would start its own, at the port of mqnamesrv."""
+    """The defaults in which mqbroker differs from `trmq serve`.
+
+    Without a name server, `serve` would start its own, at the port of mqnamesrv.
+    """
     return {"storePathRootDir": str(user_home() / "store"), "namesrvAddr": "127.0.0.1:9876"}
 
 
 def _given_or_usual(given: str, name: str) -> Path | None:
-    """A folder that is mounted over `conf` may lack the usual file."""
+    """The file that the user has given, or else the file `name` in the proxy's `conf` folder, or None.
+
+    A folder that is mounted over `conf` may lack the usual file.
+    """
     usual = conf_folder(of_proxy=True) / name
     return Path(given) if given else usual if usual.exists() else None
 
 
 def _file(path: str | Path | None) -> list[Setting]:
+    """The settings of a properties file. Without a path, there are none."""
     return list(file_settings(read_properties(Path(path)), str(path))) if path else []
 
 
 def _load(kind: type[Running], defaults: dict[str, str], settings: list[Setting], options: Options) -> Loaded[Running]:
+    """Load a server's configuration. Unknown keys only cause a warning.
+
+    Each source overrides those before it: `defaults`, Apache's environment, `settings`, trmq's variables, and the option -n. Unlike trmq's
+    own commands, the server listens on all addresses by default.
+    """
     first = [Setting(key, value, "default") for key, value in ({"bindAddress": "0.0.0.0"} | defaults).items()]
     last = [Setting("namesrvAddr", options["namesrvAddr"], "flag")] if options.get("namesrvAddr") else []
     loaded: Loaded[Running] = load_leniently(kind, first + environment_settings() + settings, os.environ, last)
@@ -132,6 +157,7 @@ def _load(kind: type[Running], defaults: dict[str, str], settings: list[Setting]
 
 
 def _only_prints(options: Options, loaded: Loaded[Any]) -> bool:
+    """Return whether -p or -m is given, and if so print the configuration. The server then does not start."""
     if asked := "printConfigItem" in options or "printImportantConfig" in options:
         report_keys(loaded)
         print(properties_text(loaded.config), end="")

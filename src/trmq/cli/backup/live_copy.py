@@ -27,12 +27,18 @@ from .store_view import StoreView
 
 PASSES_MAX = 10
 SETTLED_S = 60.0
-"""A younger file may change without a new modification time: that time is coarse, and is set before a write that may block."""
+"""A further pass reuses the copy of a file only if the file had not been modified for this long when it was copied.
+
+A younger file may change without a new modification time: that time is coarse, and is set before a write that may block.
+"""
 REMOVED = "a file was removed or replaced"
 
 
 class LiveCopy:
-    """The copy of one store in `target`. `log` is the folder of its commit log, and `count` gets the size of each write."""
+    """Copies one store into the folder `target`, in as many passes as it takes to get files that fit together.
+
+    `log` is the folder of the store's commit log, and `count` gets the size of each write. A `path` is relative to `target`.
+    """
 
     def __init__(self, store: Path, log: Path, target: Path, count: Callable[[int], None]) -> None:
         self._store = store
@@ -41,8 +47,11 @@ class LiveCopy:
         self._count = count
         self._disk = RealDisk(store)
         self._files: dict[str, Content] = {}
+        """The files of the present pass."""
         self._settled: dict[str, tuple[object, Content]] = {}
+        """The copies that a further pass may reuse, each with the version of its source: inode, size, modification time and end."""
         self._written: set[str] = set()
+        """All files in `target`, also those of earlier passes."""
 
     def size(self) -> int:
         """About how many bytes the copy takes."""
@@ -55,7 +64,7 @@ class LiveCopy:
         return size
 
     def run(self) -> dict[str, Content]:
-        """Returns the files of the copy. Raises `LogError` if no pass succeeds."""
+        """Copy the store, and return the files of the copy by their paths. Raises `LogError` if no pass succeeds."""
         for _ in range(PASSES_MAX):
             try:
                 change = self._pass()
@@ -67,14 +76,16 @@ class LiveCopy:
         raise LogError(f"{self._store} changed during each of {PASSES_MAX} copies ({change}): try again, or back up a stopped slave")
 
     def _pass(self) -> str | None:
-        """Returns why the files may not fit together, or None."""
+        """Copy the store once, in the order of the module's docstring. Returns why the files may not fit together, or None if they do."""
         first = self._look()
         self._files = {}
         for path, data in first.checkpoints().items():
             self._files[path] = self._write(path, [(0, data)], len(data))
         copied = [self._copy(self._store / path, path) for path in tables_and_indexes(self._store)]
         second = self._look()
-        deletion = first.deletion_until(second) or second.deletion_until(self._look())  # a look finds the log's end last
+        # `second` fixes the log's end. It reads the topics before it finds that end, so only a third view shows a deletion in between.
+        deletion = first.deletion_until(second) or second.deletion_until(self._look())
+        # The segments are not in `_files` yet, but this pass may reuse their copies.
         self._remove_obsolete(but=(f"{folder}/{segment_name(base)}" for base in second.segments for folder in (LINK, checksums.FOLDER)))
         for base in second.segments:
             name = segment_name(base)
@@ -86,7 +97,7 @@ class LiveCopy:
         return StoreView(self._store, self._log)
 
     def _copy(self, source: Path, path: str, end: int = 1 << 62) -> bool:
-        """Copy the bytes below `end`, unless an earlier pass has them. False if the file is gone."""
+        """Copy the bytes of `source` below `end`, unless an earlier pass has them. Returns False if the file is gone."""
         try:
             stat = source.stat()
             end = min(end, stat.st_size)
@@ -103,12 +114,14 @@ class LiveCopy:
         return True
 
     def _write(self, path: str, pieces: Iterable[Piece], size: int) -> Content:
+        """Write one file of the copy. It replaces the file of an earlier pass."""
         if path in self._written:
             (self._target / path).unlink(missing_ok=True)
         self._written.add(path)
         return write_sparse(self._target / path, pieces, size, self._count)
 
     def _remove_obsolete(self, but: Iterable[str] = ()) -> None:
+        """Delete the files that an earlier pass has written and the present one has not taken, except for those in `but`."""
         for path in self._written.difference(self._files, but):
             (self._target / path).unlink(missing_ok=True)
             self._written.remove(path)

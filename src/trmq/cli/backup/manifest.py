@@ -14,11 +14,16 @@ from .parts import TOPS
 
 FILES = "files"
 UNFINISHED = "unfinished-backup"
+"""The marker file that lies in a backup's folder while the backup is being written."""
 FORMAT = 1
 
 
 class Content(msgspec.Struct, frozen=True):
-    """A file has `size` bytes in the store. The backup has the first `length`, and the rest is zero. `used` leaves out the holes."""
+    """The manifest's entry for one file.
+
+    The file has `size` bytes in the store. The backup has the first `length`, and the rest is zero. `used` is `length` without the holes.
+    `sha256` covers the first `length` bytes, with the holes as zeros.
+    """
 
     size: int
     length: int
@@ -27,6 +32,8 @@ class Content(msgspec.Struct, frozen=True):
 
 
 class Manifest(msgspec.Struct, frozen=True, rename="camel"):
+    """The description of a backup: when it began, in ms since 1970, and each file by its path in the store."""
+
     began_ms: int
     files: dict[str, Content]
 
@@ -36,6 +43,8 @@ class Manifest(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class _Envelope(msgspec.Struct):
+    """The outer object of `manifest.json`. `backup` is the encoded `Manifest`, and `sha256` is the checksum of exactly those bytes."""
+
     format: int
     sha256: str
     backup: msgspec.Raw
@@ -51,7 +60,10 @@ def damaged(backup: Path, problem: str) -> CorruptRecord:
 
 
 def read_manifest(backup: Path) -> Manifest:
-    """Raises `ConfigError` if the folder is no backup, and `CorruptRecord` if it is unfinished or damaged."""
+    """Read and verify a backup's manifest. This does not check the files that it lists.
+
+    Raises `ConfigError` if the folder is no backup, and `CorruptRecord` if it is unfinished or damaged.
+    """
     if (backup / UNFINISHED).exists():
         raise CorruptRecord(f"the backup {backup} is not finished: use another backup, or run `trmq store backup` again")
     if not (backup / MANIFEST).is_file():
@@ -67,6 +79,7 @@ def read_manifest(backup: Path) -> Manifest:
         manifest = msgspec.json.decode(envelope.backup, type=Manifest)
     except ValueError as error:
         raise damaged(backup, f"{MANIFEST} cannot be read ({error})") from None
+    # A restore writes to these paths, so none may lead out of the store.
     for path in manifest.files:
         if path.partition("/")[0] not in TOPS or ".." in PurePath(path).parts:
             raise damaged(backup, f"{path} is no file of a store")

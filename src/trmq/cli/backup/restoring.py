@@ -1,4 +1,7 @@
-"""Makes a new store of a backup. It is the store of a single master after a power cut, and can move to any mode from there."""
+"""Makes a new store from a backup, for `trmq store restore`.
+
+The result is like the store of a single master after a power cut, and can move to any mode from there.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,11 @@ from .sparse import must_be_apart, pieces_of, write_sparse
 
 
 def restore_backup(backup: Path, store: Path, meter: Meter, commit_log: Path = Path(LINK)) -> Manifest:
-    """This only reads the backup. Raises `ConfigError`, `LogError` and `OSError`, and then leaves no file in `store`."""
+    """Copy a backup into the empty folder `store`, verify each file's checksum, and return the manifest.
+
+    `commit_log` is the folder for the log, absolute or relative to the store. This only reads the backup. Raises `ConfigError`, `LogError`
+    and `OSError`, and then leaves no file in `store`.
+    """
     manifest = read_manifest(backup)
     files = backup / FILES
     logs = log_folders(store, commit_log, files)
@@ -37,6 +44,7 @@ def restore_backup(backup: Path, store: Path, meter: Meter, commit_log: Path = P
     for path, content in manifest.files.items():
         if not (files / path).is_file() or (files / path).stat().st_size != content.length:
             raise damaged(backup, f"{FILES}/{path} is missing or has another size")
+    # The name at the top of the store below which the log lies. Empty if the log is outside the store.
     inside = log.relative_to(store).parts[:1] if log.is_relative_to(store) else ()
     places = {inner / LINK: folder for inner, folder in logs.items()}
     with new_folder(store, RESTORING_PATH, sorted({*TOPS, *inside})):
@@ -49,6 +57,7 @@ def restore_backup(backup: Path, store: Path, meter: Meter, commit_log: Path = P
             pieces = pieces_of(disk, source, source.stat().st_ino, content.length)
             if write_sparse(target, pieces, content.size, meter.count).sha256 != content.sha256:
                 raise damaged(backup, f"{FILES}/{path} does not match its checksum")
+            # The backup lacks the zeros at the file's end.
             os.truncate(target, content.size)
         must_be_apart(store, manifest.files)
         for inner in logs:
@@ -57,6 +66,7 @@ def restore_backup(backup: Path, store: Path, meter: Meter, commit_log: Path = P
 
 
 def _link_log(link: Path, log: Path) -> None:
+    """Create the empty folder `log` outside the store, and make the store's `link` lead to it. Raises `ConfigError`."""
     must_be_empty(log)
     log.mkdir(0o700, parents=True, exist_ok=True)
     if link.resolve() != log.resolve():
@@ -66,7 +76,10 @@ def _link_log(link: Path, log: Path) -> None:
 
 
 def _forget_role(store: Path) -> None:
-    """The next start makes a new store id. `stood_back` tells it that consumers may have read a longer log."""
+    """Make a restored store that of a new master: reset its saved identity, and drop the saved changes of brokerRole and brokerId.
+
+    The next start makes a new store id. `stood_back` tells that start that consumers may have read a longer log.
+    """
     disk = RealDisk(store)
     if text := load_json_text(disk, identity.PATH):
         old = decode_body(text, identity.Identity)
@@ -78,5 +91,6 @@ def _forget_role(store: Path) -> None:
 
 
 def _rewrite(store: Path, path: str, text: bytes) -> None:
+    """Replace a file of the store, and remove its `.bak` copy, which has the old content."""
     (store / path).write_bytes(text)
     (store / f"{path}.bak").unlink(missing_ok=True)

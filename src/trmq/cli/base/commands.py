@@ -142,6 +142,7 @@ NOUNS: dict[str, dict[str, str]] = {
         "set": "Change keys in all brokers of running groups.",
     },
 }
+"""Commands of two words, such as `topic list`: for each noun, its verbs with their help lines. `module_of` says where their code is."""
 WITHOUT_CLUSTER = frozenset(
     {"dev", "sim", "completion", "spec", "demo", "cluster init", "cluster renew", "config check", "config show", "config keys"}
     | {"store check", "store backup", "store restore", "store tail", "scripts"}
@@ -150,6 +151,7 @@ WITHOUT_CLUSTER = frozenset(
 
 
 def version_text() -> str:
+    """The text of `--version`. It also says whether the Rust extension is in use."""
     from trmq import kernel
 
     return f"trmq {VERSION}, {kernel.describe()}"

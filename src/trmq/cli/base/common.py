@@ -17,7 +17,10 @@ def folder_of(path: Path) -> Path:
 
 
 def text_of(path: Path | None, default: str) -> tuple[str, str]:
-    """(content, name for messages) of a configuration file. Raises `ConfigError` when it cannot be read."""
+    """Read a configuration file, and return its content and its name for messages. Without a `path`, return "" and `default`.
+
+    Raises `ConfigError` when the file cannot be read.
+    """
     if path is None:
         return "", default
     from trmq.config.properties import read_properties  # imported late, to keep `--help` fast
@@ -26,6 +29,7 @@ def text_of(path: Path | None, default: str) -> tuple[str, str]:
 
 
 def pairs_of(settings: list[str] | None) -> dict[str, str]:
+    """Parse the KEY=VALUE words of `--set`. The last value of a key counts. Raises `ConfigError`."""
     found = {}
     for setting in settings or []:
         key, mark, value = setting.partition("=")
@@ -36,7 +40,7 @@ def pairs_of(settings: list[str] | None) -> dict[str, str]:
 
 
 def confirmed(question: str) -> bool:
-    """Ask the user. Raises `ConfigError` without a terminal."""
+    """Ask the user a question, and return whether the answer is yes. Raises `ConfigError` without a terminal."""
     if not sys.stdin.isatty():
         raise ConfigError("there is no terminal to ask for confirmation: add --yes to do it")
     try:
@@ -46,7 +50,7 @@ def confirmed(question: str) -> bool:
 
 
 def when(ms: int) -> str:
-    """A readable local time, to the second. Empty for 0."""
+    """Format ms since 1970 as a local time, to the second. Empty for 0."""
     return datetime.fromtimestamp(ms / 1000).strftime("%Y-%m-%d %H:%M:%S") if ms > 0 else ""
 
 
@@ -63,7 +67,7 @@ def moment_ms(text: str) -> int:
 
 
 def ago(ms: int, now: int) -> str:
-    """How long before `now` the moment `ms` was; both ms since 1970, 0 is never."""
+    """Say how long before `now` the moment `ms` was, as in "3 min ago". Both are ms since 1970, and an `ms` of 0 gives "never"."""
     if ms <= 0:
         return "never"
     seconds = max(0, now - ms) / 1000

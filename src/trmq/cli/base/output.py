@@ -29,7 +29,7 @@ class Output(StrEnum):
 
 
 def as_json(value: object) -> str:
-    """One line, for every reader of lines."""
+    """Encode a value as JSON on one line. Characters that a terminal or a reader of lines could act on are escaped."""
     return inert(json.dumps(value, ensure_ascii=False, default=str))
 
 
@@ -47,7 +47,7 @@ def show(rows: Sequence[Mapping[str, Any]], output: Output, *, title: str | None
 
 
 def show_one(fields: Mapping[str, Any], output: Output) -> None:
-    """One object: aligned lines for people, one JSON object for programs."""
+    """Print one object: as aligned lines of name and value, or as one JSON object."""
     if output is not Output.table:
         print(as_json(fields))
         return
@@ -80,6 +80,7 @@ def table(rows: Sequence[Mapping[str, Any]], title: str | None = None) -> Table:
     room = get_terminal_size((200, 24)).columns
     fits = sum(max(width, len(heading)) + 3 for width, heading in zip(widths, headings, strict=True)) <= room
     padding = (0, 1) if fits else (0, 1, 0, 0)  # shrink the padding and wrap headings before wrapping a value
+    # In a table that does not fit, each column of short values gets a fixed width. None lets rich choose the width.
     whole = [
         None if fits or width > WHOLE_MAX else max(width, *map(len, heading.split()))
         for heading, width in zip(headings, widths, strict=True)

@@ -30,13 +30,17 @@ from .exit_codes import EXIT_INTERRUPTED
 DEFAULT_NAMESRV = "127.0.0.1:9876"
 R = TypeVar("R")
 _FILE: ContextVar[BrokerConfig | None] = ContextVar("trmq.config_file", default=None)
+"""The keys of the file that `config_file` has loaded for the running command, or None."""
 
 
 @contextmanager
 def config_file(option: str | Path | None, *, has_name_servers: bool = False) -> Iterator[BrokerConfig | None]:
-    """In the block, the file of `-c` or TRMQ_CONFIG gives the defaults of name servers, user and TLS.
+    """Load the file of `-c` or TRMQ_CONFIG. In the block, it gives the defaults of name servers, user and TLS.
 
-    Yields the file's keys, or None without a file. Raises `ConfigError`."""
+    `option` is the value of `-c`. `has_name_servers` says that `-n` is given, and TRMQ_CONFIG is then ignored.
+
+    Yields the file's keys, or None without a file. Raises `ConfigError`.
+    """
     path = option or (None if has_name_servers else file_in_variable(os.environ))
     loaded = None if path is None else load_client(path, os.environ)
     for warning in () if loaded is None else loaded.warnings:
@@ -49,24 +53,32 @@ def config_file(option: str | Path | None, *, has_name_servers: bool = False) ->
 
 
 def client_user() -> Credentials | None:
+    """The user that signs the command's requests: that of the environment, or else that of the file, or None."""
     file = _FILE.get()
     return environment_credentials() or (None if file is None else file.client_user)
 
 
 def addresses(namesrv: str | None) -> str:
+    """The name servers to use: those of `-n`, or else those of the file. Without both, NAMESRV_ADDR or the default applies."""
     if (file := _FILE.get()) is not None:
         return namesrv or file.namesrv_addr
     return namesrv or os.environ.get("NAMESRV_ADDR") or DEFAULT_NAMESRV
 
 
 def client_machine() -> Host:
-    """This machine, with TLS if the file or the variables `TRMQ_TLS_*` ask for it. Raises `ConfigError`."""
+    """The host for a command's client: this machine, with TLS if the file asks for it.
+
+    Without a file, the variables `TRMQ_TLS_*` decide. Raises `ConfigError`.
+    """
     return configured_host(RealHost(os.path.expanduser("~/.trmq/client")), _FILE.get() or load_tls(os.environ))
 
 
 @contextmanager
 def unless_denied(what: str) -> Iterator[None]:
-    """For an extra of a command that needs a further right. Without it, the command says what it leaves out, and goes on."""
+    """Run an optional part of a command that needs a further right. If the user lacks it, print a note about `what`, and go on.
+
+    A failed authentication is still raised.
+    """
     try:
         yield
     except RemoteRefused as error:
@@ -78,7 +90,11 @@ def unless_denied(what: str) -> Iterator[None]:
 def of_all_groups(
     work: Callable[[Client], Awaitable[R]], topic: str | None = None, cluster: str | None = None
 ) -> Callable[[Client], Awaitable[R]]:
-    """For a command that only reads. It shows what the running broker groups know, and then fails with the names of the others."""
+    """Wrap the `work` of a command that only reads, so that a partial result does not pass for a whole one.
+
+    The command shows what the running broker groups know. If a broker group of the `topic` or the `cluster` is down, it then raises
+    `ConnectionLost` with that group's name.
+    """
 
     async def checked(mq: Client) -> R:
         async with mq.admin.name_servers.one_roster():
@@ -111,8 +127,10 @@ async def stop_signals(on_signal: Callable[[list[int]], None]) -> AsyncIterator[
 
 
 def with_client(work: Callable[[Client], Awaitable[int | None]], namesrv: str | None) -> int:
-    """Run `work(client)` and return its result as the exit code (None is 0). Ctrl-C or SIGTERM cancels it, and the client closes
-    cleanly."""
+    """Connect a client, run `work(client)`, and return its result as the exit code (None is 0).
+
+    Ctrl-C or SIGTERM cancels the work, and the client closes cleanly. The exit code is then `EXIT_INTERRUPTED`.
+    """
 
     host = client_machine()
     credentials = client_user()

@@ -1,4 +1,7 @@
-"""`trmq serve --definitions`: the broker applies the file to itself, as a client on its local port."""
+"""`trmq serve --definitions`: a starting broker creates the topics, consumer groups and users of a file.
+
+The broker applies the file to itself, as a client on its local port. So it uses the same `Plan` as `trmq cluster apply`.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ AGAIN_S = 1.0
 
 
 class Starting(Protocol):
-    """What a client in the process needs to reach its broker, or the master of that one."""
+    """The parts of a broker that a client in its process needs to reach the broker, or the broker's master."""
 
     config: BrokerConfig
     failover: Failover | None
@@ -47,13 +50,17 @@ class Starting(Protocol):
 
 
 class StartFile:
-    """Reads and checks the files, and raises `ConfigError`."""
+    """The file of definitions and the file of passwords that a broker applies at its start.
+
+    The constructor reads and checks both before the broker opens anything, and raises `ConfigError`.
+    """
 
     def __init__(self, config: BrokerConfig) -> None:
         self._file = file = read_definitions(Path(config.definitions_file))
         self._passwords = read_passwords(Path(config.definitions_passwords_file)) if config.definitions_passwords_file else {}
         for kind in TOPIC, GROUP:
             for name, one in file.sections.get(kind.section, {}).items():
+                # "" stands for any broker group without settings of its own.
                 for broker in ("", *one.per_broker):
                     checked_config(file, kind, name, broker, None)
         configured = {one.access_key for one in config.configured_users}
@@ -67,7 +74,10 @@ class StartFile:
                 raise file.document.error(("users", name), f"a new store would lack the user {name}, which needs a password: {remedy}")
 
     def _left_out(self, broker: str) -> Iterator[str]:
-        """One broker cannot tell a misspelt broker group from one that has not started yet. So it names what the file keeps from it."""
+        """Yield notes that name the topics and consumer groups that `only_on` keeps from this broker group.
+
+        One broker cannot tell a misspelt broker group from one that has not started yet. So it tells the operator, and refuses nothing.
+        """
         for section, entries in self._file.sections.items():
             others = [f"{name} ({', '.join(one.only_on or ())})" for name, one in entries.items() if not one.belongs_on(broker)]
             if others:
@@ -75,14 +85,20 @@ class StartFile:
                 yield f"{ONLY_ON} keeps these {section} from broker group {broker}: {', '.join(others[:NAMED_MAX])}{more}"
 
     async def apply_if_elected(self, broker: Starting, forwards: Callable[[], bool]) -> None:
-        """Only the first master that this broker knows applies the file. After a later failover, it would undo newer changes."""
+        """Wait until this broker is the master, and apply the file if it is the first master that it knows of.
+
+        After a later failover, the file would undo newer changes.
+        """
         while broker.is_slave:
             await broker.rounds.began.wait()
         if broker.failover is not None and broker.failover.elections == 1:
             await self.apply(broker, forwards)
 
     async def apply(self, broker: Starting, forwards: Callable[[], bool]) -> None:
-        """The broker serves already. So an error is logged, and does not stop it. `forwards` tells whether it is handing over."""
+        """Apply the file, and try again if a hand-over has disturbed that. `forwards` tells whether the broker is handing over.
+
+        The broker serves already. So an error is logged, and does not stop it.
+        """
         for tries in range(1, TRIES_MAX + 1):
             if (error := await self._apply_at_master(broker)) is None:
                 return
@@ -94,6 +110,10 @@ class StartFile:
             await trio.sleep(AGAIN_S)
 
     async def _apply_at_master(self, broker: Starting) -> TrmqError | None:
+        """Plan and make the changes once: at this broker, or at its successor if it has handed over. Returns the error, or None.
+
+        A plan that would hide messages is refused before its first step.
+        """
         config = broker.config
         name = self._file.document.name
         assert broker.local_port is not None

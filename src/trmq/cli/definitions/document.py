@@ -1,4 +1,7 @@
-"""A JSON file that people write. It may have comments and trailing commas, and each error names its line."""
+"""Parses the JSON files that people write for definitions, users and passwords.
+
+Such a file may have comments and trailing commas, and each error names its line.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +22,7 @@ from trmq.structuring import make_converter
 Place = tuple[str | int, ...]
 """The keys and indexes that lead to a value."""
 STRING = r'"(?:[^"\\\n]|\\.)*+"'
+# In the next two patterns, group 1 matches text that `_blanked` must keep: a string, or a comma that follows no value.
 COMMENT = re.compile(rf"({STRING})|//[^\n]*|/\*(?s:.*?)\*/")
 TRAILING_COMMA = re.compile(rf"({STRING}|[\[{{,]\s*+,)|,(?=\s*+[\]}}])")
 TOKEN = re.compile(rf"(?P<key>{STRING})\s*+:|{STRING}|[\[,]\s*|[{{}}\]]")
@@ -27,11 +31,15 @@ REMEDIES = {
     **dict.fromkeys("'\u2018\u201c\u201d\u201e", 'use plain double quotes, as in "orders"'),
     **dict.fromkeys("\u00a0\u3000", "replace the special space there with a plain one"),
 }
-"""By the character at which the syntax is wrong."""
+"""Advice for a syntax error, by the character at which the syntax is wrong."""
 
 
 class Document:
-    """The file at `path`, or standard input for -. All methods raise `ConfigError`."""
+    """A parsed JSON file that knows the line of each value, so that errors can name it.
+
+    It reads the file at `path`, or standard input for -. `data` is the content. A key that is given twice is an error. All methods raise
+    `ConfigError`.
+    """
 
     def __init__(self, path: Path) -> None:
         self.name = "standard input" if str(path) == "-" else str(path)
@@ -56,12 +64,12 @@ class Document:
                 raise self.error(place, f"{str(place[-1])[:128]!r} is given twice, first in line {first}: remove one")
 
     def rewrite(self, data: Any, origins: Mapping[Place, Place]) -> None:
-        """Replaces the data with a translation. `origins` leads from its places to those in the file, for the lines of errors."""
+        """Replace the data with a translation. `origins` maps places in the new data to places in the file, for the lines of errors."""
         self.data = data
         self._lines |= {place: self._lines[origin] for place, origin in origins.items()}
 
     def error(self, place: Place, text: str) -> ConfigError:
-        """With the line of `place`, or else that of the nearest value around it."""
+        """Make an error that names the line of `place`. If the file lacks that place, it names the line of the nearest value around it."""
         while place not in self._lines:
             place = place[:-1]
         return ConfigError(f"{self.name} line {self._lines[place]}: {text}")
@@ -75,7 +83,7 @@ class Document:
             raise self.error(place, f"{subject}: {error}") from None
 
     def read(self, place: Place, kind: Any) -> Any:
-        """The value at `place` as this type."""
+        """Return the value at `place`, converted to the type `kind`."""
         value = self.data
         for step in place:
             value = value[step]
@@ -93,12 +101,16 @@ class Document:
         return found
 
     def _unknown(self, place: Place, key: str, known: Collection[str]) -> ConfigError:
+        """Make the error for an unknown key. It suggests the most similar known key, or else lists all."""
         near = get_close_matches(key.lower(), known, 1)
         remedy = f"did you mean {near[0]}?" if near else f"known are {', '.join(known)}"
         return self.error((*place, key), f"{key[:128]!r} is no key of {_words(place)}; {remedy}")
 
     def _misfit(self, place: Place, error: BaseException) -> ConfigError:
-        """cattrs nests its errors as the data is nested, and notes each key."""
+        """Turn an error of cattrs into one that names the first wrong value and its line.
+
+        cattrs nests its errors as the data is nested, and notes the key at each level. These notes give the value's place.
+        """
         while isinstance(error, ExceptionGroup):
             error = error.exceptions[0]
             for note in getattr(error, "__notes__", ()):
@@ -110,10 +122,12 @@ class Document:
 
 
 def _words(place: Place) -> str:
+    """A place as a message names it, such as `topics.orders.queues`."""
     return ".".join(str(step)[:128] for step in place) or "the file"
 
 
 def _text_of(path: Path, name: str) -> str:
+    """Read the file or standard input, detect its encoding, and turn all line ends into line feeds."""
     try:
         data = sys.stdin.buffer.read() if str(path) == "-" else path.expanduser().read_bytes()
         return re.sub(r"\r\n?", "\n", data.decode(json.detect_encoding(data)))
@@ -130,7 +144,8 @@ def _blanked(pattern: re.Pattern[str], text: str) -> str:
 
 
 def _places(text: str) -> Iterator[tuple[Place, int]]:
-    """Each member and item of valid JSON, with its line."""
+    """Yield the place and the line of each object member and each array item. `text` must be valid JSON."""
+    # One entry for each open bracket: the present key of an object, or the present index of an array.
     place: list[str | int] = []
     line = 1
     counted = 0

@@ -1,4 +1,7 @@
-"""Reads and writes the file of definitions."""
+"""Reads and writes the file of definitions: the topics, consumer groups and users that a cluster should have.
+
+`trmq cluster export` writes it. `trmq cluster diff`, `trmq cluster apply` and `trmq serve --definitions` read it.
+"""
 
 from __future__ import annotations
 
@@ -24,27 +27,34 @@ PER_BROKER = "per_broker"
 
 
 class Definition(NamedTuple):
-    """Of one topic or consumer group. `only_on` and `per_broker` name broker groups."""
+    """The file's entry for one topic or consumer group."""
 
     settings: Settings
     only_on: list[str] | None
+    """The broker groups that should have it. None means all."""
     per_broker: dict[str, Settings]
+    """For single broker groups, the settings that override `settings` there."""
 
     def belongs_on(self, broker: str) -> bool:
         return self.only_on is None or broker in self.only_on
 
 
 class Definitions(NamedTuple):
+    """The content of a file of definitions. `document` gives later errors their lines."""
+
     document: Document
     sections: dict[str, dict[str, Definition]]
-    """"topics" and "groups", if the file has them."""
+    """The entries by their names, under "topics" and "groups". A section that the file lacks is missing here too."""
     users: Users
     has_sums: bool
-    """Its queue counts are those of all broker groups together: see `queue_sums`."""
+    """The file's queue counts are those of all broker groups together: see `queue_sums`."""
 
 
 def read_definitions(path: Path, *, whole_cluster: bool = False) -> Definitions:
-    """Checks all that does not depend on the brokers. Raises `ConfigError`. `whole_cluster`: the caller knows all broker groups."""
+    """Read a file of definitions, or one of `mqadmin exportMetadata`, and check all that does not depend on the brokers.
+
+    `whole_cluster` says that the caller knows all broker groups. Only then may the file have sums of queues. Raises `ConfigError`.
+    """
     document = Document(path)
     has_sums = False
     if is_metadata(document):
@@ -63,6 +73,7 @@ def read_definitions(path: Path, *, whole_cluster: bool = False) -> Definitions:
 
 
 def _definition(document: Document, kind: Kind, name: str) -> Definition:
+    """Read and check the entry of one topic or consumer group. Raises `ConfigError`."""
     place = kind.section, name
     if (complaint := check_topic(name) if kind is TOPIC else check_group(name)) is not None:
         raise document.error(place, complaint)
@@ -84,10 +95,12 @@ def _definition(document: Document, kind: Kind, name: str) -> Definition:
 
 
 def belongs_to_brokers(document: Document, kind: Kind, name: str) -> ConfigError:
+    """The error for an entry that names one of the brokers' own topics or consumer groups."""
     return document.error((kind.section, name), f"the brokers make and keep the {kind.word} {name} themselves: remove it from the file")
 
 
 def _settings(document: Document, kind: Kind, place: Place, *further: str) -> Settings:
+    """Read the settings at `place`, and check each one's type and value. The keys `further` are allowed too, and returned unchecked."""
     found = document.members(place, (*kind.settings, *further))
     for key, value in found.items():
         if key in kind.settings and value is not None:
@@ -99,6 +112,7 @@ def _settings(document: Document, kind: Kind, place: Place, *further: str) -> Se
 
 
 def _check_value(key: str, value: Any, values: object) -> None:
+    """Raise `ConfigError` if a value of the right type is not allowed for its setting. `values` is `Setting.values`."""
     if isinstance(values, range) and value not in values:
         raise ConfigError(f"{key} is {str(value)[:60]}: give a number from {values.start} to {values.stop - 1}")
     if key == "retry_delays" and not all(0 <= seconds <= DELAY_S_MAX for seconds in value):
@@ -115,7 +129,10 @@ def _check_value(key: str, value: Any, values: object) -> None:
 
 
 def encode_definitions(found: Mapping[str, Mapping[str, Mapping[str, Settings]]], brokers: Collection[str], users: Users) -> str:
-    """`found`: section -> name -> broker group -> settings. Each entry gets one line, which suits version control."""
+    """Write the text of a file of definitions. Each entry gets one line, which suits version control.
+
+    `found` maps section -> name -> broker group -> settings. `brokers` names all broker groups.
+    """
     sections = {section: {name: _written(on, brokers) for name, on in sorted(entries.items())} for section, entries in found.items()}
     parts = []
     for section, entries in (sections | ({"users": written_users(users)} if users else {})).items():
@@ -125,7 +142,11 @@ def encode_definitions(found: Mapping[str, Mapping[str, Mapping[str, Settings]]]
 
 
 def _written(on: Mapping[str, Settings], brokers: Collection[str]) -> Settings:
-    """The settings that most broker groups have, and how the others differ. There, null stands for the default."""
+    """Build the entry of one topic or consumer group from its settings `on` each broker group that has it.
+
+    The entry has the most common settings. `per_broker` says how the other broker groups differ, and there null stands for the default.
+    `only_on` is added if some of the `brokers` lack the topic or group.
+    """
     common: Settings = json.loads(Counter(map(json.dumps, on.values())).most_common(1)[0][0])
     differences = {
         broker: {key: own.get(key) for key in common | own if own.get(key) != common.get(key)}

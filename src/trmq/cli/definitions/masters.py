@@ -1,4 +1,4 @@
-"""Reads what the master of each broker group has of topics and consumer groups."""
+"""Reads the topics and consumer groups of each broker group's master: the state that is exported, or compared with a file."""
 
 from __future__ import annotations
 
@@ -21,21 +21,28 @@ from .settings import GROUP, TOPIC, Config
 
 
 class Master(NamedTuple):
+    """What the master of one broker group had when it was read, and the objects through which requests reach it."""
+
     name: str
-    """Of its broker group."""
+    """The name of the broker group."""
     release: str
+    """Its program and version, such as "trmq 0.2.0" or "Apache 5.5.0"."""
     tables: BrokerTables
     access: Access
     sections: dict[str, dict[str, Config]]
-    """Its "topics" and "groups", without the broker's own."""
+    """Its "topics" and "groups" by their names, without the broker's own and without static topics."""
     own_topics: set[str]
+    """The topics that the broker makes itself: the system's, and those for retries and dead letters."""
     static_topics: set[str]
     expiring_groups: frozenset[str] = frozenset()
-    """The automatic groups, if idleGroupExpirySec is set."""
+    """The automatically created consumer groups, which the broker deletes when they are idle. Empty without idleGroupExpirySec."""
 
 
 async def read_masters(mq: Client, cluster: str | None, only: str | None) -> list[Master]:
-    """Of all broker groups, or of the group `only`. Raises `ConnectionLost` if one has no master, and `ConfigError` if there is none."""
+    """Read the masters of all broker groups, or only that of the group `only`.
+
+    Raises `ConnectionLost` if one of these groups has no master, and `ConfigError` if there is no such group.
+    """
     listed = await mq.admin.cluster()
     names = [name for name in await mq.admin._groups.concerned(cluster) if only in (None, name)]
     if not names:
@@ -48,7 +55,7 @@ async def read_masters(mq: Client, cluster: str | None, only: str | None) -> lis
 
 
 async def read_master(mq: Client, members: Sequence[BrokerInfo]) -> Master:
-    """`members` are the brokers of one group, the master first."""
+    """Read the tables of one broker group's master. `members` are that group's brokers, the master first."""
 
     async def brokers() -> Sequence[BrokerInfo]:
         return members
@@ -80,6 +87,8 @@ async def read_master(mq: Client, members: Sequence[BrokerInfo]) -> Master:
 
 
 def _expiring(groups: SubscriptionGroupWrapper) -> frozenset[str]:
+    """The consumer groups that expire when idle: those with default settings that no operator has created."""
+    # Only a trmq broker with idleGroupExpirySec sends this field.
     if not isinstance(groups.trmq_idle_since, dict):
         return frozenset()
     plain = frozenset(name for name, config in groups.subscription_group_table.items() if config == SubscriptionGroupConfig(name))
@@ -88,7 +97,7 @@ def _expiring(groups: SubscriptionGroupWrapper) -> frozenset[str]:
 
 @contextmanager
 def naming(subject: str) -> Iterator[None]:
-    """Adds the subject to a broker's refusal."""
+    """Put `subject` before the text of a broker's refusal that the block raises."""
     try:
         yield
     except RemoteRefused as error:

@@ -36,12 +36,13 @@ from .settings import GROUP, TOPIC, Config, Kind, config_of, settings_of
 from .user_plan import Step
 
 NAMED_MAX = 5
+"""The most names that a note lists."""
 NEW_ATTRIBUTES = ("trmq.", "reserve.")
 """Prefixes of the attributes that Apache 5 and trmq 0.1 refuse. Apache knows reserve.time only with its tiered store."""
 
 
 class Plan:
-    """`notes` say what stays different. `hiding` is the error for the first step that would hide messages."""
+    """The steps that make these masters agree with a file. The `add_` methods collect the steps, and the caller runs them."""
 
     def __init__(self, mq: Client, file: Definitions, masters: Sequence[Master]) -> None:
         self._mq = mq
@@ -49,10 +50,15 @@ class Plan:
         self._masters = masters
         self.steps: list[Step] = []
         self.notes: list[str] = []
+        """Sentences for the operator about what stays different."""
         self.hiding: ConfigError | None = None
+        """The error for the first step that would hide messages. That step is planned anyway, and the caller decides whether to raise."""
 
     def check_broker_names(self) -> None:
-        """Call it if the masters are those of the whole cluster. A misspelt name would silently leave a topic out."""
+        """Raise `ConfigError` if the file names a broker group that does not exist. A misspelt name would silently leave a topic out.
+
+        Call it only if the masters are those of the whole cluster.
+        """
         known = [master.name for master in self._masters]
         for section, entries in self._file.sections.items():
             for name, one in entries.items():
@@ -62,7 +68,10 @@ class Plan:
                         raise self._file.document.error((section, name, key, broker), text)
 
     async def add_changes(self, passwords: Mapping[str, str]) -> None:
-        """Raises `ConfigError`. Consumer groups come first, so that they can get their offsets in a topic that is new on a broker."""
+        """Add the steps that create and change consumer groups, topics and users. `passwords` are for the users that are new.
+
+        Consumer groups come first, so that they can get their offsets in a topic that is new on a broker. Raises `ConfigError`.
+        """
         for kind in GROUP, TOPIC:
             for master in self._masters:
                 lacking: set[str] = set()
@@ -85,6 +94,10 @@ class Plan:
             self.steps += user_plan.plan(master.access, master.name, present, wanted, passwords, configured)
 
     async def _compare(self, kind: Kind, name: str, master: Master, lacking: set[str]) -> None:
+        """Compare one topic or consumer group on one master with the file, and add a step if it must be created or changed.
+
+        The settings that this master's release cannot store are added to `lacking`. Raises `ConfigError` for a change that is not allowed.
+        """
         document = self._file.document
         place = (kind.section, name)
         subject = f"{kind.word} {name}"
@@ -102,6 +115,7 @@ class Plan:
         if isinstance(wanted, TopicConfig) and isinstance(present, TopicConfig) and _opens_too_soon(present, wanted):
             self.notes.append(f"{subject} stays read-only on {master.name}, until `trmq cluster add` or `drain` opens it")
             wanted = replace(wanted, perm=wanted.perm & ~WRITE)
+        # The broker has created this consumer group automatically, and would delete it when idle. Writing it, even unchanged, keeps it.
         kept = "keep it when it is idle" if kind is GROUP and name in master.expiring_groups else ""
         if not (text := _change(kind, present, wanted) or kept):
             return
@@ -121,12 +135,14 @@ class Plan:
         return await self._mq.admin._queue_stats(topic, {master.name: {MASTER: master.tables.address}})
 
     def _hides(self, topic: str, problem: str, remedy: str) -> None:
+        """Record that a change of `topic` would hide messages. Only the first such error is kept."""
         text = f"topic {topic} {problem}: {remedy}, or run `trmq cluster apply` with --shrink"
         self.hiding = self.hiding or self._file.document.error((TOPIC.section, topic), text)
 
     # Each of the next methods returns one consequence of a change in words, or "".
 
     async def _removed_queues(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> str:
+        """Say how many messages lie in the queues that consumers would stop reading. If there are any, record that in `hiding`."""
         name = wanted.topic_name
         removed = range(wanted.read_queue_nums, present.read_queue_nums)
         queues = await self._queues(master, name) if removed else []
@@ -137,6 +153,7 @@ class Plan:
         return f"; this hides {count_of(hidden, 'message')} from consumers"
 
     async def _stricter_retention(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> str:
+        """Say how many messages are too old for the topic's new retention rule. If there are any, record that in `hiding`."""
         old = RetentionRule.of(present.attributes)
         new = RetentionRule.of(wanted.attributes)
         address = master.tables.address
@@ -154,6 +171,10 @@ class Plan:
         return f"; this gives up {messages} for ever"
 
     def _unread_queues(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> str:
+        """Say how many queues would take messages that no consumer reads, and record that in `hiding`.
+
+        A topic that has such queues already is accepted, if the change adds no write queue and removes no read queue.
+        """
         written = wanted.write_queue_nums
         read = wanted.read_queue_nums
         was_so = present.read_queue_nums <= read and written <= present.write_queue_nums
@@ -164,34 +185,43 @@ class Plan:
         return f"; consumers do not read {written - read} of the queues that take messages"
 
     def _moved_keys(self, present: TopicConfig, wanted: TopicConfig) -> str:
-        """A key's queue depends on the queues of all broker groups, so a further group moves keys too."""
+        """Warn if an ordered topic gets another number of write queues.
+
+        A sharding key's queue depends on the queues of all broker groups, so creating the topic on a further group moves keys too.
+        """
         existing = [one for master in self._masters if (one := master.sections[TOPIC.section].get(wanted.topic_name)) is not None]
         if wanted.write_queue_nums == present.write_queue_nums or not any(map(_is_ordered, existing)):
             return ""
         return "; sharding keys move to other queues, so unread messages can lose their order"
 
     async def _write(self, master: Master, name: str, wanted: Any, present: Any) -> None:
+        """Carry out one step: write a topic or a consumer group to a master. `present` is None if it is new there."""
         is_topic = isinstance(wanted, TopicConfig)
         admin = self._mq.admin
         with naming(f"{master.name}: {name}"):
             await (master.tables.write_topic if is_topic else master.tables.write_group)(wanted, present)
+        # Other broker groups may have the topic already. Its stopped consumer groups would have no lag on this one, and raise no alert.
         if is_topic and present is None:
             await introduce_groups(admin._instance, admin._groups, name, [master.tables.address])
 
     def add_deletions(self, cluster: str | None) -> None:
-        """The masters must be those of the whole cluster, because name servers forget a topic for all broker groups."""
+        """Add the steps that delete the topics and consumer groups that the file lacks.
+
+        The masters must be those of the whole cluster, because name servers forget a topic for all broker groups.
+        """
         for kind, names in self._further():
             delete = self._mq.admin.delete_topic if kind is TOPIC else self._mq.admin.delete_group
             loss = "its messages" if kind is TOPIC else "its offsets, retries and dead letters"
             self.steps += [Step(f"{kind.word} {name}: delete with {loss}", partial(delete, name, cluster=cluster)) for name in names]
 
     def note_further(self) -> None:
+        """Add notes that name the topics and consumer groups that the file lacks. This is the alternative to `add_deletions`."""
         for kind, names in self._further():
             more = f" and {len(names) - NAMED_MAX:,} more" if len(names) > NAMED_MAX else ""
             self.notes.append(f"{kind.section} that are not in the file stay without --delete: {', '.join(names[:NAMED_MAX])}{more}")
 
     def _further(self) -> Iterator[tuple[Kind, list[str]]]:
-        """What the brokers have and the file lacks. A file without the section of a kind says nothing about it."""
+        """Yield for each kind the names that the brokers have and the file lacks. A file without a kind's section says nothing about it."""
         for kind in GROUP, TOPIC:
             if (named := self._file.sections.get(kind.section)) is not None:
                 found = {name for master in self._masters for name in master.sections[kind.section]}
@@ -200,9 +230,11 @@ class Plan:
 
 
 def checked_config(file: Definitions, kind: Kind, name: str, broker: str, present: Config | None) -> Config:
-    """What the file wants on this broker group. Raises `ConfigError` if trmq's broker would refuse its attributes.
+    """Build the table entry that the file wants for a topic or consumer group on the broker group `broker`.
 
-    Those that the broker has already are not judged, because Apache knows further ones."""
+    `present` is that broker group's entry, or None. Raises `ConfigError` if trmq's broker would refuse the attributes. Those that the
+    broker has already are not judged, because Apache knows further ones.
+    """
     entry = file.sections[kind.section][name]
     subject = f"{kind.word} {name}"
     own = entry.per_broker.get(broker, {})
@@ -229,6 +261,7 @@ def is_apache_4(master: Master) -> bool:
 
 
 def _lacks_new_attributes(master: Master) -> bool:
+    """Whether this master's release refuses the attributes of `NEW_ATTRIBUTES`."""
     return master.release.startswith(("Apache", "trmq 0.1."))
 
 
@@ -247,6 +280,7 @@ def _storable(kind: Kind, master: Master, wanted: Config, present: Config, lacki
 
 
 def _replaces_limit(present: Config | None, wanted: Config) -> bool:
+    """Whether the change alters or removes a rate limit that is set."""
     had = {} if present is None else present.attributes
     return any(rate in had and had[rate] != wanted.attributes.get(rate) for rate in (SEND_RATE, CONSUME_RATE))
 
@@ -269,6 +303,7 @@ def _change(kind: Kind, present: Config | None, wanted: Config) -> str:
 
 
 def _differences(kind: Kind, present: Config, wanted: Config) -> list[tuple[str, str, str]]:
+    """The name, the old value and the new value of each setting or attribute that differs. A missing value is "none"."""
     old = _flat(kind, present, defaults=True)
     new = _flat(kind, wanted, defaults=True)
     named = _flat(kind, present) | _flat(kind, wanted)  # read_queues only if it differs from queues
@@ -276,7 +311,7 @@ def _differences(kind: Kind, present: Config, wanted: Config) -> list[tuple[str,
 
 
 def _flat(kind: Kind, config: Config, *, defaults: bool = False) -> dict[str, str]:
-    """The settings and the attributes as text."""
+    """The settings and the attributes in one dict, with their values as text. Without `defaults`, default values are left out."""
     settings = settings_of(kind, config, defaults=defaults)
     own: dict[str, str] = settings.pop("attributes", {})
     return {name: json.dumps(value, sort_keys=True) for name, value in settings.items() if value is not None} | own

@@ -17,21 +17,30 @@ from trmq.wire.names import is_system_group
 from trmq.wire.retry_policy import UNUSED, listed_policy
 
 Settings = dict[str, Any]
+"""The settings of one topic or consumer group, under the names that a file uses."""
 Config = TopicConfig | SubscriptionGroupConfig
+"""The entry of one topic or consumer group in a broker's table."""
 QUEUE_COUNTS = range(QUEUES_MAX + 1)
 JAVA_INTS = range(-1 << 31, 1 << 31)
 JAVA_LONGS = range(-1 << 63, 1 << 63)
 
 
 class Setting(NamedTuple):
+    """One setting that a file may name. `field` is its attribute in the `Config`."""
+
     field: str
     values: Any
-    """A type, the range of a whole number, or a tuple of words."""
+    """The allowed values: a type, the range of a whole number, or a tuple of words."""
     since_5: bool = False
     """Apache 4.9 does not store it."""
 
 
 class Kind(NamedTuple):
+    """Describes topics (`TOPIC`) or consumer groups (`GROUP`), so that the same code can handle both.
+
+    `word` names the kind in messages, and `section` is its key in the file.
+    """
+
     word: str
     config: type[Config]
     settings: dict[str, Setting]
@@ -80,21 +89,29 @@ GROUP = Kind(
 
 
 def as_it_will_be(config: Config) -> Config:
-    """`trmq cluster add` and `drain` keep a topic read-only for a while."""
+    """Return the entry for an export: a topic that is read-only only for a while gets its write permission.
+
+    `trmq cluster add` and `drain` keep a topic read-only for a while.
+    """
     if isinstance(config, TopicConfig) and SENDS_STATE in config.attributes:
         return replace(config, perm=config.perm | WRITE)
     return config
 
 
 def settings_of(kind: Kind, config: Config, *, defaults: bool = False) -> Settings:
-    """Without `defaults`: only those that a file must name."""
+    """Translate a broker's entry into the settings of a file. Without `defaults`, return only those that a file must name.
+
+    Attributes that are a state of one broker group, and no definition, are left out.
+    """
     config = definition(config)  # type: ignore[type-var]
     usual = kind.config("")
     found = {name: getattr(config, setting.field) for name, setting in kind.settings.items()}
+    # For each setting, the value that a file need not name.
     omitted = {name: getattr(usual, setting.field) for name, setting in kind.settings.items()}
     if isinstance(config, TopicConfig):
         omitted |= {"queues": None, "read_queues": config.write_queue_nums}
     else:
+        # A retry policy that is only a list of delays is written as `retry_delays`, in seconds. Any other is written whole.
         delays_ms = (config.group_retry_policy.get("customizedRetryPolicy") or {}).get("next", [])[UNUSED:]
         is_listed = config.group_retry_policy in ({}, listed_policy(delays_ms))
         found["retry_delays"] = [ms / 1000 if ms % 1000 else ms // 1000 for ms in delays_ms] if is_listed else []
@@ -105,7 +122,10 @@ def settings_of(kind: Kind, config: Config, *, defaults: bool = False) -> Settin
 
 
 def config_of(kind: Kind, name: str, settings: Mapping[str, Any], present: Config | None) -> Config:
-    """An omitted setting has its default. But a topic keeps its queues, because another count moves its sharding keys."""
+    """Translate the settings of a file into a broker's entry. `present` is the entry that the broker has, or None.
+
+    An omitted setting has its default. But a topic keeps its queues, because another count moves its sharding keys.
+    """
     given = {key: value for key, value in settings.items() if value is not None}
     if "retry_delays" in given:
         given["retry_delays"] = listed_policy([round(seconds * 1000) for seconds in given["retry_delays"]])

@@ -1,4 +1,7 @@
-"""The file of `trmq user export` and `trmq user apply`, and the file of passwords. Entries are checked with the broker's own rules."""
+"""Reads and writes the file of `trmq user export` and `trmq user apply`, and reads the file of passwords.
+
+Entries are checked with the broker's own rules. A file of definitions has its users in the same form.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,10 @@ from .document import Document
 
 
 class User(StoredUser, frozen=True):
-    """`send_rate` is its limit in messages a second, or 0. Brokers keep that beside the user."""
+    """A user with its policy entries and its rate limit, but without a password.
+
+    `send_rate` is the limit in messages a second, or 0 for none. Brokers keep that beside the user.
+    """
 
     send_rate: int = 0
 
@@ -32,6 +38,8 @@ Users = Mapping[str, User]
 
 @attrs.frozen
 class WrittenEntry:
+    """One policy entry as the file has it. The attributes are the JSON keys."""
+
     resource: str
     actions: list[str]
     decision: str = "Allow"
@@ -41,6 +49,8 @@ class WrittenEntry:
 
 @attrs.frozen
 class WrittenUser:
+    """One user as the file has it. The attributes are the JSON keys."""
+
     super: bool = False
     enabled: bool = True
     policies: list[WrittenEntry] = attrs.Factory(list)
@@ -48,6 +58,8 @@ class WrittenUser:
 
 
 def written_users(users: Users) -> dict[str, dict[str, Any]]:
+    """Translate users into the JSON value of the file's key "users", sorted by name."""
+
     def written(entry: Entry) -> WrittenEntry:
         return WrittenEntry(entry.resource, [*entry.actions], "Allow" if entry.allows else "Deny", [*entry.source_ips], entry.is_default)
 
@@ -63,7 +75,7 @@ def encode_users(users: Users) -> str:
 
 
 def read_users(path: Path) -> Users:
-    """Raises `ConfigError`."""
+    """Read and check a file that has only users. Raises `ConfigError`."""
     document = Document(path)
     if "users" not in document.members((), ("users",)):
         raise ConfigError(f"{document.name} lacks the key users: `trmq user export` shows the form")
@@ -71,6 +83,7 @@ def read_users(path: Path) -> Users:
 
 
 def users_in(document: Document) -> Users:
+    """Read and check the users under the document's key "users". Raises `ConfigError`."""
     users = {}
     for name, written in document.read(("users",), dict[str, WrittenUser]).items():
         with document.at(("users", name), f"user {name[:128]!r}"):
@@ -79,6 +92,7 @@ def users_in(document: Document) -> Users:
 
 
 def _checked(name: str, written: WrittenUser) -> User:
+    """Translate one user of the file. Raises `ConfigError` if its name, an entry, its rate or its size is not allowed."""
     if not NAME.fullmatch(name):
         raise ConfigError("a name must have 1 to 128 letters, digits or . @ % | + - _")
     entries: dict[tuple[bool, str], Entry] = {}
@@ -97,7 +111,7 @@ def _checked(name: str, written: WrittenUser) -> User:
 
 
 def read_passwords(path: Path) -> dict[str, str]:
-    """Raises `ConfigError`, which never shows a password."""
+    """Read a file that maps the names of users to their passwords. Raises `ConfigError`, which never shows a password."""
     document = Document(path)
     if not isinstance(data := document.data, dict):
         raise ConfigError(f'{document.name} is no JSON object: write it as {{"NAME": "PASSWORD"}}')

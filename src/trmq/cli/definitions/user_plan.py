@@ -22,6 +22,8 @@ ONLY_AS_CONFIGURED = 'is set in the broker\'s configuration, and cannot change: 
 
 
 class Step(NamedTuple):
+    """One planned change: `text` describes it for the operator, and `run` makes it."""
+
     text: str
     run: Callable[[], Awaitable[object]]
     replaces_limit: bool = False
@@ -29,19 +31,21 @@ class Step(NamedTuple):
 
 
 async def run_steps(steps: Sequence[Step], *, dry_run: bool) -> None:
-    """Run the steps, and print those that were done."""
+    """Run the steps in order, and then print those that were done, also after an error. With `dry_run`, only print them all."""
     done = len(steps) if dry_run else 0
     try:
         for step in steps[done:]:
             await step.run()
             done += 1
-    finally:  # a closed output must not stop the changes half way
+    finally:
+        # Printing comes last, because a closed output must not stop the changes half way.
         for step in steps[:done]:
             print(inert(step.text).encode(sys.stdout.encoding, "backslashreplace").decode(sys.stdout.encoding))
     print(f"{count_of(done, 'change')} {'would be made' if dry_run else 'made'}")
 
 
 async def users_of(access: Access) -> Users:
+    """Read the users of one broker group, each with its policy entries."""
     entries: dict[str, list[Entry]] = {}
     for one in await access.permissions():
         entries.setdefault(one.user, []).append(_sorted(Entry(one.resource, one.actions, one.allows, one.source_ips, one.is_default)))
@@ -52,7 +56,10 @@ async def users_of(access: Access) -> Users:
 
 
 def merged(groups: Mapping[str, Users]) -> Users:
-    """A new group may lack users, and Apache's lack their rates. Raises `ConfigError` if two groups disagree otherwise about a user."""
+    """Combine the users of several broker groups into one set, for an export.
+
+    A new group may lack users, and Apache's brokers lack their rates. Raises `ConfigError` if two groups disagree otherwise about a user.
+    """
     found: dict[str, tuple[str, User]] = {}
     for group, users in groups.items():
         for name, user in users.items():
@@ -67,7 +74,10 @@ def merged(groups: Mapping[str, Users]) -> Users:
 def plan(
     access: Access, group: str, present: Users, wanted: Users, passwords: Mapping[str, str], configured: Collection[str] = ()
 ) -> Iterator[Step]:
-    """Raises `ConfigError` if a new user has no password, or a user from the broker's configuration would change."""
+    """Yield the steps that give the broker group `group` the `wanted` users. Users that are only in `present` stay.
+
+    Raises `ConfigError` if a new user has no password, or if a user from the broker's configuration (`configured`) would change.
+    """
     if missing := sorted(wanted.keys() - present.keys() - passwords.keys()):
         raise ConfigError(
             f'the broker group {group} lacks {", ".join(missing)}, and a new user needs a password: give a file with {{"{missing[0]}": '
@@ -82,12 +92,17 @@ def plan(
 
 
 def _changes(access: Access, old: User, new: User) -> Iterator[Step]:
-    """One request has all changed entries. Before it, the user has at most its old rights, and after it at most its new ones."""
+    """Yield the steps that turn the user `old` into `new`, in an order that never gives it too many rights.
+
+    One request has all changed entries. The steps before it only take rights away, so the user has at most its old rights. After it, the
+    user has at most its new ones.
+    """
     name = new.name
     update = partial(access.update_user, new.name)
     before, after = ({entry.key: _sorted(entry) for entry in user.entries} for user in (old, new))
 
     def revoke(*, allows: bool) -> Iterator[Step]:
+        """Yield a step for each Allow entry, or for each Deny entry, that `new` lacks."""
         for key, one in before.items():
             if one.allows == allows and key not in after:
                 run = partial(access.revoke, name, one.resource, default=one.is_default)
@@ -112,6 +127,7 @@ def _changes(access: Access, old: User, new: User) -> Iterator[Step]:
 
 
 async def _put(access: Access, name: str, entries: list[Entry]) -> None:
+    """Add or replace these policy entries of a user, all in one request."""
     subject = SUBJECT_PREFIX + name
     policies = dict[bool, PolicyInfo]()
     for one in entries:
@@ -120,9 +136,11 @@ async def _put(access: Access, name: str, entries: list[Entry]) -> None:
 
 
 def _sorted(entry: Entry) -> Entry:
+    """The entry with its actions and addresses sorted and without repeats, so that equal rules compare equal."""
     return Entry(entry.resource, tuple(sorted(set(entry.actions))), entry.allows, tuple(sorted(set(entry.source_ips))), entry.is_default)
 
 
 def _words(entry: Entry) -> str:
+    """Describe an entry's actions, resource and addresses for the text of a step."""
     ips = f" from {','.join(entry.source_ips)}" if entry.source_ips else ""
     return f"{','.join(entry.actions)} on {entry.resource}{ips}{' by default' * entry.is_default}"

@@ -14,6 +14,7 @@ import attrs
 
 OK = "SEND_OK"
 SHOWN_MAX = 20
+"""The most lost messages whose numbers are listed."""
 
 
 @attrs.frozen
@@ -27,7 +28,7 @@ class Ack:
 
 @attrs.frozen
 class Receipt:
-    """One delivery: from `group`, `served_by` the member at this address."""
+    """One delivery of message `number` to the consumer. The broker at the address `served_by`, of the broker `group`, has served it."""
 
     at: float
     number: int
@@ -37,16 +38,21 @@ class Receipt:
 
 @attrs.define
 class Account:
-    """Messages are numbered from 0 in the order in which they are sent."""
+    """What has happened to each message of a demonstration. Messages are numbered from 0 in the order in which they are sent."""
 
     sent: int = 0
     acks: dict[int, Ack] = attrs.field(factory=dict)
+    """The answers by message number, in the order of their arrival. `acks_of` relies on that order."""
     refused: set[int] = attrs.field(factory=set)
+    """The messages whose send has failed, and that are certainly not stored."""
     unknown: set[int] = attrs.field(factory=set)
+    """The messages whose send has failed, but that may be stored."""
     receipts: list[Receipt] = attrs.field(factory=list)
     _copies: Counter[int] = attrs.field(factory=Counter)
+    """How often each message was received."""
 
     def next(self) -> int:
+        """Count one more message as sent, and return its number."""
         self.sent += 1
         return self.sent - 1
 
@@ -67,6 +73,7 @@ class Account:
 
     @property
     def received_count(self) -> int:
+        """The number of different messages that were received."""
         return len(self._copies)
 
     @property

@@ -78,6 +78,11 @@ def sites_demo(*, rate: float = 100.0, keep: bool = False, as_json: Annotated[bo
 
 
 def run_demo(shape: ClusterShape, story: Callable[[Path, float, Any], FailoverDemo], rate: float, *, keep: bool, as_json: bool) -> int:
+    """Run a demonstration on a new cluster in a temporary folder, and return the exit code.
+
+    `story` makes the demonstration from the folder, the rate and the stream for its progress. The folder stays with `keep`, or if a message
+    was lost.
+    """
     if not 1 <= rate <= 5000:
         raise ConfigError(f"--rate {rate:g}: give 1 to 5000 messages per second")
     folder = Path(tempfile.mkdtemp(prefix="trmq-demo-"))

@@ -23,14 +23,17 @@ from .demo_run import AGAIN_S, START_MAX_S, TOPIC, DemoFailed, FailoverDemo
 
 KILLS = 5
 BETWEEN_S = 1.5
+"""How long the traffic runs undisturbed before the next event."""
 WINDOW_KEYS = 100_000
+"""The brokers' duplicateWindowKeys."""
 RETRY_S = 10.0
+"""The producer's `retry_in_group`."""
 PROXY_PORT = 9900
 PROXY_PORTS = FIRST_MASTER + GROUP_PORTS
 
 
 async def free_proxy_port() -> int:
-    """A port with room for the ports of one group above it."""
+    """Find a port for the remoting proxy, with free ports for one broker group above it. Raises `DemoFailed`."""
     for first in range(PROXY_PORT, PROXY_PORT + 20 * PROXY_PORTS, PROXY_PORTS):
         if all([await is_free(port) for port in range(first, first + PROXY_PORTS)]):
             return first
@@ -39,11 +42,15 @@ async def free_proxy_port() -> int:
 
 @attrs.define
 class ElectionDemo(FailoverDemo):
-    """The brokers have a window against duplicates, and the producer retries in their group."""
+    """Kills the elected master `KILLS` times, and measures how long no send is acknowledged.
+
+    The brokers have a window against duplicates, and the producer retries in their group.
+    """
 
     mode: str = "raft"
     mq: Client = attrs.field(init=False)
     applications: dict[str, PlainSender] = attrs.Factory(dict)
+    """Two producers that behave like Java's: "direct" uses the name server, and "proxy" uses the proxy."""
 
     async def run(self) -> dict[str, Any]:
         found = await super().run()
@@ -56,6 +63,7 @@ class ElectionDemo(FailoverDemo):
         return {"retry_in_group": RETRY_S}
 
     async def first_message(self, mq: Client, producer: Producer) -> None:
+        """Wait for a master with both slaves, create the topics, and send one replicated message."""
         self.mq = mq
         master = await self.master()
         await mq.admin.create_topic(TOPIC, queues=2)
@@ -65,6 +73,7 @@ class ElectionDemo(FailoverDemo):
         self.say(f"{master} is elected, and the first message is replicated after {self.note('first_replicated', self.seconds)}")
 
     async def act(self, producer: Producer, consumer: Consumer, nursery: trio.Nursery) -> None:
+        """Start the traffic, kill the master again and again, and report the pauses and the failed sends."""
         self.begin_traffic(producer, consumer, nursery)
         self.applications = {"direct": PlainSender(self.supervisor.name_server), "proxy": PlainSender(self.address(RELAY))}
         for application in self.applications.values():
@@ -82,7 +91,10 @@ class ElectionDemo(FailoverDemo):
         self.say(f"failed sends with Java's defaults: {direct} without the proxy, {proxy} through the proxy")
 
     async def kill_master(self) -> float:
-        """Returns the longest time without an acknowledgement."""
+        """Kill the master, wait until another broker acknowledges a send, and restart the killed one.
+
+        Returns the longest time without an acknowledgement, in seconds.
+        """
         old = await self.master()
         pid = self.supervisor.members[old].pid
         before = self.seconds
@@ -107,6 +119,7 @@ class ElectionDemo(FailoverDemo):
                 try:
                     for info in await self.mq.admin.cluster():
                         runtime = await self.mq.admin.broker_runtime(info.address) if info.broker_id == 0 else {}
+                        # All three replicas are in sync, and the master's quorum is counted among two others.
                         if runtime.get("haInSync") == "3" and runtime.get("haWaitsFor", "").count(",") == 1:
                             return names[info.address]
                 except TrmqError as error:

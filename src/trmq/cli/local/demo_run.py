@@ -1,4 +1,4 @@
-"""One run of `trmq demo failover`: its traffic, its account, and the story of the manual mode.
+"""One run of `trmq demo failover`: its traffic, its count of the messages, and the phases of the manual mode.
 
 Two groups have a SYNC_MASTER and a slave each. One producer and one consumer use them. The master of group a is killed while some of its
 messages are unread, so only its slave can deliver them. Then the master starts again.
@@ -24,18 +24,23 @@ from .delivery_account import OK, Account, summary
 
 TOPIC = "demo"
 GROUP = "demo"
+
+# How long the phases last: normal traffic, the consumer's pause, the master's outage, and the traffic after the master's restart.
 STEADY_S = 3.0
 BREAK_S = 1.0
 OUTAGE_S = 4.0
 AFTER_S = 3.0
+
+# The longest waits: for the cluster's start, for a client to switch to another broker, and for the last messages.
 START_MAX_S = 30.0
 SWITCH_MAX_S = 40.0
 DRAIN_MAX_S = 20.0
+
 AGAIN_S = 0.01
 PREFETCH = 16
 """Messages per queue that the consumer fetches ahead. It is small, so that most unread messages are on the brokers when the master dies."""
 HELD_MAX = 2 * PREFETCH + 1
-"""The most messages of one queue that the paused consumer holds: its cache, one more pull, and the message in its hand."""
+"""The most messages of one queue that the paused consumer holds: its cache, one more pull, and the message that it is handling."""
 IN_FLIGHT_MAX = 256
 
 
@@ -45,19 +50,28 @@ class DemoFailed(TrmqError):
 
 @attrs.define
 class FailoverDemo:
-    """One run of the demonstration. `seconds` counts from its start."""
+    """One run of the demonstration in the manual mode. All times are `seconds` since its start.
+
+    `ElectionDemo` and `SitesDemo` inherit the traffic and the counting. They override `introduction`, `producer_options`, `first_message`
+    and `act`.
+    """
 
     folder: Path
     rate: float
     out: Any
+    """The text stream for the progress and the summary."""
     supervisor: Supervisor = attrs.field(init=False)
+    """The caller sets it before `run`."""
     account: Account = attrs.field(factory=Account)
     began: float = attrs.field(factory=trio.current_time)
     timings: dict[str, float] = attrs.field(factory=dict)
     consumer_paused: bool = False
     stop: trio.Event = attrs.field(factory=trio.Event)
+    """Tells the producer to begin no further send."""
     produced: trio.Event = attrs.field(factory=trio.Event)
+    """Set when all sends have ended after `stop`."""
     changes: Broadcast = attrs.field(factory=Broadcast)
+    """Notified after each acknowledgement and each delivery, and when the consumer's pause ends."""
 
     @property
     def seconds(self) -> float:
@@ -115,6 +129,7 @@ class FailoverDemo:
     # --- the phases
 
     async def start(self) -> None:
+        """Start all processes. Raises `DemoFailed` if one is not up in time."""
         with trio.move_on_after(START_MAX_S):
             await self.supervisor.start()
         for member in self.supervisor.members.values():
@@ -145,7 +160,8 @@ class FailoverDemo:
         self.say(f"the consumer pauses for {BREAK_S:g} s, so unread messages collect on the brokers")
         await trio.sleep(BREAK_S)
         queue = next(queue for queue in await producer.queues(TOPIC) if queue.broker_name == "a")
-        for _ in range(HELD_MAX + 1):  # at a low rate or on a busy machine, the pause alone leaves nothing for the slave to serve
+        # At a low rate or on a busy machine, the pause alone leaves nothing for the slave to serve. So send more than the consumer holds.
+        for _ in range(HELD_MAX + 1):
             await self.send(producer, queue=queue)
         pid = self.supervisor.members["a-0"].pid
         await self.supervisor.kill("a-0")
@@ -222,6 +238,7 @@ class FailoverDemo:
         self.produced.set()
 
     async def send_one(self, producer: Producer, room: trio.CapacityLimiter, token: object) -> None:
+        """Send the next message, and then free its place among the sends in flight."""
         try:
             await self.send(producer)
         finally:
@@ -240,6 +257,7 @@ class FailoverDemo:
         return result.status.name
 
     async def consume(self, consumer: Consumer) -> None:
+        """Record each delivery in the account. While `consumer_paused` is set, wait with the present message unacknowledged."""
         async for message in consumer:
             while self.consumer_paused:
                 await self.changes.wait()
@@ -254,10 +272,14 @@ class FailoverDemo:
         return next((receipt.at for receipt in self.account.receipts[after:] if receipt.served_by == address), None)
 
     def first_ok(self, group: str, since: float) -> float | None:
+        """The time of this broker group's first SEND_OK from `since` on, or None."""
         return min((ack.at for ack in self.account.acks_of(group, since) if ack.status == OK), default=None)
 
     async def until(self, test: Callable[[], bool], otherwise: str) -> None:
-        """Wait for a message, sent or received, that makes `test` hold. Raises `DemoFailed`."""
+        """Wait until `test` holds. It is checked again after each message that is acknowledged or received.
+
+        Raises `DemoFailed` with the text `otherwise` after `SWITCH_MAX_S`.
+        """
         with trio.move_on_after(SWITCH_MAX_S):
             while not test():
                 await self.changes.wait()
@@ -265,6 +287,7 @@ class FailoverDemo:
             raise DemoFailed(f"{otherwise} within {SWITCH_MAX_S:g} s")
 
     def count(self, when: str) -> None:
+        """Print how many messages are acknowledged and received. `when` begins the line."""
         account = self.account
         names = sorted({member.node.broker_name for member in self.supervisor.brokers})
         groups = ", ".join(f"{group} {sum(1 for _ in account.acks_of(group)):,}" for group in names)

@@ -18,17 +18,22 @@ from .delivery_account import OK
 from .demo_elections import BETWEEN_S, RETRY_S
 from .demo_run import AGAIN_S, HELD_MAX, START_MAX_S, TOPIC, DemoFailed, FailoverDemo
 
+# The numbers of the brokers in each site. East has the voters at the start, and west the standbys.
 EAST = (0, 1, 2)
 WEST = (3, 4, 5)
 
 
 def _ids(site: tuple[int, ...]) -> str:
+    """The ids of a site's brokers as `trmq ha switch` takes them, such as "n0,n1,n2"."""
     return ",".join(f"n{member}" for member in site)
 
 
 @attrs.define
 class SitesDemo(FailoverDemo):
-    """The standby site is down just before the other one is lost. On one machine, it would else lack no message."""
+    """Switches from the site east to west, loses west, forces the switch back, and resends the messages that only west had.
+
+    East is killed shortly before west is lost. On one machine, east would otherwise lack no message.
+    """
 
     mq: Client = attrs.field(init=False)
 
@@ -39,6 +44,7 @@ class SitesDemo(FailoverDemo):
         return {"retry_in_group": RETRY_S}
 
     async def first_message(self, mq: Client, producer: Producer) -> None:
+        """Wait until both sites follow one master, create the topic, and send one replicated message."""
         self.mq = mq
         master = (await self.all_following())[0].master
         await mq.admin.create_topic(TOPIC, queues=1)
@@ -56,6 +62,7 @@ class SitesDemo(FailoverDemo):
         await self.settle()
 
     async def switch_to_west(self) -> None:
+        """Make west the voters by a planned switch, and report how that has disturbed the producer."""
         began = self.seconds
         await self.command("ha", "switch", _ids(WEST), "--all")
         await trio.sleep(BETWEEN_S)
@@ -65,7 +72,9 @@ class SitesDemo(FailoverDemo):
         await self.all_following()
 
     async def lose_west(self, producer: Producer) -> None:
-        await trio.sleep(SAVE_S)  # until east has saved a committed mark; after its restart it could else tell no moment of the loss
+        """Let west acknowledge messages that east lacks and the consumer has not read. Then kill west, and start east again."""
+        # Wait until east has saved a committed mark. Without one, it could not tell after its restart from when on messages may be lost.
+        await trio.sleep(SAVE_S)
         self.consumer_paused = True
         await self.kill_site(EAST)
         self.say("east is down, and the consumer pauses; west goes on, so only west has the next messages")
@@ -79,6 +88,7 @@ class SitesDemo(FailoverDemo):
         self.say("east runs again, but standbys elect no master by themselves")
 
     async def force_east(self) -> None:
+        """Make east the voters by a forced switch, and wait for its first acknowledgement."""
         began = self.seconds
         await self.command("ha", "switch", _ids(EAST), "--all", "--force", "--yes")
         await self.until(lambda: self.first_ok("a", began) is not None, "east did not take over")
@@ -86,6 +96,7 @@ class SitesDemo(FailoverDemo):
         self.say(f"east serves: first acknowledgement {took} after the start of the command")
 
     async def bring_west_back(self) -> None:
+        """Restart west as the standby site, and resend the messages that the forced switch has lost."""
         await self.start_site(WEST)
         await self.all_following()
         self.say("west returns as the standby, and keeps the messages that only it had")
@@ -102,6 +113,7 @@ class SitesDemo(FailoverDemo):
                 nursery.start_soon(self.supervisor.restart, f"a-{member}")
 
     async def command(self, *words: str) -> None:
+        """Run `trmq` with these words against the cluster, and print its output. Raises `DemoFailed` if it fails."""
         self.say(f"$ trmq {' '.join(words)}")
         command = [*own_command(), *words, "-n", self.supervisor.name_server]
         done = await trio.run_process(command, capture_stdout=True, stderr=subprocess.STDOUT, check=False, **out_of_reach_of_ctrl_c())

@@ -129,12 +129,16 @@ def dev(
 
 
 def default_folder(mode: Mode) -> Path:
-    """A store moves to another mode only in the right order. The third store of an earlier run could win with an old log."""
+    """The folder of the stores without `--folder`. Each mode has its own.
+
+    A store can move to another mode only by steps in the right order. In a shared folder, the third store of an earlier run could win an
+    election with an old log.
+    """
     return Path("trmq-dev" if mode == "manual" else f"trmq-dev-{mode}")
 
 
 def end_on_signal(scope: trio.CancelScope, supervisor: Supervisor, received: list[int]) -> None:
-    """The first signal stops the cluster in order. A further Ctrl-C kills the nodes."""
+    """React to SIGINT or SIGTERM. The first signal stops the cluster in order. A further Ctrl-C kills the nodes."""
     if len(received) > 1 and received[-1] == signal.SIGINT:
         supervisor.kill_on_stop()
     scope.cancel()
@@ -160,7 +164,10 @@ async def run(supervisor: Supervisor, screen: Screen) -> None:
 
 
 async def retire_unplanned(mq: Client, planned: Collection[str]) -> None:
-    """An earlier run in this folder may have had more groups. Their stores stay, but no command should wait for them."""
+    """Make the name server forget the broker groups that are down and not `planned` for this run.
+
+    An earlier run in this folder may have had more groups. Their stores stay, but no command should wait for them.
+    """
     with suppress(TrmqError):  # the screen shows a name server that is down
         roster = await mq.admin.name_servers.roster()
         for name in roster.down():
@@ -175,6 +182,7 @@ class Screen:
         self.folder = folder
         self.statuses = {node.name: BrokerStatus() for node in nodes if node.is_broker}
         self.supervisor: Supervisor
+        """Set after the constructor, because the supervisor is made with this screen's `tell`."""
         self._events: deque[str] = deque(maxlen=EVENTS_MAX)
         self._is_live = live
         self._live: Any = None
@@ -192,6 +200,7 @@ class Screen:
             self._live.stop()
 
     def tell(self, member: NodeProcess) -> None:
+        """Show that a node's state has changed."""
         line = f"{datetime.now():%H:%M:%S} {event_line(member)}"
         if self._live is None:
             print(line, flush=True)
@@ -200,10 +209,12 @@ class Screen:
             self.draw()
 
     def started(self) -> None:
+        """Print the hints once, when the cluster has started. The live table shows them all the time instead."""
         if self._live is None:
             print("\n".join(hints(self.supervisor, self.folder)), flush=True)
 
     async def keep_fresh(self) -> None:
+        """Draw the live table again at intervals, until cancelled."""
         while True:
             if self._live is not None:
                 self.draw()

@@ -25,8 +25,11 @@ class BrokerStatus:
 
     answers: bool = True
     max_offset: int | None = None
+    """The end of its commit log, or None if that is unknown."""
     problem: str = ""
+    """Why it does not follow its master, or ""."""
     leads: bool = False
+    """It reports that it is the master."""
     samples: list[tuple[float, int]] = attrs.field(factory=list)
 
     def take(self, runtime: Mapping[str, str], now: float) -> None:
@@ -66,6 +69,7 @@ async def watch(mq: Client, group: Mapping[str, NodeProcess], statuses: Mapping[
 
 
 async def sample_broker(mq: Client, member: NodeProcess, status: BrokerStatus) -> None:
+    """Ask one broker for its state, and record in `status` the answer, or that there was none."""
     runtime = None
     if member.state == "up":
         with trio.move_on_after(ANSWER_TIMEOUT_S):
@@ -87,6 +91,7 @@ def rows_of(supervisor: Supervisor, statuses: Mapping[str, BrokerStatus]) -> lis
 
 
 def is_master(member: NodeProcess, status: BrokerStatus | None) -> bool:
+    """Whether the node is a master: by its own report if masters are elected, and otherwise by its configured broker id."""
     if member.node.elected:
         return member.state == "up" and status is not None and status.leads
     return member.node.is_broker and member.node.broker_id == 0
@@ -97,7 +102,10 @@ def sorted_members(supervisor: Supervisor) -> Sequence[tuple[str, NodeProcess]]:
 
 
 def row_of(member: NodeProcess, status: BrokerStatus | None, end: int | None) -> dict[str, Any]:
-    """`end` is the end offset of the master's log, or None if it is unknown."""
+    """Build the row of one node. `status` is None for a node that is no broker.
+
+    `end` is the end offset of the master's log, or None if it is unknown.
+    """
     node = member.node
     master = is_master(member, status)
     role = ("SYNC_MASTER" if master else "SLAVE") if node.elected and member.state == "up" else node.role

@@ -28,32 +28,39 @@ Folders = dict[str, dict[str, bytes]]
 
 
 def new_user(name: str) -> Credentials:
-    """The password needs no quotes in a shell, a file or a URL."""
+    """Make a user with a random password. The password needs no quotes in a shell, a file or a URL."""
     return Credentials(name, os.urandom(20).hex())
 
 
 def as_json(user: Credentials, members: tuple[str, str]) -> str:
+    """Encode a user as the JSON value of a configuration key. `members` has the JSON keys for its name and its password."""
     return json.dumps(dict(zip(members, (user.access_key, user.secret_key), strict=True)), separators=(",", ":"))
 
 
 def folder_name(host: str) -> str:
-    """`scp` and Windows take no colon, which an IPv6 address has."""
+    """The name of a machine's folder. `scp` and Windows take no colon, which an IPv6 address has."""
     return host.replace(":", "_")
 
 
 @attrs.frozen
 class NewCluster:
+    """The choices of `trmq cluster init` and the new users, from which all files of the cluster are made."""
+
     hosts: Sequence[str]
     groups: int = 1
     extra_names: Sequence[str] = ()
+    """Further names or addresses for each machine's certificate."""
     has_users: bool = True
     has_tls: bool = True
     has_sync_flush: bool = True
     root: Credentials = attrs.field(factory=lambda: new_user("root"))
+    """The operator's user."""
     brokers: Credentials = attrs.field(factory=lambda: new_user("brokers"))
+    """The user with which the servers sign their requests to each other."""
     application: Credentials = attrs.field(factory=lambda: new_user("app"))
 
     def folders(self) -> Folders:
+        """Build all files in memory. With TLS, each call makes a new CA and new keys."""
         texts = {folder_name(host): self.machine_file(host) for host in self.hosts}
         texts[APPLICATIONS] = self._client_file("For applications, and for the proxy beside them.", self.application)
         texts[OPERATOR] = self._client_file("For the operator's commands. Give it to no application.", self.root)
@@ -71,6 +78,7 @@ class NewCluster:
         return folders
 
     def machine_file(self, host: str) -> str:
+        """The text of one machine's `trmq.conf`."""
         lines = [
             "# For `trmq serve -c` on one machine. Paths are relative to this file.",
             "# The machines' files differ only in machineName. Keep the order of the machines.",
@@ -105,6 +113,7 @@ class NewCluster:
         return "\n".join([*lines, ""])
 
     def _client_file(self, purpose: str, user: Credentials) -> str:
+        """The text of a `trmq.conf` for clients that sign as `user`. `purpose` becomes its first comment."""
         lines = [f"# {purpose} Paths are relative to this file.", f"machines={';'.join(self.hosts)}"]
         if self.has_tls:
             lines += ["tls.enable=true", f"tls.client.trustCertPath={CA_CERTIFICATE}"]
@@ -114,7 +123,12 @@ class NewCluster:
 
 
 def write_new(top: Path, folders: Mapping[str, Mapping[str, bytes]]) -> None:
-    """Raises `ConfigError` if one of the folders exists, or the disk refuses. No part of them is left then."""
+    """Write these folders into `top`. They are filled in a temporary folder first, and then renamed into place.
+
+    Each gets a `.gitignore`, which keeps its secrets out of git.
+
+    Raises `ConfigError` if one of the folders exists, or the disk refuses. No part of them is left then.
+    """
     for name in folders:
         if os.path.lexists(top / name):
             raise ConfigError(f"{top / name} exists, and may have the secrets of a cluster: give another --folder, or move it away")

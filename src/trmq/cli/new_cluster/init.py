@@ -79,11 +79,13 @@ def init_cluster(
 
 
 def check_cryptography() -> None:
+    """Raise `ConfigError` if the package that makes certificates is not installed."""
     if find_spec("cryptography") is None:
         raise ConfigError(f"making certificates {needs_extra('acl')}")
 
 
 def checked_hosts(words: Sequence[str]) -> tuple[str, ...]:
+    """Parse host names or IP addresses. Raises `ConfigError` if one is not valid, has a port, or is given twice."""
     try:
         return parse_hosts(";".join(words))
     except ValueError as error:
@@ -91,6 +93,7 @@ def checked_hosts(words: Sequence[str]) -> tuple[str, ...]:
 
 
 def _machine_hosts(words: Sequence[str]) -> tuple[str, ...]:
+    """Parse the machines of a new cluster. Raises `ConfigError` if their number or one of their names does not suit."""
     hosts = checked_hosts(words)
     if len(hosts) not in MACHINE_COUNTS:
         raise ConfigError(
@@ -105,6 +108,8 @@ def _machine_hosts(words: Sequence[str]) -> tuple[str, ...]:
 
 
 def _next_steps(cluster: NewCluster, config: BrokerConfig, folder: Path) -> list[str]:
+    """The lines that tell the operator how to start the cluster, and the risk of each protection that is switched off."""
+
     def path(*names: str) -> str:
         return shlex.quote(str(folder.joinpath(*names)))
 

@@ -26,15 +26,23 @@ APACHE_STORE = "~/store"
 
 
 def broker_settings(file: Path | None, flags: Mapping[str, object]) -> Loaded[BrokerConfig]:
-    """This changes no file. Raises `ConfigError`."""
+    """Load a broker's configuration from its file, the environment and the flags, and fit it to the store.
+
+    This changes no file. Raises `ConfigError`.
+    """
     return fitted(load_broker(*text_of(file, "broker.conf"), environment=os.environ, flags=flags))
 
 
 def fitted(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
+    """Fit the configured file sizes to the store and its disk, and check that the broker can start there.
+
+    Raises `ConfigError` if gRPC is wanted but not installed, or if the store is a backup or an unfinished restore.
+    """
     loaded = with_small_files(_with_old_sizes(loaded))
     if loaded.config.grpc_server_port >= 0:
         check_installed()
     refuse_unrestored(store_of(loaded.config))
+    # trmq's default store is not Apache's. A user who replaces Apache's broker would otherwise see an empty broker, and no reason.
     if not loaded.config.store_path_root_dir and _is_store(folder_of(Path(APACHE_STORE))):
         warning = (
             f"{APACHE_STORE} has the store of an Apache broker, but this broker uses {store_of(loaded.config)}: "
@@ -45,6 +53,7 @@ def fitted(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
 
 
 def serve_settings(options: Namespace) -> Loaded[BrokerConfig]:
+    """Load the configuration of `trmq serve`, and check its certificate unless a supervisor runs this broker. Raises `ConfigError`."""
     loaded = broker_settings(options.config, options.flags)
     if loaded.config.is_client_file:
         raise ConfigError("a file without machineName is for clients and `trmq proxy`: give `trmq serve` the file of this machine")
@@ -52,16 +61,21 @@ def serve_settings(options: Namespace) -> Loaded[BrokerConfig]:
 
 
 def _is_store(folder: Path) -> bool:
-    """A store without messages has no log yet, but it has topics."""
+    """Whether the folder holds a broker's store. A store without messages has no log yet, but it has topics."""
     return bool(log_files(folder / LINK)) or os.path.isfile(folder / "config/topics.json")
 
 
 def _with_old_sizes(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
-    """Apache ignores the old spellings, so its store has files of the default size. That store must open with the same file."""
+    """Decide whether a file size with an old spelling, such as mapedFileSizeCommitLog, counts for this store.
+
+    Apache ignores the old spellings, so its store has files of the default size. That store must open with the same configuration file. So
+    if the store's files have the default size, the setting is dropped. Otherwise it counts, with a warning.
+    """
     for setting in loaded.old_sizes:
         key = ALIASES[setting.key]
         config = loaded.config
         attribute = attributes(BrokerConfig)[key]
+        # Another setting has overridden the old spelling, or the size is the default anyway.
         if loaded.origins[key] != setting.origin or getattr(config, attribute.name) == attribute.default:
             continue
         if any(file.stat().st_size == attribute.default for file in _files_of(config, key)[:1]):
@@ -76,13 +90,17 @@ def _with_old_sizes(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
 
 
 def _files_of(config: BrokerConfig, size_key: str) -> list[Path]:
+    """The store's files whose size this key sets: the segments of the log, or the files of one consume queue."""
     if size_key == "mappedFileSizeCommitLog":
         return log_files(folder_of(Path(config.store_path_commit_log or store_of(config) / LINK)))
     return next(filter(None, map(log_files, store_of(config).glob("consumequeue/*/*"))), [])
 
 
 def log_elsewhere(config: BrokerConfig) -> Path | None:
-    """The folder of a commit log outside the store. Raises `ConfigError` if the two do not belong together."""
+    """Return the folder of the commit log if it lies outside the store, or else None.
+
+    Raises `ConfigError` if that log and the store do not belong together.
+    """
     store = store_of(config)
     log = folder_of(Path(config.store_path_commit_log))
     if log_inside(config) is not None:
@@ -94,6 +112,7 @@ def log_elsewhere(config: BrokerConfig) -> Path | None:
     if log_files(link):
         remedy = "remove the key, or move the log with `trmq store backup` and `trmq store restore --commit-log`"
         raise ConfigError(f"storePathCommitLog is {log}, but {link.resolve()} has this store's log: {remedy}")
+    # The log lies in another broker's store, or it has records although no broker has ever run on this store.
     if _was_opened(log.parent) or (log_files(log) and not _was_opened(store)):
         remedy = f"give each broker its own folder; if it is this broker's, run `ln -s {log} {link}`"
         raise ConfigError(f"storePathCommitLog={log} seems to be the log of another store than {store}: {remedy}")
@@ -106,7 +125,10 @@ def _was_opened(store: Path) -> bool:
 
 
 def with_linked_log(config: BrokerConfig) -> BrokerConfig:
-    """Link a commit log outside the store into it, so that the broker and the tools find it there. Raises `ConfigError`."""
+    """Link a commit log outside the store into it, so that the broker and the tools find it there.
+
+    Returns the configuration with absolute paths. Raises `ConfigError`.
+    """
     store = store_of(config)
     if (log := log_elsewhere(config)) is None:
         inside = config.store_path_commit_log and str(log_of(config))

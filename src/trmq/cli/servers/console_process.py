@@ -1,4 +1,4 @@
-"""The console as a child process, so that no browser can delay a broker."""
+"""Runs the web console as a child process of a server, so that no browser can delay a broker."""
 
 from __future__ import annotations
 
@@ -20,10 +20,11 @@ from .supervisor import NodeProcess, Supervisor, relay_log
 logger = logging.getLogger("trmq.cli")
 
 AFTER_ALL_BROKERS = 3
+"""The console's `NodePlan.rank`."""
 
 
 def console_node(port: int, config: BrokerConfig, namesrv: str, *more: str) -> NodePlan:
-    """A console that connects as the broker with this configuration does."""
+    """Plan the process of a console that connects as the broker with this configuration does. `more` are further arguments."""
     arguments = ("console", "--namesrv", namesrv, "--port", str(port), "--end-with", "stdin", *more)
     if config.console_login_required:  # the console would learn it only from the first answer of a broker
         arguments = (*arguments, "--require-login")
@@ -31,7 +32,10 @@ def console_node(port: int, config: BrokerConfig, namesrv: str, *more: str) -> N
 
 
 def _environment(config: BrokerConfig) -> dict[str, str]:
-    """Every user of the machine can read a command line, so secrets go through the environment."""
+    """The console's environment: that of this process, with the broker's user and its TLS settings for outgoing connections.
+
+    Every user of the machine can read a command line, so secrets go through the environment.
+    """
     found = {name: value for name, value in os.environ.items() if not name.upper().startswith("TRMQ_TLS_")}
     if (user := environment_credentials() or config.inner_credentials) is not None:
         found |= {ACCESS_KEY: user.access_key, SECRET_KEY: user.secret_key}
@@ -62,6 +66,8 @@ def _changed(member: NodeProcess) -> None:
 
 
 class _Lines:
+    """The supervisor's `Listener` for the console. It prints the output of the first start only, and relays the log of every start."""
+
     def output(self, member: NodeProcess, line: str) -> None:
         if member.starts == 1:
             print(line, flush=True)

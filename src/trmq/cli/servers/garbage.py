@@ -12,21 +12,26 @@ import trio
 from trmq.runtime.signals import Signal
 
 GARBAGE = 3_000, 1, 2
-"""The collector's thresholds. Python's first one, 700, is below the objects of the requests in work, and examines them in vain. The others
-are low, so that each collection stays short."""
+"""The collector's three thresholds while a server runs.
+
+Python's first threshold, 700, is below the number of objects that the requests in progress hold, so it would examine them in vain. The
+other two are low, so that each collection stays short.
+"""
 GARBAGE_AT_START = 100_000
 """The collector's threshold while the broker loads its store."""
 
-# The limit of objects that the collector has not examined yet, and how often they are counted.
 YOUNG_MAX = 10_000
+"""`collect_young` runs the collector when more objects than this are not frozen yet."""
 YOUNG_EVERY_S = 0.1
+"""How often `collect_young` wakes up in a busy server."""
 
 COUNT_AFTER_CPU_S = 0.08
 """Only work makes objects, so a count waits until the server has used this much CPU time since the last."""
 
-# A server is idle while it has used less CPU time since its last look. It then looks less often.
 IDLE_CPU_S = 0.015
+"""A server is idle if it has used less CPU time than this since `collect_young` last woke up."""
 IDLE_EVERY_S = 0.5
+"""How often `collect_young` wakes up in an idle server."""
 
 OLD_AFTER_S = 2.0
 """A collection of all objects waits this long after a round began, so that it does not delay a failover."""
@@ -35,7 +40,7 @@ OLD_REST = 500
 
 
 def expect_objects() -> None:
-    """Call this before loading. A start creates millions of objects and little garbage, so the collector should run rarely."""
+    """Make the collector run rarely. Call this before loading: a start creates millions of objects and little garbage."""
     gc.set_threshold(GARBAGE_AT_START, 10, 10)
 
 
@@ -44,7 +49,7 @@ def settle_memory() -> None:
 
     From now on, each object that survives a full collection is frozen too. With 6,000 clients, a collection of all objects took 180 ms.
     A frozen object is still freed when its last reference goes, unless it is part of a cycle. A test checks that clients leave no
-    cycles. Roles do: see `collect_old`.
+    cycles. A broker's past rounds do leave some: see `collect_old`.
     """
     gc.collect()
     gc.freeze()
@@ -58,7 +63,7 @@ def settle_memory() -> None:
 
 
 def keep_survivors(phase: str, info: Mapping[str, int]) -> None:
-    """The collector calls this before and after each collection."""
+    """Freeze the objects that have survived a full collection. The collector calls this before and after each collection."""
     if phase == "stop" and info["generation"] == 2:
         gc.freeze()
 
@@ -66,9 +71,9 @@ def keep_survivors(phase: str, info: Mapping[str, int]) -> None:
 async def collect_young() -> None:
     """Run the collector when many new objects exist.
 
-    Python collects only when the number of objects grows. Heartbeats replace objects, so it does not grow, and the next collection is
-    long: 70 ms with 10,000 clients. No event reports this, so this task counts at intervals. A count takes up to a millisecond, so an idle
-    server leaves it out.
+    Python collects only when the number of objects grows. Heartbeats replace objects, so that number stays the same while new objects
+    pile up, and the next collection is long: 70 ms with 10,000 clients. No event reports this, so this task counts at intervals. A count
+    takes up to a millisecond, so an idle server leaves it out.
     """
     counted_at = 0.0
     looked_at = 0.0

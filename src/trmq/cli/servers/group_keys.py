@@ -18,18 +18,23 @@ from trmq.remoting import parse_address
 from .nodes import PORT_STEP
 
 VIP_PORT_STEP = 2
+"""Apache's clients may also connect this far below a broker's listenPort, at its VIP port."""
 
-# They stand for a host in the comparison of ports.
+# Placeholders for hosts in `refuse_port_conflicts`: this machine, and the outer address that its brokers announce.
 HERE = ""
 ANNOUNCED = "the announced address"
 
 
 def name_of(first_name: str, number: int) -> str:
+    """The name of broker group `number`, given that of group 1."""
     return first_name if number == 1 else f"{first_name}-g{number}"
 
 
 def group_keys(config: BrokerConfig, first_name: str, number: int) -> dict[str, object]:
-    """Group 1 has none: it is the broker of a plain `trmq serve`."""
+    """Return the keys that the broker of group `number` gets in addition to the user's. `first_name` is the brokerName of group 1.
+
+    Group 1 has none: it is the broker of a plain `trmq serve`.
+    """
     if number == 1:
         return {}
     keys: dict[str, object] = {"brokerName": name_of(first_name, number), **ports_of(config, number)}
@@ -47,6 +52,7 @@ def group_keys(config: BrokerConfig, first_name: str, number: int) -> dict[str, 
 
 
 def ports_of(config: BrokerConfig, number: int) -> dict[str, int]:
+    """The ports of this machine's broker in group `number`, by their configuration keys."""
     first = {"listenPort": config.listen_port, "haListenPort": config.ha_listen_port, "adminListenPort": config.admin_listen_port}
     announced = {"announcedPort": config.announced_port, "announcedHaPort": config.announced_ha_port}
     first |= {key: port for key, port in announced.items() if port}
@@ -55,11 +61,15 @@ def ports_of(config: BrokerConfig, number: int) -> dict[str, int]:
 
 
 def _port_of(first: int, number: int) -> int:
-    """A port of 0 stays 0, which takes a free one or means none."""
+    """The port of group `number` that corresponds to the port `first` of group 1.
+
+    A port of 0 stays 0, which takes a free one or means none.
+    """
     return first and first + PORT_STEP * (number - 1)
 
 
 def _peer_lists(config: BrokerConfig, number: int) -> dict[str, dict[str, Address]]:
+    """The addresses of the voters and standbys of group `number`, by configuration key and member id. Empty outside Raft mode."""
     lists = {"dLeger": config.dleger_peers, "standby": config.standby_peers} if config.enable_dleger_commit_log else {}
     return {
         f"{kind}Peers": {member: (host, _port_of(port, number)) for member, (host, port) in parse_peers(text, kind).items()}
@@ -69,7 +79,11 @@ def _peer_lists(config: BrokerConfig, number: int) -> dict[str, dict[str, Addres
 
 
 def surroundings(config: BrokerConfig, count: int) -> Surroundings:
-    """Only whole machines are known to have the same ports as this one. They also call their own name server by its name."""
+    """List the other machines' ports that `check_surroundings` tries after a start, and the names of all `count` broker groups.
+
+    The election ports of the other voters are always listed. Their other ports are known only in a cluster of whole machines (the key
+    `machines`), where all have the same. Such a machine also reaches its own name server by its host name.
+    """
     found = {host: {config.machine_namesrv_port: Port.CLIENTS} for host in config.machine_hosts}
     for number in range(1, count + 1):
         own = ports_of(config, number)
@@ -81,7 +95,10 @@ def surroundings(config: BrokerConfig, count: int) -> Surroundings:
 
 
 def refuse_port_conflicts(config: BrokerConfig, count: int, namesrv_port: int | None) -> None:
-    """Raises `ConfigError`. A start would not show each conflict: a slave opens its haListenPort only when it becomes the master."""
+    """Raise `ConfigError` if `count` broker groups would use a port twice, or need one above 65535.
+
+    A start would not show each conflict: a slave opens its haListenPort only when it becomes the master.
+    """
     uses = [(what, (HERE, port)) for what, port in _shared_ports(config, count, namesrv_port)]
     for number in range(1, count + 1):
         for key, (host, port) in _group_ports(config, number):
@@ -98,6 +115,7 @@ def refuse_port_conflicts(config: BrokerConfig, count: int, namesrv_port: int | 
 
 
 def _group_ports(config: BrokerConfig, number: int) -> Iterator[tuple[str, Address]]:
+    """Yield each address that group `number` uses, with its name for messages. This machine's own hosts become `HERE`."""
     hosts = {"announcedPort": ANNOUNCED, "announcedHaPort": ANNOUNCED, "adminListenPort": config.admin_bind_address}
     hosts |= dict.fromkeys(("metricsPort", "metricsPromExporterPort"), config.metrics_prom_exporter_host)
     ports = ports_of(config, number)
@@ -112,6 +130,7 @@ def _group_ports(config: BrokerConfig, number: int) -> Iterator[tuple[str, Addre
 
 
 def _shared_ports(config: BrokerConfig, count: int, namesrv_port: int | None) -> Iterator[tuple[str, int]]:
+    """Yield the ports of the name server and the proxies, with their names for messages. The caller ignores a port of 0 or less."""
     yield "--namesrv-port", namesrv_port or 0
     yield "--grpc-port", config.grpc_server_port
     if (first := config.remoting_listen_port) <= 0:

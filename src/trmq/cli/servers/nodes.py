@@ -1,4 +1,4 @@
-"""The plan of a local cluster of processes: ports, folders and command lines of its nodes."""
+"""Plans the processes that a `Supervisor` runs. `plan` gives the ports, folders and command lines for `trmq dev` and `trmq demo`."""
 
 from __future__ import annotations
 
@@ -11,17 +11,18 @@ from trmq.config import load_broker
 from trmq.config.shape import ClusterShape
 from trmq.errors import ConfigError
 
-# The first ports to try, and the distance between brokers. A broker also uses the next port, for its slaves.
+# The search for free ports begins at these two.
 NAMESRV_PORT = 9876
 BROKER_PORT = 10911
 PORT_STEP = 10
+"""The distance between the ports of two brokers. A broker also uses the port after its own, for its slaves."""
 
 RELAY = "remoting"
 """The name of the node that is the proxy for remoting clients."""
 MACHINE_PROXY = "machine's proxy"
 """The name and the role of the node with both proxies of a whole machine. No broker's name has a space."""
 PROXY_METRICS_STEP = 1
-"""Its metrics are this far above those of the first broker."""
+"""The metrics port of a machine's proxy is this far above that of the first broker."""
 ELECTION_PORT_STEP = 2
 """The controller's port is this far above the name server's, and a voter's port this far above its broker's."""
 
@@ -36,15 +37,16 @@ class NodePlan:
     rank: int
     arguments: tuple[str, ...]
     broker_name: str = ""
+    """Its broker group, or "" if the node is no broker."""
     broker_id: int = 0
     elected: bool = False
     """Its role changes with each election."""
     environment: Mapping[str, str] | None = attrs.field(default=None, repr=False)
-    """None: that of this process."""
+    """Its environment variables. With None, it inherits those of this process."""
     boot_lines: int = 1
     """It is up after this many lines "boot success", one for each server in the process."""
     descriptors: tuple[int, ...] = ()
-    """Those that it inherits."""
+    """The file descriptors that it inherits."""
 
     @property
     def address(self) -> str:
@@ -56,7 +58,11 @@ class NodePlan:
 
 
 def wanted_ports(shape: ClusterShape, base: int | None) -> list[tuple[str, int, int]]:
-    """(node, first port, number of ports) for each node. Without `base`, the search for free ports starts at these."""
+    """List the name, the first port and the number of ports for the name server and for each broker.
+
+    `base` is `--base-port`. Without it, the search for free ports starts at the listed ones. The name server's ports include the
+    controller's. Raises `ConfigError` if a port is out of range.
+    """
     first = NAMESRV_PORT if base is None else base
     brokers = BROKER_PORT if base is None else base + PORT_STEP
     found = [("namesrv", first, 3 if shape.mode == "controller" else 1)]
@@ -71,7 +77,10 @@ def wanted_ports(shape: ClusterShape, base: int | None) -> list[tuple[str, int, 
 def plan(
     shape: ClusterShape, folder: Path, ports: Mapping[str, int], grpc_port: int | None = None, remoting_port: int | None = None
 ) -> list[NodePlan]:
-    """Every node of the cluster, in the order in which they start."""
+    """Plan every node of the cluster, in the order in which they start.
+
+    `ports` has the first port of the name server and of each broker. `grpc_port` and `remoting_port` each add a proxy.
+    """
     end = ("--end-with", "stdin")
     namesrv_port = ports["namesrv"]
     own = ("namesrv", "--listen-port", str(namesrv_port), "--bind", "127.0.0.1", "--store", str(folder / "namesrv" / "store"), *end)
@@ -106,6 +115,7 @@ def plan(
         keys = [f"--set={key}={value}" for key, value in shape.settings.items()]
         network = ("--namesrv", f"127.0.0.1:{namesrv_port}", "--remoting-port", str(remoting_port), "--bind", "127.0.0.1")
         nodes.append(NodePlan(RELAY, "remoting proxy", remoting_port, 2, ("proxy", *network, *end, *keys)))
+    # All brokers and proxies get the same settings, but they cannot share one metrics port. So each gets its own.
     metrics_keys = {key: value for key, value in shape.settings.items() if key.startswith("metrics")}
     if (listener := load_broker(flags=metrics_keys).config.metrics_listener) and listener[1]:
         for number, node in enumerate(node for node in list(nodes) if node.rank):

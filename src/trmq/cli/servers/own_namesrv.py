@@ -21,7 +21,10 @@ DEFAULT_NAMESRV_PORT = 9876
 
 
 def own_name_server(loaded: Loaded[BrokerConfig], port: int | None) -> int | None:
-    """The port of the name server in this process, or None to start none. Raises `ConfigError` for options that conflict."""
+    """Decide whether this process runs a name server. Returns its port, or None to start none.
+
+    `port` is the value of `--namesrv-port`. Raises `ConfigError` for options that conflict.
+    """
     config = loaded.config
     if config.is_machine:
         if port is not None:
@@ -49,7 +52,7 @@ def own_name_server(loaded: Loaded[BrokerConfig], port: int | None) -> int | Non
 
 
 async def start_name_server(nursery: trio.Nursery, config: BrokerConfig, folder: Path, port: int, budget: Budget[Connection]) -> str:
-    """Start it and print its boot line. Returns its address for brokers on this machine."""
+    """Start the name server and print its boot line. Returns its address for brokers on this machine."""
     server = _name_server(config, folder, port)
     server.budget = budget
     ip, port = await nursery.start(_run_name_server, server, "machineNamesrvPort" if config.is_machine else "--namesrv-port")
@@ -72,7 +75,7 @@ def _name_server(config: BrokerConfig, folder: Path, namesrv_port: int) -> NameS
     """A name server with the address, the TLS keys and the configured users of the broker."""
     host = RealHost(folder / "namesrv")
     bind = config.resolved(host.name, host.local_ip()).bind_address
-    # One of several name servers may be cut off while a topic is deleted.
+    # One of several name servers may be cut off while a topic is deleted. With this key, the broker's next registration deletes it there.
     catching_up = {"deleteTopicWithBrokerRegistration": True} if config.is_machine else {}
     ns_config = load_namesrv(flags={"listen_port": namesrv_port, "bind_address": bind, **catching_up})
     with_broker_keys = attrs.evolve(ns_config.config, **config.tls_values, **config.name_server_values)

@@ -1,4 +1,7 @@
-"""`trmq proxy`: serves gRPC and remoting clients in front of any cluster. It has the keys of a broker, so their file fits it too."""
+"""`trmq proxy`: serves gRPC and remoting clients in front of any cluster.
+
+A proxy has the same configuration keys as a broker, so it can read a broker's file.
+"""
 
 from __future__ import annotations
 
@@ -39,9 +42,11 @@ logger = logging.getLogger("trmq.cli")
 
 GRPC_PORT = 8081
 READ_AGAIN_S = 2.0
+"""How often `_follow_password` reads the configuration file."""
 
 
 def _load(options: Namespace) -> Loaded[BrokerConfig]:
+    """Load the proxy's configuration from its file, the environment and the flags. Raises `ConfigError`."""
     text, file = text_of(options.config, "broker.conf")
     if text.lstrip().startswith("{"):
         raise ConfigError(f"{file} is JSON, but the proxy reads a broker.conf: write its keys as lines, such as grpcServerPort=8081")
@@ -53,21 +58,27 @@ def proxy(options: Namespace) -> int:
 
 
 def run_proxy(options: Namespace, loaded: Loaded[BrokerConfig]) -> int:
+    """Run the proxy until a signal stops it, and return the exit code. With several workers, this process only supervises them."""
     config = proxy_settings(loaded)
     count = 1 if options.workers is None else worker_count(options.workers)
     if config.grpc_server_port >= 0:
         check_installed()
+    # A worker prints no warnings about keys, because its supervisor has done so.
     if options.shared_ports is None:
         report_keys(loaded)
     if count > 1:
         return run_workers(config, options, count)
+    # Set when standard input ends under `--end-with stdin`.
     orphaned = trio.Event()
     serve = partial(_serve, config, options, orphaned)
     return run_until_signal(serve, options, lambda data: None if data else orphaned.set())
 
 
 async def _serve(config: BrokerConfig, options: Namespace, orphaned: trio.Event, stop: trio.Event) -> None:
-    """With `--shared-ports`, this is a worker. Its supervisor serves the metrics, tells systemd, and checks the masters."""
+    """Run the gRPC proxy, the remoting proxy (`relay`) or both, until `stop` is set. Then let their clients finish.
+
+    With `--shared-ports`, this process is a worker. Its supervisor serves the metrics, tells systemd, and checks the masters.
+    """
     is_worker = (shared_ports := options.shared_ports) is not None
     raise_file_limit()
     host = RealHost(".") if shared_ports is None else WorkerHost(shared_ports)
@@ -82,7 +93,9 @@ async def _serve(config: BrokerConfig, options: Namespace, orphaned: trio.Event,
     check = MasterCheck(configured_host(host, config), config.namesrv_addresses, config.inner_credentials)
 
     def problem() -> str:
-        # The packaged file has a gRPC port. A proxy without any user that only serves remoting clients must not leave its balancer.
+        """Why the proxy is not ready, or ""."""
+        # The brokers refuse the gRPC proxy, which has no user. The packaged file has a gRPC port, even where only remoting clients come.
+        # Such a proxy must stay ready, or its load balancer would drop it.
         if relay is not None and grpc is not None and grpc.health.refusal and own_user(config) is None:
             return relay.problem()
         return next((found for server in (grpc, relay) if server is not None and (found := server.problem())), "")
@@ -111,7 +124,8 @@ async def _serve(config: BrokerConfig, options: Namespace, orphaned: trio.Event,
         settle_memory()
         await stop.wait()
         is_urgent = orphaned.is_set  # after the death of a supervisor, the next one needs the ports
-        if relay is not None and not config.proxy_on_each_machine:  # its gRPC clients may have no other proxy, and are served meanwhile
+        # First move the remoting clients to other proxies. The gRPC clients may have no other proxy, and are served meanwhile.
+        if relay is not None and not config.proxy_on_each_machine:
             await relay.send_clients_away(is_urgent)
         async with trio.open_nursery() as draining:
             if grpc is not None:
@@ -122,7 +136,10 @@ async def _serve(config: BrokerConfig, options: Namespace, orphaned: trio.Event,
 
 
 async def _follow_password(grpc: Proxy, options: Namespace, user: Credentials) -> None:
-    """Take a new secretKey from the file. A restart would fail the sends of an application that has no other proxy."""
+    """Read the configuration file at intervals, and let the gRPC proxy sign with a new secretKey when the file has one.
+
+    A restart would fail the sends of an application that has no other proxy.
+    """
     logged = ""
     while True:
         await trio.sleep(READ_AGAIN_S)
@@ -143,6 +160,7 @@ async def _follow_password(grpc: Proxy, options: Namespace, user: Credentials) -
 
 
 def _grpc_server(host: Host, config: BrokerConfig, budget: Budget[Any]) -> Proxy | None:
+    """Make the gRPC proxy, or return None if it has no port. Its modules are imported only if it is needed."""
     if config.grpc_server_port < 0:
         return None
     from trmq.grpc.proxy import Proxy
@@ -151,7 +169,11 @@ def _grpc_server(host: Host, config: BrokerConfig, budget: Budget[Any]) -> Proxy
 
 
 def proxy_settings(loaded: Loaded[BrokerConfig]) -> BrokerConfig:
-    """A proxy with a Super user's credentials would lend them to everybody. So it checks its clients, unless it is told not to."""
+    """Apply the defaults in which a proxy differs from a broker.
+
+    A proxy with a Super user's credentials would lend them to everybody. So a proxy with credentials checks its clients, unless it is told
+    not to. A proxy without any port serves gRPC on `GRPC_PORT`.
+    """
     config = loaded.config
     origins = loaded.origins
     if origins["authenticationEnabled"] == "default":

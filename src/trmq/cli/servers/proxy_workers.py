@@ -32,6 +32,7 @@ WORKERS_MAX = 64
 
 
 def worker_count(word: str) -> int:
+    """Parse the value of `--workers`: a number, or "auto" for one worker on each core. Raises `ConfigError`."""
     if word == "auto":
         return min(usable_cores(), WORKERS_MAX)
     if not (word.isdecimal() and len(word) < 10 and 1 <= int(word) <= WORKERS_MAX):
@@ -40,6 +41,7 @@ def worker_count(word: str) -> int:
 
 
 def run_workers(config: BrokerConfig, options: Namespace, count: int) -> int:
+    """Supervise `count` workers until a signal or a failure stops them, and return the exit code. Raises `ConfigError`."""
     if sys.platform == "win32":
         raise ConfigError("--workers needs Unix sockets, which Windows lacks: leave it out, and run several proxies behind a balancer")
     if (file := options.config) is not None and (not file.is_file() or file.parent in (Path("/dev"), Path("/dev/fd"))):
@@ -50,7 +52,10 @@ def run_workers(config: BrokerConfig, options: Namespace, count: int) -> int:
 
 
 def plan_workers(config: BrokerConfig, options: Namespace, count: int, descriptor: int) -> list[NodePlan]:
-    """Each worker reads the user's file, environment and flags itself."""
+    """Plan the workers' processes. Each inherits the `descriptor` of the `SharedPorts`, through which it gets its connections.
+
+    Each worker reads the user's file, environment and flags itself.
+    """
     words = ["proxy", "--shared-ports", str(descriptor), "--end-with", "stdin"]
     words += ["--log-format", "json", "--log-level", options.log_level or "info"]
     words += [] if options.config is None else [f"--config={options.config}"]
@@ -63,7 +68,7 @@ def plan_workers(config: BrokerConfig, options: Namespace, count: int, descripto
 
 
 class Workers:
-    """One run of the command, and the `Listener` of its supervisor."""
+    """One run of `trmq proxy --workers`. It is also the `Listener` of its supervisor, and so gets each line that a worker prints."""
 
     def __init__(self, config: BrokerConfig, options: Namespace, count: int) -> None:
         self.outcome = Outcome("worker", "the proxy's")
@@ -71,11 +76,12 @@ class Workers:
         self._options = options
         self._count = count
         self._boot_lines: dict[str, None] = {}
-        """All workers print the same ones."""
+        """The workers' boot lines, as an ordered set. All workers print the same ones, and the command prints each once."""
         self._watchdog = Watchdog()
         self._source: WorkersSource
 
     async def run(self, stop: trio.Event) -> None:
+        """Open the shared ports, and keep the workers running until `stop` is set or `outcome` reports a failure."""
         raise_file_limit()
         host = RealHost(".")
         config = self._config.resolved(host.name, host.local_ip())
@@ -97,6 +103,7 @@ class Workers:
             nursery.cancel_scope.cancel()
 
     async def _serve(self, supervisor: Supervisor, monitoring: Monitoring, check: MasterCheck) -> None:
+        """Start the workers, print the boot lines when all are up, and then keep checking the masters until cancelled."""
         await supervisor.start(["up"])
         self.outcome.has_started = True
         print("\n".join(self._boot_lines), flush=True)
@@ -113,6 +120,7 @@ class Workers:
             self._watchdog.forget(member.node.name)
 
     def output(self, member: NodeProcess, line: str) -> None:
+        """Handle a line of a worker's standard output: a report or a boot line. Any line tells the watchdog that the worker is alive."""
         self._watchdog.heard(member.node.name)
         if line.startswith(REPORT):
             self._source.note(member.node.name, line)

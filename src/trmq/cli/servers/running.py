@@ -54,7 +54,11 @@ def run_until_signal(main: Callable[[trio.Event], Awaitable[None]], options: Nam
 
 
 async def _watch_signals(stop: trio.Event, received: list[int]) -> None:
-    """A repeated SIGTERM changes nothing: tools such as `timeout` send it to the process and to its group. `nohup` keeps its effect."""
+    """Set `stop` at a signal, and add the signal to `received`. A SIGINT after an earlier signal ends the process at once.
+
+    A repeated SIGTERM changes nothing: tools such as `timeout` send it to the process and to its group. An ignored SIGHUP stays ignored, so
+    `nohup` keeps its effect.
+    """
     hang_up = [signal.SIGHUP] if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN else []
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, *hang_up) as signals:
         async for number in signals:
@@ -66,6 +70,7 @@ async def _watch_signals(stop: trio.Event, received: list[int]) -> None:
 
 
 async def _watch_input(stop: trio.Event, on_input: Input) -> None:
+    """Set `stop` when standard input ends, and end the process at once if it still runs `ORPHAN_GRACE_S` later."""
     await end_of_input(on_input)
     logger.info("standard input was closed: stopping")
     stop.set()
@@ -94,10 +99,12 @@ async def end_of_input(on_input: Input = None) -> None:
 
 
 def say_namesrv(address: tuple[str, int]) -> None:
+    """Print the name server's boot line."""
     print(f"The Name Server boot success. serializeType=JSON, address {address_text(*address)}", flush=True)
 
 
 def grpc_line(address: tuple[str, int]) -> str:
+    """The gRPC proxy's boot line."""
     return f"The gRPC proxy boot success. endpoint {address_text(*address)}"
 
 

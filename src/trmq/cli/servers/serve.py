@@ -52,6 +52,7 @@ REGISTERED_S = 2.0
 """How long "boot success" waits for the first answer of a name server."""
 
 
+# Runs one broker until a signal stops it, and returns the exit code. A supervised broker leaves name server and console to its supervisor.
 def serve(options: Namespace, loaded: Loaded[BrokerConfig]) -> int:
     namesrv_port = None if options.supervised else own_name_server(loaded, options.namesrv_port)
     run = partial(_serve, loaded, namesrv_port, own_definitions(loaded.config))
@@ -69,7 +70,10 @@ def serve(options: Namespace, loaded: Loaded[BrokerConfig]) -> int:
 async def _end_with(
     stop: trio.Event, scope: trio.CancelScope, drain_all: Callable[[], Awaitable[None]], drains: bool, orphaned: trio.Event
 ) -> None:
-    """A broker whose supervisor was killed does not drain: the next supervisor needs its store and its ports."""
+    """Wait for `stop`, let the servers finish their work if `drains` is set, and then cancel `scope`.
+
+    A broker whose supervisor was killed (`orphaned`) does not drain, or stops draining: the next supervisor needs its store and its ports.
+    """
     await stop.wait()
     if drains and not orphaned.is_set():
         await unless(orphaned, drain_all)
@@ -77,8 +81,9 @@ async def _end_with(
 
 
 async def _drain_all(broker: Broker, proxy: Proxy | None, relay: Relay | None) -> None:
+    """Prepare an orderly stop: drain the proxies first, because their requests need the broker, and then the broker."""
     async with trio.open_nursery() as stopping:
-        async with trio.open_nursery() as first:  # their requests need the broker
+        async with trio.open_nursery() as first:
             if proxy is not None:
                 first.start_soon(proxy.drain)
             if relay is not None:
@@ -98,7 +103,13 @@ async def _serve(
     group_count: int = 0,
     console: OwnConsole | None = None,
 ) -> None:
-    """Run the servers. The name server stops last, so that the broker can unregister."""
+    """Start the name server, the broker and its proxies, print the boot lines, and serve until `stop` is set.
+
+    Without `namesrv_port`, this process runs no name server. If it runs one, that stops last, so that the broker can unregister.
+
+    `supervised`, `siblings` and `group_count` come from the supervisor of `trmq serve --groups`. `supervised` says whether it runs the name
+    server, `siblings` has the pipes to it, and `group_count` is 0 except in the first broker group.
+    """
     raise_file_limit()
     expect_objects()
     folder = store_of(loaded.config)
@@ -154,6 +165,7 @@ async def _serve(
 
 
 def _proxy_of(broker: Broker) -> Proxy | None:
+    """Make the gRPC proxy that runs in the broker's process, or return None if it has no port."""
     if broker.config.grpc_server_port < 0:
         return None
     from trmq.grpc.proxy import Proxy
@@ -162,6 +174,7 @@ def _proxy_of(broker: Broker) -> Proxy | None:
 
 
 def _say_broker(config: BrokerConfig, port: int, folder: Path, proxy_lines: list[str]) -> None:
+    """Print the boot lines of the broker and its proxies. On a terminal, add a hint for the user."""
     address = address_text(config.broker_ip1.strip("[]"), config.announced_port or port)
     line = (
         f"The broker[{config.broker_name}, {address}] boot success. "
