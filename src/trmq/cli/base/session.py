@@ -66,9 +66,9 @@ def addresses(namesrv: str | None) -> str:
 
 
 def client_machine() -> Host:
-    """The host for a command's client: this machine, with TLS if the file asks for it.
+    """The host for a command's client: this machine, with TLS if the file or the variables `TRMQ_TLS_*` ask for it.
 
-    Without a file, the variables `TRMQ_TLS_*` decide. Raises `ConfigError`.
+    Raises `ConfigError`.
     """
     return configured_host(RealHost(os.path.expanduser("~/.trmq/client")), _FILE.get() or load_tls(os.environ))
 

@@ -56,7 +56,7 @@ async def set_groups(mq: Client, values: Mapping[str, str], broker: str | None) 
 
     This prints a line for each group that has taken the values. The first failure ends the command.
     """
-    # An address belongs to one broker. Otherwise all brokers that are alone in their groups would announce the same address.
+    # An address belongs to one broker. Without this check, all brokers that are alone in their groups would announce the same address.
     if own := ", ".join(sorted(ADDRESS_KEYS & values.keys())):
         return fail(f"{own} cannot change for whole groups; change it in the file and restart")
     groups = await _groups_with_masters(mq, broker)

@@ -175,8 +175,8 @@ class LineSender:
     async def _queues(self, topic: str) -> Sequence[MessageQueue]:
         """The queues for the next round. Those of a broker that has lately failed are left out, unless no others remain.
 
-        The result is empty before the first line has arrived, and if there is no route. The round then has one line, whose send looks for
-        the route and reports what is wrong.
+        The result is empty until a broker has stored the first line, and if there is no route. The round then has one line, whose send
+        looks for the route and reports what is wrong.
         """
         with suppress(TrmqError):
             queues = await self._producer.queues(topic) if self._sent.count else ()
