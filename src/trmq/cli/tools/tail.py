@@ -79,7 +79,7 @@ def undelivered(path: Path) -> Iterator[tuple[Received, str]]:
     for number, message in enumerate(messages_of(path)):
         if message.queue.topic in (HALF_TOPIC, OP_HALF_TOPIC):  # sending a half message again would commit it
             continue
-        # The record is no timer, or its timer was recalled. A recall has the unique key of its timer, so both are skipped.
+        # The record is no timer, a recall, or a recalled timer. A client's recall has the unique key of its timer.
         if message.queue.topic == TIMER_TOPIC and (TIMER_OUT_MS not in message.properties or message.message_id in recalled):
             continue
         level = message.properties.get(DELAY, "") if message.queue.topic == SCHEDULE_TOPIC else ""
