@@ -56,7 +56,7 @@ class ControllerStarted(FeatureEvent):
 
 @recorded
 class GroupLeftAlone(FeatureEvent):
-    """For `SETTLES_S`, the controller got no request and no broker changed."""
+    """For `SETTLES_S`, the controller got no request but heartbeats, and no broker changed."""
 
 
 @dataclass

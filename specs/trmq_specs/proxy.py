@@ -36,12 +36,12 @@ from .history.event import FeatureEvent, event
 
 EVERYWHERE = (*MODES, *ELECTED)
 LISTED_S = 2.3
-"""A send survives a failover if the name server lists the next master at most this long after the send began.
+"""P-PXY-1 covers a send only if the name server lists the next master at most this long after the send began.
 
 A send has 3 s. The proxy may need 0.5 s for its next poll, and then leaves the former master 0.1 s for its last answers.
 """
 ELECTION_S = 2.4
-"""The longest time without a listed master that a send survives. The proxy lets connections wait for 2.5 s."""
+"""The longest time without a listed master that P-PXY-1 covers. The proxy lets connections wait for 2.5 s."""
 STAND_IN_S = 3.2
 """The time until a slave serves a pull in the master's place: one poll of the proxy, and its wait of 2.5 s for a master."""
 NO_FAILOVER = ("close", "disk-full", "read-fails", "jump", "reset")

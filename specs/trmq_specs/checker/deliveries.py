@@ -53,7 +53,8 @@ class Deliveries:
         self.witnesses["H7"] += 1
         if offset > line.next and queue.group not in self.cluster.corrupted_groups:  # damaged records are skipped
             self.report.add("H6", f"group {who} received {queue} offset {offset} and skipped {line.next}")
-        # A retry that comes from no retry topic is the member's own, after a failed send-back. It may come out of order (P-RTY-2).
+        # A retry that comes from no retry topic is the member's own: in an orderly group, or after a failed send-back (P-RTY-2). In the
+        # second case it may come out of order.
         alone = event.times > 0 and not queue.name[0].startswith(SYSTEM_TOPICS)
         if offset < line.next and not alone:
             self.check_redelivery(line, queue, event)

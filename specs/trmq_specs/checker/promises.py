@@ -66,7 +66,7 @@ class Promises:
             self.current_as_of = self.cluster.fault_count
             self.current = {}
         copies = self.cluster.copies.of(told)
-        # A message gets a cohort of its own if a fault came during its send, or has hit a slave that had already reported it.
+        # A message gets a cohort of its own if `index` is given, or if a fault has hit a slave that had already reported it.
         cohort = self.current.get((master.node, waited)) if index is None and not copies else None
         if cohort is None:
             slaves = [one for one in self.cluster.serving.values() if one.group == master.group and one.role == "SLAVE"]

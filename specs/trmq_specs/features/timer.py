@@ -57,7 +57,7 @@ class TimerAccepted(FeatureEvent):
 
 @dataclass(frozen=True)
 class RecallSent(FeatureEvent):
-    """The producer has tried to recall the timer. The recall may take effect even without an answer."""
+    """The producer begins to recall the timer. The recall may take effect even without an answer."""
 
     id: str
 

@@ -73,7 +73,7 @@ class LogEndSeen:
 
 @event
 class LogRecord:
-    """A record in a `LogSnapshot`. `digest` is a checksum of its bytes."""
+    """A record in a `LogSnapshot`. `digest` is a checksum of its bytes, or 0 if the test computes none."""
 
     id: str
     queue: QueueName
