@@ -75,6 +75,17 @@ def test_a_delayed_message_is_hidden_only_by_its_own_copy(tmp_path: Path) -> Non
     assert [message.body for message, _ in undelivered(path)] == [b"before", b"waits", b"other"]
 
 
+def test_a_recall_hides_the_timer_that_it_names_and_no_other(tmp_path):
+    path = tmp_path / "tail-4096-5000.log"
+    timer = {"REAL_TOPIC": "orders", "TIMER_OUT_MS": "1700000060000"}
+    path.write_bytes(
+        record("rmq_sys_wheel_timer", 0, b"recalled", **timer)
+        + record("rmq_sys_wheel_timer", 1, b"the recall", TIMER_DEL_UNIQKEY="orders+K0", **timer)
+        + record("rmq_sys_wheel_timer", 0, b"due later", REAL_TOPIC="orders", TIMER_OUT_MS="1700000090000")
+    )
+    assert [message.body for message, _ in undelivered(path)] == [b"due later"]
+
+
 def test_a_body_that_cannot_be_unpacked_hides_no_other(tail: Path, capsys: pytest.CaptureFixture[str]) -> None:
     host = encode_host(("127.0.0.1", 10911))
     tail.write_bytes(encode_record(b"orders", 1, 0, 4096, b"no zlib", b"", 0, COMPRESSED, 1, host, 1, host) + tail.read_bytes())

@@ -41,7 +41,7 @@ A restored store has forgotten records and votes, so it must not count as the ol
 """
 LEFT_OUT = {*OF_THE_GROUP, reading_rule.NOTE_PATH, reserve.PATH, REMOVED, OWN_PATH, checksums.FOLDER}
 """The paths that `tables_and_indexes` skips. `LiveCopy` writes the last two itself: trmq's checkpoint and the log's checksums."""
-SCRAPS = ("*.new", ".*", "lost+found", "aside-????????-??????")
+SCRAPS = ("*.new", ".*", "lost+found", "aside-????????-??????*")
 """Patterns of names that are skipped in every folder: unfinished files, hidden files, and parts that a tool has set aside."""
 
 

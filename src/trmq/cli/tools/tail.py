@@ -75,13 +75,15 @@ def undelivered(path: Path) -> Iterator[tuple[Received, str]]:
     too, but has waited already. Half messages, op records, recalls and recalled timers are skipped.
     """
     last = {_identity(message): number for number, message in enumerate(messages_of(path))}
-    recalled = {message.message_id for message in messages_of(path) if TIMER_DEL_UNIQKEY in message.properties}
+    recalled = {_recalled_by(message) for message in messages_of(path) if TIMER_DEL_UNIQKEY in message.properties}
     for number, message in enumerate(messages_of(path)):
         if message.queue.topic in (HALF_TOPIC, OP_HALF_TOPIC):  # sending a half message again would commit it
             continue
-        # The record is no timer, a recall, or a recalled timer. A client's recall has the unique key of its timer.
-        if message.queue.topic == TIMER_TOPIC and (TIMER_OUT_MS not in message.properties or message.message_id in recalled):
-            continue
+        if message.queue.topic == TIMER_TOPIC:
+            out_ms = message.properties.get(TIMER_OUT_MS)
+            is_timer = out_ms is not None and TIMER_DEL_UNIQKEY not in message.properties
+            if not is_timer or (message.message_id, out_ms) in recalled:
+                continue
         level = message.properties.get(DELAY, "") if message.queue.topic == SCHEDULE_TOPIC else ""
         if message.queue.topic in (SCHEDULE_TOPIC, TIMER_TOPIC):
             queue = message.properties.get(REAL_QID, "")
@@ -90,6 +92,12 @@ def undelivered(path: Path) -> Iterator[tuple[Received, str]]:
             if last.get(_identity(message), -1) > number:
                 continue
         yield message, level
+
+
+def _recalled_by(recall: Received) -> tuple[str, str | None]:
+    """The unique key and the TIMER_OUT_MS of the timer that a recall cancels. The recall's own unique key may be another one."""
+    topic = recall.properties.get(REAL_TOPIC)
+    return recall.properties[TIMER_DEL_UNIQKEY].removeprefix(f"{topic}+"), recall.properties.get(TIMER_OUT_MS)
 
 
 def _identity(message: Received) -> tuple[str, str, int, int]:
