@@ -22,9 +22,11 @@ def printable(body: bytes) -> str:
     return "hex:" + body.hex() if text.startswith("hex:") else text
 
 
-def count_of(count: int, noun: str) -> str:
-    """A number with its noun: `1 message`, `1,200 messages`."""
-    return f"1 {noun}" if count == 1 else f"{count:,} {noun}s"
+def count_of(count: int, singular: str, plural: str | None = None) -> str:
+    """A number with its noun: `1 message`, `1,200 messages`. Give `plural` if it is not `singular` with an `s`."""
+    if count == 1:
+        return f"1 {singular}"
+    return f"{count:,} {plural or singular + 's'}"
 
 
 def amount(count: float) -> str:

@@ -107,12 +107,12 @@ class MasterWatch:
     def _changed(self, before: BrokerGroup | None, group: BrokerGroup) -> None:
         """Log a committed change of a group. If it has a new master, notify its live brokers."""
         before = before or BrokerGroup(group.name, group.cluster)
-        if group.master_epoch != before.master_epoch:
-            self.elections[group.master is not None] += 1
         if group.master_epoch == before.master_epoch:
             if group.set_epoch != before.set_epoch:
                 log.info("%s has the SyncStateSet %s", group.name, list(group.in_sync))
-        elif group.master is None:
+            return
+        self.elections[group.master is not None] += 1
+        if group.master is None:
             log.warning("%s has no master: start one of its brokers %s", group.name, list(group.in_sync or group.members))
         else:
             level = logging.WARNING if before.master_epoch else logging.INFO

@@ -231,6 +231,25 @@ class Store(StoreReader):
             queue, body, properties, flag, sys_flag, born_ms, born_host, reconsume_times, tags_code, keys, prepared_offset, store_ms
         )
 
+    def append_internal(
+        self, topic: str, queue_id: int, body: bytes, born_ms: int, *, properties: bytes = b"", keys: Sequence[str] = ()
+    ) -> Put:
+        """Add a record of the broker's own state, such as a journal's. It may exceed the size limit. Raises the errors of `append`."""
+        return self.append(
+            topic,
+            queue_id=queue_id,
+            body=body,
+            properties=properties,
+            flag=0,
+            sys_flag=0,
+            born_ms=born_ms,
+            born_host=self.config.store_host,
+            reconsume_times=0,
+            tags_code=0,
+            keys=keys,
+            again=True,
+        )
+
     def _append_any(
         self,
         queue: Queue,

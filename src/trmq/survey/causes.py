@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import attrs
 
+from trmq.common.plain_text import count_of
 from trmq.message import RETRY_PREFIX
 from trmq.wire.group_state import GroupState, MemberState, QueueState, TopicState
 from trmq.wire.limits import TURN_S
@@ -211,7 +212,7 @@ def _limited(group: Group) -> Iterator[Finding]:
         text = f"It is limited to these messages a second: {where}{', and not elsewhere' if only else ''}."
     else:
         where = ""
-        text = f"It is limited to {_count(rate, 'message', 'messages')} a second{' at each broker group' if len(rates) > 1 else ''}."
+        text = f"It is limited to {count_of(rate, 'message')} a second{' at each broker group' if len(rates) > 1 else ''}."
     new = sum(place.in_per_s for state in group.states if state.rate_limit for place in state.topics)
     falls_behind = bool(group.lag) and new > sum(rates.values()) and any(map(_is_at_limit, group.states))
     text += f" {_rate(new)} arrive, so it never catches up." if falls_behind else ""
@@ -268,7 +269,7 @@ def _no_member(group: Group, standing: list[Place]) -> Iterator[Finding]:
     else:
         remedy = f"Start its consumers. If it is no longer needed, run `trmq group delete {group.name} --yes`."
     is_stuck = bool(standing) or (any(state.is_partial for state in group.states) and group.age_ms >= STUCK_MS)
-    text = f"No member is online, and {_count(group.lag, 'message waits', 'messages wait')}."
+    text = f"No member is online, and {count_of(group.lag, 'message waits', 'messages wait')}."
     yield Finding(cause=Cause.NO_MEMBER, stuck=is_stuck, text=text, remedy=remedy, values={"lag": group.lag}, places=standing)
 
 
@@ -347,7 +348,7 @@ def _standing(group: Group, standing: list[Place]) -> Iterator[Finding]:
     left_alone += [place for place in group.places if place.broker in told and not place.queue.owner and place.queue.age_ms >= STUCK_MS]
     if left_alone:
         lag = sum(place.queue.lag for place in left_alone)
-        text = f"No member fetches {_some(left_alone)}, where {_count(lag, 'message waits', 'messages wait')}."
+        text = f"No member fetches {_some(left_alone)}, where {count_of(lag, 'message waits', 'messages wait')}."
         if group.pops:
             remedy = "Check that a member subscribes to that topic and still receives. One whose handlers all hang stops receiving."
         else:
@@ -371,7 +372,7 @@ def _member_stuck(group: Group, owner: str, places: list[Place]) -> Finding:
     queue = first.queue
     who = owner or "A member"
     still_ms = queue.held_ms if queue.held_ms >= STUCK_MS else min(queue.still_ms, queue.age_ms)
-    more = f" {_count(len(places) - 1, 'more queue of it stands', 'more queues of it stand')} still." if len(places) > 1 else ""
+    more = f" {count_of(len(places) - 1, 'more queue of it stands', 'more queues of it stand')} still." if len(places) > 1 else ""
     attempt = f", in attempt {queue.attempts}" if queue.attempts > 1 else ""
     text = f"{who} holds {first} and has not advanced for {duration(still_ms)}: it is stuck at offset {queue.offset}{attempt}.{more}"
     look = f"trmq message get --topic {first.topic.topic} --queue {first.broker}/{queue.queue_id} --offset {queue.offset}"
@@ -437,7 +438,7 @@ def _idle_members(group: Group) -> Iterator[Finding]:
     queues = _most_queues(group)
     if 0 < queues < group.member_count and not (group.pops or group.broadcasts):
         idle = group.member_count - queues
-        text = f"It has {group.member_count} members but only {_count(queues, 'queue', 'queues')}, so {_count(idle, 'is', 'are')} idle."
+        text = f"It has {group.member_count} members but only {count_of(queues, 'queue')}, so {count_of(idle, 'is', 'are')} idle."
         remedy = "Give the topic more queues (`trmq topic create --queues`), or run fewer members."
         yield Finding(Cause.MORE_MEMBERS_THAN_QUEUES, False, text, remedy, {"members": group.member_count, "queues": queues})
 
@@ -452,7 +453,7 @@ def _most_queues(group: Group) -> int:
 
 
 def _some(places: Sequence[Place]) -> str:
-    return f"{places[0]} and {_count(len(places) - 1, 'other queue', 'other queues')}" if len(places) > 1 else str(places[0])
+    return f"{places[0]} and {count_of(len(places) - 1, 'other queue')}" if len(places) > 1 else str(places[0])
 
 
 def _values(places: Sequence[Place]) -> dict[str, Any]:
@@ -461,10 +462,6 @@ def _values(places: Sequence[Place]) -> dict[str, Any]:
 
 def _rate(per_s: float) -> str:
     return f"{per_s:,.0f}" if per_s >= 10 else f"{per_s:.2g}"
-
-
-def _count(number: int, one: str, many: str) -> str:
-    return f"{number:,} {one if number == 1 else many}"
 
 
 def duration(ms: float) -> str:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from trmq.client import Client, Received
 from trmq.client.admin.inquiries import Told
+from trmq.common.plain_text import count_of
 from trmq.errors import RouteNotFound
 from trmq.message import CHECK_MAX_TOPIC, UNIQ_KEY, MessageQueue
 from trmq.wire.fate import Detour, MessageFate, Standing, origin_of
@@ -126,7 +127,7 @@ def _text(one: Standing, *, expired: bool) -> str:
     if one.state == "expired":
         return "Retention deleted it before the group finished it."
     if one.state == "dead":
-        tries = f" after {_counted(one.retries, 'attempt')}" if one.retries else ""
+        tries = f" after {count_of(one.retries, 'attempt')}" if one.retries else ""
         again = f"If the reset at {_time(one.moved_ms)} went back to it, the group has finished it since. " if one.moved_ms else ""
         return f"{again}It became a dead letter at {_time(one.at_ms)}{tries}" + (f": {one.reason}" if one.reason else ".")
     text = _passed(one, expired) if one.state == "passed" else _unfinished(one)
@@ -139,7 +140,7 @@ def _unfinished(one: Standing) -> str:
     if one.state == "retry":
         text = f"{subject} is due at {_time(one.at_ms)}."
     elif one.state == "waiting":
-        text = f"{subject} waits behind {_counted(one.behind, 'other')}." if one.behind else f"{subject} is the next in its queue."
+        text = f"{subject} waits behind {count_of(one.behind, 'other')}." if one.behind else f"{subject} is the next in its queue."
     elif not one.certain:
         return f"{subject} was popped, and is in work or was given back. Without an ack, its invisible time ends at {_time(one.at_ms)}."
     elif one.pops:
@@ -172,7 +173,7 @@ def _detour_text(detour: Detour) -> str:
     """The sentences that say why a timer or a transactional message is not in its topic."""
     at = _time(detour.at_ms)
     transaction = f"The transaction of producer group {detour.producer_group}"
-    checks = f" The broker has asked the producers {_counted(detour.checks, 'time')}." if detour.checks else ""
+    checks = f" The broker has asked the producers {count_of(detour.checks, 'time')}." if detour.checks else ""
     return {
         "timer": f"It is a pending timer, due at {at}.",
         "recalled": f"Its timer for {at} was recalled, so no group gets it.",
@@ -182,10 +183,6 @@ def _detour_text(detour: Detour) -> str:
         "uncommitted": f"{transaction} has not committed. This broker does not tell whether it is open or was rolled back.",
         "ended": "It waits no more, but the broker finds no copy in its topic.",
     }[detour.state]
-
-
-def _counted(count: int, noun: str) -> str:
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def _time(ms: int | None) -> str:

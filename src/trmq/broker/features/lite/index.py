@@ -274,19 +274,13 @@ class LiteIndex:
         store = self._store
         key = f"{group}${topic}${name}"
         properties = {KEYS: key, ACKED: " ".join(map(str, acked))} if acked else {KEYS: key}
-        put = store.append(
-            topic=self._position_topic,
-            queue_id=POSITION_QUEUE,
+        put = store.append_internal(
+            self._position_topic,
+            POSITION_QUEUE,
             body=b"%d" % offset,
-            properties=encode_properties(properties),
-            flag=0,
-            sys_flag=0,
             born_ms=store.last_store_ms,
-            born_host=store.config.store_host,
-            reconsume_times=0,
-            tags_code=0,
+            properties=encode_properties(properties),
             keys=(key,),
-            again=True,
         )
         entry = Entry(offset, put.phy_offset, put.size, store.last_store_ms, acked=acked)
         self._add(Unsettled(((self._position_topic, key),), entry, moved=(group, topic, name)))

@@ -173,20 +173,7 @@ class Journal:
         store = self._store
         body = _encode(self.deferred + spans)
         try:
-            put = store.append(
-                self.topic,
-                queue_id=QUEUE_ID,
-                body=body,
-                properties=b"",
-                flag=0,
-                sys_flag=0,
-                born_ms=self._now_ms(),
-                born_host=store.config.store_host,
-                reconsume_times=0,
-                tags_code=0,
-                keys=(),
-                again=True,
-            )
+            put = store.append_internal(self.topic, QUEUE_ID, body, born_ms=self._now_ms())
         except WouldBlock as blocked:
             self.blocked = blocked.over
             self._blocked_at_phy = store.max_phy

@@ -37,21 +37,7 @@ def log_topic(config: BrokerConfig) -> str:
 def append_changes(service: StoreService, topic: str, texts: list[bytes]) -> Put:
     """Append one record with these encoded changes. Raises the errors of `Store.append`."""
     body = b"[%b]" % b",".join(texts)
-    store = service.store
-    return store.append(
-        topic,
-        queue_id=0,
-        body=body,
-        properties=b"",
-        flag=0,
-        sys_flag=0,
-        born_ms=service.host.wall_ms(),
-        born_host=store.config.store_host,
-        reconsume_times=0,
-        tags_code=0,
-        keys=(),
-        again=True,
-    )
+    return service.store.append_internal(topic, queue_id=0, body=body, born_ms=service.host.wall_ms())
 
 
 def has_only_progress(record: StoredMessage) -> bool:

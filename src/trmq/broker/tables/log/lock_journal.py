@@ -217,20 +217,7 @@ class LockJournal:
         named = tuple((queue.topic, queue.broker_name, queue.queue_id) for queue in still)
         body = msgspec.json.encode(LockRecord(now_ms - self._last_ms, group, client, named, released))
         with beyond_the_disk_limit(store):
-            put = store.append(
-                self._topic,
-                queue_id=LOCK_QUEUE,
-                body=body,
-                properties=b"",
-                flag=0,
-                sys_flag=0,
-                born_ms=self._service.host.wall_ms(),
-                born_host=store.config.store_host,
-                reconsume_times=0,
-                tags_code=0,
-                keys=(),
-                again=True,
-            )
+            put = store.append_internal(self._topic, LOCK_QUEUE, body, born_ms=self._service.host.wall_ms())
         self._time_ms += now_ms - self._last_ms
         self._last_ms = now_ms
         if not released:
