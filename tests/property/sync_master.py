@@ -59,6 +59,8 @@ class SyncMaster(SimulatedMachine):
     WINDOWS = (False, True)  # test_two_properties.py allows only one of them
     REPEATS = True
     """The producer marks what it sends again, as trmq's does. Otherwise it only retries, as Apache's do."""
+    last_fault = None
+    """The fault that one spare slave suffers at the end of the run, if any."""
 
     faults = Bundle("faults")
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from support.patching import wrap
 from support.seeded import Patch, bug
 from trmq.broker.services.access import guard, policy, seal, users
 from trmq.remoting import authenticator
@@ -69,7 +68,7 @@ def name_server_checks_no_change(patch: Patch) -> None:
 
 @bug("P-ACC-7")
 def each_user_is_a_super_user(patch: Patch) -> None:
-    wrap(patch, policy.Policy, "allows", lambda allows, self, need, ip: need is policy.SUPER or allows(self, need, ip))
+    patch.setattr(policy.Policy, "allows", lambda self, need, ip: True)
 
 
 @bug("P-ACC-8")

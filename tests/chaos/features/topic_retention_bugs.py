@@ -70,7 +70,7 @@ def a_slave_ignores_a_purge(patch: Patch) -> None:
 @bug("P-KEEP-3")
 def a_query_finds_hidden_messages(patch: Patch) -> None:
     search: Any = StoreReader.search
-    patch.setattr(StoreReader, "search", lambda *arguments: search(*arguments[:6]))
+    patch.setattr(StoreReader, "search", lambda *arguments, from_phy=0, **named: search(*arguments[:6], **named))
 
 
 @bug("P-KEEP-4", seeds=WITH_SLAVES)
