@@ -13,6 +13,7 @@ from .fields import INNER_USER
 from .server import ServerConfig
 
 FIRST_USER = ("username", "password")
+"""The members of the JSON object in initAuthenticationUser."""
 CLUSTER_AUTHENTICATION = (
     "name servers and controllers take a change only from innerClientAuthenticationCredentials and initAuthenticationUser"
 )
@@ -24,10 +25,14 @@ OF_NAME_SERVER = (
     "second_init_authentication_user",
     "signature_nonce_required",
 )
+"""The attributes that a name server in a broker's process takes from the broker."""
 
 
 def accepted(first: str, second: str, names: tuple[str, str] = INNER_USER) -> tuple[Credentials, ...]:
-    """The users of a key and of its second key. An operator who removes the first key means to remove the user, so both end."""
+    """Parse the value of a key with credentials, and that of its second key, which is for a rolling change of the password.
+
+    Without the first key, no user is accepted. An operator who removes it means to remove the user.
+    """
     return tuple(user for text in (first, second) if first and (user := f.parse_credentials(text, names)))
 
 
@@ -59,20 +64,22 @@ class AccessConfig(ServerConfig):
 
     @property
     def name_server_values(self) -> dict[str, Any]:
-        """The attributes that a name server in this broker's process takes over."""
+        """The values that a name server in this broker's process takes over, by attribute."""
         return {name: getattr(self, name) for name in OF_NAME_SERVER}
 
     @property
     def inner_credentials(self) -> Credentials | None:
+        """The user with which this server signs its requests to other servers."""
         return f.parse_credentials(self.inner_client_authentication_credentials, INNER_USER)
 
     @property
     def first_user(self) -> Credentials | None:
+        """The operator's Super user, from initAuthenticationUser."""
         return f.parse_credentials(self.init_authentication_user, FIRST_USER)
 
     @property
     def inner_users(self) -> tuple[Credentials, ...]:
-        """What other servers may sign with. This one signs with the first."""
+        """The credentials with which other servers may sign. This server signs with the first of them."""
         return accepted(self.inner_client_authentication_credentials, self.second_inner_client_authentication_credentials)
 
     @property

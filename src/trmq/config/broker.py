@@ -26,15 +26,20 @@ from .server import buffer_bytes
 
 LOOPBACK = "127.0.0.1"
 COMMIT_NOTICE_S = 0.25
+"""The longest time between two heartbeats of an elected master to a slave. See `master_heartbeat_s`."""
 NEW_MASTER_MS = 1_000
-"""A failover needs this after the master's silence was noticed: for the promotion, the news of it, and the answer to a send."""
+"""The time that a failover takes after the master's silence was noticed: to promote a slave, announce it, and answer a send."""
 NEXT_ROUTE_MS = round(1000 * client_times.NEXT_ROUTE_S)
 MEMBER_EXPIRY_MS = round(1000 * client_times.MEMBER_EXPIRY_S)
 
 
 @attrs.frozen(kw_only=True)
 class BrokerConfig(MachineConfig):
-    """One line for each key. The base classes have those of a whole machine, of the proxies, of access control, and of all servers."""
+    """A broker's configuration, with one attribute for each key.
+
+    The base classes have the keys of a whole machine, of the proxies, of access control, and of all servers. The constructor checks
+    nothing. `load.py` checks each value, and then the combinations, with the properties whose names end in `_problem`.
+    """
 
     # --- identity and addresses
     broker_cluster_name: str = f.group_name("DefaultCluster", "cluster the broker belongs to")
@@ -199,7 +204,7 @@ class BrokerConfig(MachineConfig):
 
     @property
     def holders_needed(self) -> int:
-        """inSyncReplicas as a number, 0 for `all`."""
+        """How many replicas must have a record: inSyncReplicas as a number, or 0 for `all`."""
         return 0 if self.in_sync_replicas == "all" else int(self.in_sync_replicas)
 
     @property
@@ -209,7 +214,11 @@ class BrokerConfig(MachineConfig):
 
     @property
     def spread_number(self) -> int:
-        """masterSpreadNumber, or 0 if it is off or the operator has a preference of their own."""
+        """This group's number in the spread of masters over the machines, or 0 if it takes no part.
+
+        That is masterSpreadNumber, unless the operator prefers a master: with preferredLeaderId in Raft mode, or else with
+        brokerElectionPriority.
+        """
         has_preference = bool(self.preferred_leader_id) if self.enable_dleger_commit_log else self.broker_election_priority != f.INT_MAX
         return 0 if has_preference else max(0, self.master_spread_number)
 
@@ -223,7 +232,7 @@ class BrokerConfig(MachineConfig):
         return f.parse_ips(self.ha_trusted_addresses)
 
     def needs_ha_token(self, ip: str) -> bool:
-        """Whether a peer at this address must show a token at the HA port."""
+        """Whether a peer at this address must show a token at the HA port. In Raft mode every peer must, also a trusted one."""
         return self.enable_dleger_commit_log or ((self.ha_token_required or self.authentication_enabled) and ip not in self.ha_trusted_ips)
 
     @property
@@ -234,7 +243,10 @@ class BrokerConfig(MachineConfig):
 
     @property
     def master_heartbeat_s(self) -> float:
-        """The heartbeats of an elected master also tell its slaves what is committed, so they come sooner."""
+        """The seconds without traffic after which a master sends a heartbeat to a slave.
+
+        The heartbeats of an elected master also tell its slaves what is committed, so they come sooner.
+        """
         return min(self.ha_send_heartbeat_interval / 1000, COMMIT_NOTICE_S if self.elects else math.inf)
 
     @property
@@ -254,6 +266,7 @@ class BrokerConfig(MachineConfig):
 
     @property
     def _election_problem(self) -> str | None:
+        """The part of `role_problem` for a broker in controller mode or Raft mode."""
         if self.enable_controller_mode and self.enable_dleger_commit_log:
             return "enableControllerMode and enableDLegerCommitLog are both true: choose one way to elect the master"
         if self.ha_master_address:
@@ -268,6 +281,7 @@ class BrokerConfig(MachineConfig):
             return "enableDLegerCommitLog=true needs the whole log on every voter: set syncFromLastFile and asyncLearner to false"
         if not self.dleger_peers or not self.dleger_self_id:
             return "enableDLegerCommitLog=true needs dLegerPeers (n0-host:port;n1-host:port;n2-host:port) and dLegerSelfId (such as n0)"
+        # A voter listens at two ports for other brokers: at that of its entry for votes, and at haListenPort for slaves.
         me = self.dleger_self_id
         port = self.ha_listen_port
         for key, peers in (("dLegerPeers", self.dleger_peers), ("standbyPeers", self.standby_peers)):
@@ -283,6 +297,7 @@ class BrokerConfig(MachineConfig):
                 return None
             key, switch = ("controllerAddr", "enableControllerMode") if self.controller_addr else ("dLegerPeers", "enableDLegerCommitLog")
             return f"{key} has no effect without {switch}=true: no election takes place, and this broker serves as {self.broker_role}"
+        # The election involves other machines, but this broker announces a loopback address to its slaves.
         voters = [address for _, address in f.peer_entries(f"{self.dleger_peers};{self.standby_peers}")]
         others = self.controller_addresses if self.enable_controller_mode else voters
         if is_loopback(self.broker_ip1) and not all(is_loopback(address.rpartition(":")[0].strip("[]")) for address in others):
@@ -291,9 +306,11 @@ class BrokerConfig(MachineConfig):
 
     @property
     def _long_election_warning(self) -> str | None:
-        """Says which send timeout outlasts the replacement of a silent master, if the present one does not.
+        """A warning if sends can time out before a silent master is replaced, else None. It names a send timeout that is long enough.
 
-        The servers cannot raise it by themselves: a send that waits longer than its producer is stored after that producer's retry."""
+        The servers cannot raise the timeout by themselves. If a send waited longer than its producer, it would be stored after that
+        producer's retry.
+        """
         if self.enable_controller_mode:
             key = "controllerHeartBeatTimeoutMills"
             value = self.controller_heartbeat_timeout_ms
@@ -353,7 +370,10 @@ class BrokerConfig(MachineConfig):
 
     @property
     def commit_log_folder(self) -> str:
-        """Folder of the commit log relative to the store's root. Raises `ConfigError` if it lies outside: `trmq serve` links it first."""
+        """The folder of the commit log, relative to the store's root.
+
+        Raises `ConfigError` if it lies outside the root. For such a folder, `trmq serve` first makes a link in the store.
+        """
         if not self.store_path_commit_log:
             return "commitlog"
         root = posixpath.normpath(self.store_path_root_dir or ".")
@@ -366,12 +386,18 @@ class BrokerConfig(MachineConfig):
         return inside
 
     def resolved(self, host_name: str, ip: str) -> BrokerConfig:
-        """Fill the empty keys from the machine: its `host_name`, and `ip`, its address as other machines see it."""
+        """Return a copy in which brokerName, bindAddress, brokerIP1 and brokerIP2 are not empty.
+
+        `host_name` is the machine's name, and `ip` is its address as other machines see it.
+        """
         bind = self.bind_address.strip("[]")
         own = self.broker_ip1
+        # Listen on all addresses only if brokerIP1 is one that other machines can reach. Otherwise listen on loopback: on brokerIP1 itself,
+        # if that is a 127.x.x.x.
         if not bind:
             loopback, everywhere = ("::1", "::") if ":" in own else (LOOPBACK, "0.0.0.0")
             bind = everywhere if own and not is_loopback(own) else own if own.startswith("127.") else loopback
+        # Announce the bound address. A wildcard cannot be dialled, so the machine's address takes its place.
         if not own:
             own = ip if bind in {"0.0.0.0", "::"} else bind
         return attrs.evolve(

@@ -1,4 +1,5 @@
-"""The file that tells commands and Python clients where the cluster is, whom to trust, and who they are."""
+"""Reads a client's configuration file. It tells commands and Python clients the cluster's address, the certificates to trust, and their
+user."""
 
 from __future__ import annotations
 
@@ -19,10 +20,16 @@ USUAL_NAME = "trmq.conf"
 
 
 def file_in_variable(environment: Mapping[str, str]) -> Path | None:
-    """For a caller who has named no cluster. The file must have `machines`, because a script may use the variable for a broker.conf.
+    """Return the file that TRMQ_CONFIG names, or None. It is for a caller that has named no cluster.
 
-    Raises `ConfigError` if NAMESRV_ADDR is set too: one of them may name a test's server, and the other a real cluster. So it does
-    for a trmq.conf that cannot be read, as after a change of the working folder: the caller would reach another cluster."""
+    A file without the key `machines` is ignored with a warning, because a script may use the variable for a broker.conf. So is a file that
+    cannot be read.
+
+    Raises `ConfigError` where a guess could lead the caller to the wrong cluster:
+
+    * The file is called trmq.conf and cannot be read, as after a change of the working folder.
+    * NAMESRV_ADDR is set too. One of the two may name a test's server, and the other a real cluster.
+    """
     if not (text := environment.get(VARIABLE)):
         return None
     try:
@@ -41,7 +48,10 @@ def file_in_variable(environment: Mapping[str, str]) -> Path | None:
 
 
 def load_client(file: str | Path, environment: Mapping[str, str]) -> Loaded[BrokerConfig]:
-    """Any broker's file that names the cluster will do. Of the environment, only the keys of TLS count. Raises `ConfigError`."""
+    """Load a client's file, which may be any broker's file that names the cluster. Raises `ConfigError`.
+
+    Of the environment, only the keys of TLS count.
+    """
     path = with_home(file)
     loaded = load_broker(read_properties(path), str(path), environment=tls_variables(environment))
     if not loaded.config.namesrv_addr:

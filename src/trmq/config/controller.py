@@ -45,6 +45,7 @@ class ControllerConfig(ServerConfig):
 
     @property
     def inner_users(self) -> tuple[Credentials, ...]:
+        """The credentials with which other servers may sign. There are two during a rolling change of the secret."""
         return accepted(self.inner_client_authentication_credentials, self.second_inner_client_authentication_credentials)
 
     @property
@@ -53,6 +54,7 @@ class ControllerConfig(ServerConfig):
         return *accepted(self.init_authentication_user, self.second_init_authentication_user, FIRST_USER), *self.inner_users
 
     def require_inner_user(self, key: str) -> None:
-        """Raises `ConfigError` if this key, which is switched on, would lock the brokers out."""
+        """Raise `ConfigError` if the servers' user is not set. `key` is a switch that is on, and would lock the brokers out without that
+        user."""
         if self.inner_credentials is None:
             raise ConfigError(f"{key}=true needs innerClientAuthenticationCredentials: give it the brokers' value")

@@ -1,7 +1,9 @@
 """The types of configuration values. Each attribute of a config class has a key, a type, checks and a description.
 
+Functions such as `whole`, `flag` and `endpoints` declare an attribute. A list stays a text in its attribute, and a `parse_` function gives
+its items. Sizes and times are plain integers, as in Java.
+
 `read` converts the text from a file, a flag or the environment: cattrs makes a value of the type, and validators of attrs check it.
-`expects` describes the valid values for the error message. Sizes and times are plain integers, as in Java.
 """
 
 from __future__ import annotations
@@ -31,14 +33,16 @@ _HOST_NAME = re.compile(r"(?![\d.]+$)(?=.{,253}$)\w[\w-]{,62}(\.\w[\w-]{,62})*",
 INNER_USER = ("accessKey", "secretKey")
 """The members of innerClientAuthenticationCredentials."""
 
+# Texts that `_converter` brings into one spelling: a number of replicas or `all`, and a list of `host:port`.
 Copies = NewType("Copies", str)
 Endpoints = NewType("Endpoints", str)
 Check = Callable[[Any, Any, Any], object]
+"""A validator of attrs. It gets an instance (here None), the attribute and the value, and raises `ValueError`."""
 
 
 @cache
 def _converter() -> cattrs.BaseConverter:
-    """Made at first use, so that a program that reads no configuration does not import cattrs."""
+    """The converter from texts to values. It is made at first use, so that a program that reads no configuration does not import cattrs."""
     import cattrs
 
     converter = cattrs.BaseConverter()
@@ -49,7 +53,10 @@ def _converter() -> cattrs.BaseConverter:
 
 
 def read(attribute: attrs.Attribute[Any], text: str) -> Any:
-    """The value of a text. Raises `ValueError`. The checks are not the attribute's own validators, so a simulation may go beyond them."""
+    """Convert a text to the attribute's value, and check it. Raises `ValueError`.
+
+    The checks are in the attribute's metadata, and the constructor does not run them. So a simulation may use values that a user may not.
+    """
     matches_re(attribute.metadata["form"], re.DOTALL)(None, attribute, text)
     value = _converter().structure(text, attribute.metadata["type"])
     for check in attribute.metadata["checks"]:
@@ -60,7 +67,12 @@ def read(attribute: attrs.Attribute[Any], text: str) -> Any:
 def _field(
     default: Any, doc: str, kind: Any, expects: str, *checks: Check, form: str = ".*", key: str | None = None, secret: bool = False
 ) -> Any:
-    """`form` is a pattern for the text, and `checks` are for the value. No answer, output or error shows a `secret` value."""
+    """Declare an attribute of a config class, with all that `read` and the manual need in its metadata.
+
+    `kind` is the value's type. `form` is a pattern for the text, and `checks` are for the value. `expects` describes the valid values, for
+    the error message. `key` is needed only if the key is not the attribute's name in camelCase. No answer, output or error shows a `secret`
+    value.
+    """
     metadata = {"type": kind, "form": form, "checks": checks, "expects": expects, "key": key, "doc": doc, "secret": secret}
     return attrs.field(default=default, repr=not secret, metadata=metadata)
 
@@ -100,7 +112,7 @@ def password(doc: str, *, key: str) -> Any:
 
 
 def several(default: str, form: str, expects: str, doc: str, *, key: str) -> Any:
-    """One or more texts that match the pattern `form`."""
+    """One or more texts that match the pattern `form`, separated by commas."""
     return _field(default, doc, str, f"{expects}, separated by ','", form=rf"{form}(\s*,\s*{form})*", key=key)
 
 
@@ -135,6 +147,7 @@ def parse_endpoints(value: str) -> tuple[str, ...]:
 
 
 def is_loopback(ip: str) -> bool:
+    """Whether the text is a loopback address or "localhost". It looks up no name."""
     try:
         return ip_address(ip.strip("[]")).is_loopback
     except ValueError:
@@ -142,7 +155,7 @@ def is_loopback(ip: str) -> bool:
 
 
 def plain_host(text: str) -> str:
-    """One spelling for each host name and IP address."""
+    """Bring a host name or IP address into one spelling, so that it can be compared: in lower case, without brackets or a final dot."""
     try:
         return str(ip_address(text.strip("[]")))
     except ValueError:
@@ -218,6 +231,7 @@ def networks(doc: str) -> Any:
 
 
 def delay_levels(default_ms: tuple[int, ...], doc: str) -> Any:
+    """A list of delays, such as `1s 5s 1m`. Each default is written in the largest unit that divides it."""
     default = " ".join(next(f"{ms // size}{unit}" for unit, size in reversed(DELAY_UNITS_MS.items()) if not ms % size) for ms in default_ms)
     return _field(
         default, doc, str, "numbers with a unit s, m, h or d, separated by blanks, as in '1s 5s 1m 2h'", _gives(parse_delay_levels)
@@ -248,6 +262,7 @@ def parse_credentials(value: str, names: tuple[str, str]) -> Credentials | None:
 
 
 def credentials(names: tuple[str, str], doc: str) -> Any:
+    """A secret JSON object with a user's name and password. `names` are the names of these two members."""
     expects = f'JSON of the form {{"{names[0]}":"...","{names[1]}":"..."}}'
     return _field("", doc, str, expects, lambda _, __, value: parse_credentials(value, names), secret=True)
 

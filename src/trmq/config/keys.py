@@ -1,11 +1,12 @@
 """The keys of Apache RocketMQ 5.5.1 that trmq does not use. There are two kinds.
 
-`PROMISES` change a broker's guarantees: safety, stored data or permissions. Ignoring them would mislead the operator, so only harmless
-values are accepted. All other keys tune parts that trmq does not have (thread pools, buffers, mmap), or belong to a feature that one of the
-`PROMISES` switches on. They are ignored, and listed once at the start. A few `PROMISES` only warn.
+* The keys in `PROMISES` change a broker's guarantees: safety, stored data or permissions. Ignoring them would mislead the operator, so only
+  harmless values are accepted. A few of them only warn.
+* All other keys tune parts that trmq does not have (thread pools, buffers, mmap), or belong to a feature that one of the `PROMISES`
+  switches on. They are ignored, and listed once at the start.
 
-Source: the setters and fields of BrokerConfig, MessageStoreConfig, NettyServerConfig, NettyClientConfig, AuthConfig,
-NamesrvConfig, ControllerConfig and JraftConfig of 5.5.1.
+Source: the setters and fields of BrokerConfig, MessageStoreConfig, NettyServerConfig, NettyClientConfig, AuthConfig, NamesrvConfig,
+ControllerConfig and JraftConfig of 5.5.1.
 """
 
 from __future__ import annotations
@@ -14,14 +15,18 @@ from typing import NamedTuple
 
 
 class Promise(NamedTuple):
+    """The rule for one of Apache's keys that can ask for a behaviour that trmq does not have."""
+
     harmless: tuple[str, ...]
     """The accepted values, in lower case. Apache's default is one of them, unless it is unsafe."""
     why: str
+    """The end of the message about any other value: the reason, or what to do instead."""
     warns: bool = False
     """Another value gets a warning and no error, because it endangers neither data nor access."""
 
 
 def _own_class(name: str) -> Promise:
+    """The rule for a key that names a Java class of access control. Only Apache's own class `name` is accepted, or an empty value."""
     return Promise(("", f"org.apache.rocketmq.auth.{name}".lower()), "plug-ins for access control are Java classes: leave the key out")
 
 
@@ -77,7 +82,7 @@ PROMISES: dict[str, Promise] = {
     "clusterTest": Promise(("false",), "the name server answers from its own tables only"),
 }
 TUNING = frozenset({"transientStorePoolEnable", "enableConsumeQueueExt", "enableBatchPush"})
-"""These of the `PROMISES` only make Apache's broker faster. Under Apache's scripts, any value is ignored."""
+"""The keys of `PROMISES` that only make Apache's broker faster. Under Apache's start scripts, they are ignored with any value."""
 
 _SERVER = """
     enableShutdownGracefully serverAsyncSemaphoreValue serverCallbackExecutorThreads serverNettyWorkerGroupEnable

@@ -1,9 +1,13 @@
 """Loads and checks a configuration, and records each value's origin. The priority is: flag, environment, file, default.
 
-No key is dropped silently. A supported key sets an attribute of the class. A harmless key of Apache's, or another server's key in a file,
-is ignored, and listed once at the start. A key that would change the broker's guarantees is refused unless its value is harmless (see
-`keys.py`). An unknown key is refused with the nearest match. One error has a line for each such problem.
-Only `load_leniently` ignores unknown keys, as Apache does.
+No key is dropped silently:
+
+* A supported key sets an attribute of the class.
+* A harmless key of Apache's, or another server's key in a file, is ignored. It is listed once at the start.
+* A key that would change the broker's guarantees is refused, unless its value is harmless (see `keys.py`).
+* An unknown key is refused, and the error names the nearest match. Only `load_leniently` ignores unknown keys, as Apache does.
+
+One error has a line for each such problem.
 
 An environment variable is `TRMQ_` and the key, in any case and with any underscores (`TRMQ_BROKER_NAME`, `TRMQ_brokerName`). A name
 server's prefix is `TRMQ_NAMESRV_`. RocketMQ's `NAMESRV_ADDR` works too. A variable that resembles no key is ignored.
@@ -38,9 +42,11 @@ Running = TypeVar("Running", BrokerConfig, NamesrvConfig)
 Kind: TypeAlias = type[BrokerConfig] | type[ControllerConfig]
 
 ALIASES = {"mapedFileSizeCommitLog": "mappedFileSizeCommitLog", "mapedFileSizeConsumeQueue": "mappedFileSizeConsumeQueue"}
-"""Older spellings. Apache ignores them, but earlier releases of trmq did not, and a new slave needs its master's size."""
+"""Older spelling -> key. Apache ignores the older spellings. trmq accepts them, because its earlier releases did, and a new slave needs the
+file size of its master."""
 PROBLEMS_MAX = 20
 APACHE_VARIABLE = "environment NAMESRV_ADDR"
+"""The origin of a namesrvAddr that comes from RocketMQ's own variable."""
 
 
 @attrs.frozen
@@ -52,9 +58,9 @@ class Loaded(Generic[C]):
     """key -> "default", "broker.conf line 3", "environment TRMQ_BROKER_NAME" or "flag"."""
     unneeded: tuple[str, ...]
     warnings: tuple[str, ...] = ()
-    """Values that count as they stand, but are probably mistakes."""
+    """Sentences about values that are used as they are written, but are probably mistakes."""
     old_sizes: tuple[Setting, ...] = ()
-    """The file's settings of `ALIASES`. They do not count for a store that Apache wrote with this file."""
+    """The file's settings with a spelling of `ALIASES`. The caller drops them for a store that Apache's broker wrote with this file."""
 
 
 class KeyBarred(ConfigError):
@@ -62,26 +68,32 @@ class KeyBarred(ConfigError):
 
 
 class Setting(NamedTuple):
+    """One key with its value as text, not checked yet. `origin` names its source for messages, such as "broker.conf line 3"."""
+
     key: str
     value: str
     origin: str
     in_file: bool = False
     commented: bool = False
-    """It stands in an XML comment."""
+    """The line is inside `<!-- ... -->`. That is no comment in a properties file, so a supported key counts there. An unknown one is
+    ignored."""
 
 
 _BASES = (ServerConfig, MetricsConfig, TlsConfig)
+# For each kind of server: key -> attribute. The class's own keys come first, then the inherited ones, and last those of `_BASES`.
 _BROKER, _NAMESRV, _CONTROLLER = (
     {key_of(a): a for a in sorted(attrs.fields(kind), key=lambda a: (a.inherited, *(a.name in attrs.fields_dict(base) for base in _BASES)))}
     for kind in (BrokerConfig, NamesrvConfig, ControllerConfig)
 )
 _CONTROLLER_OTHERS = keys.NAMESRV_OTHERS | (_NAMESRV.keys() - _CONTROLLER.keys())
-"""A controller also accepts a name server's file."""
+"""The keys that a controller knows and does not use. They include a name server's, because it also accepts a name server's file."""
 _ANY_SERVER = frozenset({*_BROKER, *_NAMESRV, *keys.BROKER_OTHERS, *keys.NAMESRV_OTHERS})
-"""One file may serve all servers."""
+"""The keys that some server of trmq or Apache knows. One file may serve all servers, so none of them is unknown in a file."""
 _PATHS = frozenset(key for key in _BROKER if key.startswith(("storePath", "definitions")) or key.endswith(("Path", ".file")))
+"""The keys whose values are paths. With `machines`, they are relative to the configuration file."""
 _NOT_IN_ENVIRONMENT = frozenset(key_of(a) for a in attrs.fields(MachineConfig) if not a.inherited)  # type: ignore[attr-defined]
-"""Scripts have variables of their own with such names, and TRMQ_ACCESS_KEY is not meant for a server."""
+"""The keys that no environment variable sets: those that `MachineConfig` adds. Scripts have variables of their own with such names, and
+TRMQ_ACCESS_KEY is not meant for a server."""
 
 
 def attributes(kind: Kind) -> dict[str, attrs.Attribute[Any]]:
@@ -90,17 +102,22 @@ def attributes(kind: Kind) -> dict[str, attrs.Attribute[Any]]:
 
 
 def _others(kind: Kind) -> frozenset[str]:
+    """The keys that this kind of server knows, but does not use."""
     return keys.BROKER_OTHERS if kind is BrokerConfig else keys.NAMESRV_OTHERS if kind is NamesrvConfig else _CONTROLLER_OTHERS
 
 
 def _folded(kind: Kind) -> dict[str, str]:
+    """All keys that this kind of server knows, by their spelling in lower case and without dots."""
     return {key.lower().replace(".", ""): key for key in (*attributes(kind), *ALIASES, *_others(kind))}
 
 
 def load_leniently(
     kind: type[Running], settings: Iterable[Setting], environment: Mapping[str, str], last: Iterable[Setting] = ()
 ) -> Loaded[Running]:
-    """For Apache's scripts. Later `settings` override earlier ones; then come trmq's variables, and then `last`. Raises `ConfigError`."""
+    """Load a configuration for Apache's start scripts. An unknown key only gets a warning, and a key of `keys.TUNING` may have any value.
+
+    Later `settings` override earlier ones. trmq's variables override those, and `last` overrides all. Raises `ConfigError`.
+    """
     prefix = "TRMQ_" if kind is BrokerConfig else "TRMQ_NAMESRV_"
     kept = list[Setting]()
     ignored = list[str]()
@@ -129,6 +146,7 @@ def load_broker(
 
 
 def _check_broker(loaded: Loaded[Any]) -> None:
+    """Raise `ConfigError` if a broker's keys for its role or for access control do not fit together. Any other configuration passes."""
     config = loaded.config
     origins = loaded.origins
     if not isinstance(config, BrokerConfig):
@@ -169,13 +187,19 @@ def tls_variables(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def _load(kind: type[C], text: str, file: str, environment: Mapping[str, str], flags: Mapping[str, object], prefix: str) -> Loaded[C]:
+    """Load from a file's text, the variables that begin with `prefix`, and the flags. Each of these overrides the one before it."""
     return _from_all(kind, [*file_settings(text, file), *_from_environment(kind, environment, prefix), *_from_flags(kind, flags)], file)
 
 
 def _from_all(kind: type[C], settings: list[Setting], file: str) -> Loaded[C]:
+    """Build the configuration from `settings`, and from the further sources that these name. Raises `ConfigError`.
+
+    The further sources are the file in `tls.config.file`, and the defaults that follow from `machines`. Each depends on values that must be
+    read first. So the configuration is built again with each of them, and `settings` override both.
+    """
     as_written = loaded = _from_settings(kind, settings)
     if any(setting.key == "machines" and setting.value for setting in settings):
-        # Beside an application, NAMESRV_ADDR names the proxy itself.
+        # NAMESRV_ADDR is left out. For a proxy that runs beside an application, it names that proxy itself, not the name servers.
         settings = [_beside(file, setting) for setting in settings if setting.origin != APACHE_VARIABLE]
         loaded = _from_settings(kind, settings)
     if more := _from_tls_file(loaded.config, loaded.origins):
@@ -183,17 +207,19 @@ def _from_all(kind: type[C], settings: list[Setting], file: str) -> Loaded[C]:
         loaded = _from_settings(kind, settings)
     if derived := _from_machines(loaded.config):
         loaded = _from_settings(kind, derived + settings)
+    # The warnings about paths as they were written count too. Making a path absolute can hide a mistake, such as quotes around it.
     return attrs.evolve(loaded, warnings=tuple(dict.fromkeys(loaded.warnings + as_written.warnings)))
 
 
 def _beside(file: str, setting: Setting) -> Setting:
-    """With a path that no longer depends on the working folder."""
+    """If the setting is a path from the configuration `file`, make it absolute, starting at that file's folder."""
     if not (setting.in_file and setting.key in _PATHS and setting.value):
         return setting
     return setting._replace(value=str(Path(file).absolute().parent / with_home(setting.value)))
 
 
 def _from_machines(config: ServerConfig) -> list[Setting]:
+    """The defaults that follow from the key `machines`, if it is set. Raises `ConfigError` if the keys of a machine do not fit together."""
     if not isinstance(config, BrokerConfig):
         return []
     if config.machine_problem is not None:
@@ -203,6 +229,10 @@ def _from_machines(config: ServerConfig) -> list[Setting]:
 
 
 def _from_settings(kind: type[C], settings: list[Setting]) -> Loaded[C]:
+    """Check each setting, and build the configuration. Of two settings with one key, the later one counts.
+
+    Raises one `ConfigError` with a line for each bad setting, up to `PROBLEMS_MAX`.
+    """
     values: dict[str, Any] = {}
     origins = dict.fromkeys(attributes(kind), "default")
     unneeded: dict[str, None] = {}
@@ -215,6 +245,8 @@ def _from_settings(kind: type[C], settings: list[Setting]) -> Loaded[C]:
                 values[attribute.name] = read_value(attribute, setting)
                 origins[key] = setting.origin
                 warnings += _warnings(attribute, setting)
+            # A known key that this server does not use. Another server's key is normal in a shared file. As a flag or a variable it was
+            # meant for this server, so it is refused if it asks for anything.
             elif key in _others(kind) or (key in _ANY_SERVER and (setting.in_file or _asks_nothing(setting))):
                 if key in keys.PROMISES:
                     warnings += _broken_promise(setting)
@@ -239,7 +271,8 @@ def _asks_nothing(setting: Setting) -> bool:
 
 
 def _broken_promise(setting: Setting) -> list[str]:
-    """The warning for a key of `PROMISES`, if it needs one. Raises `ConfigError`."""
+    """Check the value of a key of `keys.PROMISES`. If it is not harmless, raise `ConfigError`, or return a warning if the key
+    only warns."""
     try:
         refuse_unless_default(setting)
     except ConfigError as error:
@@ -250,6 +283,7 @@ def _broken_promise(setting: Setting) -> list[str]:
 
 
 def _warnings(attribute: attrs.Attribute[Any], setting: Setting) -> Iterator[str]:
+    """Yield a warning if a valid setting probably does not mean what its author thinks (see `pitfalls.py`)."""
     counts = f"{setting.origin}: {setting.key}={shown(attribute, setting.value)!r} counts as it stands"
     if setting.commented:
         yield f"{counts}, because <!-- begins no comment here: use #"
@@ -258,6 +292,7 @@ def _warnings(attribute: attrs.Attribute[Any], setting: Setting) -> Iterator[str
 
 
 def file_settings(text: str, file: str) -> Iterator[Setting]:
+    """The settings in the `text` of a properties file. `file` is its name, for their origins."""
     commented = pitfalls.xml_comments(text)
     for key, value, line in parse_properties(text):
         if not pitfalls.is_comment(key, value):
@@ -265,7 +300,7 @@ def file_settings(text: str, file: str) -> Iterator[Setting]:
 
 
 def _from_tls_file(config: TlsConfig, origins: Mapping[str, str]) -> list[Setting]:
-    """All other sources override this one."""
+    """The settings in the file that `tls.config.file` names, if any. All other sources override them. Raises `ConfigError`."""
     if not (path := config.tls_config_file):
         return []
     try:
@@ -276,11 +311,16 @@ def _from_tls_file(config: TlsConfig, origins: Mapping[str, str]) -> list[Settin
 
 
 def _from_environment(kind: type[C], environment: Mapping[str, str], prefix: str) -> Iterator[Setting]:
+    """The settings in the variables that begin with `prefix`, and for a broker in NAMESRV_ADDR.
+
+    Raises `ConfigError` for a variable that looks like a misspelled key.
+    """
     if kind is BrokerConfig and environment.get("NAMESRV_ADDR"):
         yield Setting("namesrvAddr", environment["NAMESRV_ADDR"], APACHE_VARIABLE)
     folded = {plain: key for plain, key in _folded(kind).items() if key not in _NOT_IN_ENVIRONMENT}
     for name in sorted(environment):
-        if not name.upper().startswith(prefix) or environment[name].startswith("tcp://"):  # Kubernetes sets these for each service
+        # Kubernetes sets variables with `tcp://` values for each service. Those of a service named trmq have this prefix.
+        if not name.upper().startswith(prefix) or environment[name].startswith("tcp://"):
             continue
         plain = name[len(prefix) :].replace("_", "").lower()
         key = folded.get(plain)
@@ -293,6 +333,7 @@ def _from_environment(kind: type[C], environment: Mapping[str, str], prefix: str
 
 
 def _from_flags(kind: type[C], flags: Mapping[str, object]) -> Iterator[Setting]:
+    """The settings of the flags that are not None. A flag may have the name of a key, or that of its attribute."""
     names = {a.name: key for key, a in attributes(kind).items()}
     for name, value in flags.items():
         if value is not None:
@@ -313,6 +354,7 @@ def read_value(attribute: attrs.Attribute[Any], setting: Setting) -> Any:
 
 
 def refuse_unless_default(setting: Setting) -> None:
+    """Raise `ConfigError` unless this key of `keys.PROMISES` has one of its harmless values."""
     promise = keys.PROMISES[setting.key]
     if setting.value.strip().lower() not in promise.harmless:
         why = pitfalls.in_value(setting.value) or promise.why
@@ -332,7 +374,7 @@ def unknown(kind: Kind, key: str) -> str:
 PROTECTING = ("useTLS", "clusterAuthenticationEnabled", "controllerAuthenticationEnabled", "innerClientAuthenticationCredentials")
 """No admin command may change these keys, or those of TLS."""
 CHANGE_CHARS_MAX = 16_384
-"""Twice the size of all keys with their values."""
+"""The longest text of an admin command's change. It is twice the size of all keys with their values."""
 
 
 def changed(config: Running, text: str, origin: str) -> tuple[Running, dict[str, str]]:

@@ -50,10 +50,12 @@ class MachineConfig(ProxyConfig):
 
     @property
     def is_machine(self) -> bool:
+        """Whether this configuration runs all servers of one machine."""
         return bool(self.machines and self.machine_name)
 
     @property
     def is_client_file(self) -> bool:
+        """Whether this configuration names a cluster, but none of its machines as its own."""
         return bool(self.machines) and not self.machine_name
 
     @property
@@ -62,6 +64,7 @@ class MachineConfig(ProxyConfig):
 
     @property
     def client_user(self) -> Credentials | None:
+        """The user of commands and Python clients that read this file: that of accessKey, or else the operator."""
         return Credentials(self.access_key, self.secret_key) if self.access_key else self.first_user
 
     @property
@@ -83,7 +86,10 @@ class MachineConfig(ProxyConfig):
 
 
 def derived_keys(config: MachineConfig, listen_port: int) -> dict[str, object]:
-    """The defaults of a configuration with `machines`. Every other source overrides them."""
+    """The defaults that follow from `machines`, by key. Every other source overrides them.
+
+    A machine becomes a voter of group `a`, with a proxy. A client's file gets the keys of a proxy beside an application.
+    """
     hosts = config.machine_hosts
     keys: dict[str, object] = {
         "namesrvAddr": ";".join(address_text(host, config.machine_namesrv_port) for host in hosts),
@@ -93,7 +99,8 @@ def derived_keys(config: MachineConfig, listen_port: int) -> dict[str, object]:
     if config.is_client_file:
         return keys | {"bindAddress": "127.0.0.1", "proxyBesideApplication": True}
     own = config.own_host
-    # Not the name's address: Debian gives a machine's own name 127.0.1.1, and a floating address comes and goes.
+    # The servers listen on all addresses, not only on that of the machine's name. Debian resolves a machine's own name to 127.0.1.1, and a
+    # floating address comes and goes.
     everywhere = "::" if ":" in own else "0.0.0.0"
     return keys | {
         "brokerGroups": 1,

@@ -8,7 +8,7 @@ from . import fields as f
 from .tls import TlsConfig
 
 EXPORTERS = ("DISABLE", "OTLP_GRPC", "PROM", "LOG")
-"""Apache also takes the position of a name."""
+"""The values of metricsExporterType. As with Apache, the position of a name in this list is accepted too."""
 
 
 @attrs.frozen(kw_only=True)
@@ -27,12 +27,13 @@ class MetricsConfig(TlsConfig):
 
     @property
     def exporter(self) -> str:
+        """metricsExporterType as a name in upper case. An unknown value is returned too."""
         word = self.metrics_exporter_type.upper()
         return {str(number): name for number, name in enumerate(EXPORTERS)}.get(word, word or "DISABLE")
 
     @property
     def metrics_listener(self) -> tuple[str, int] | None:
-        """The key that sets the metrics port, and its value."""
+        """The key that sets the metrics port, and that port. None if there is no such port."""
         if self.metrics_port >= 0:
             return "metricsPort", self.metrics_port
         return ("metricsPromExporterPort", self.metrics_prom_exporter_port) if self.exporter == "PROM" else None

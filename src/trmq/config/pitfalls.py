@@ -12,6 +12,7 @@ _IN_VALUES = {
     r"[\t\n\r\f]": r"a backslash begins an escape: write / or \\ in a path",
     r"[\u00a0\u200b-\u200f\u2060\ufeff]": "it has an invisible character: type it again",
 }
+"""A pattern that is suspect in a value -> the explanation for the operator."""
 _XML_COMMENT = re.compile(r"^[ \t\ufeff]*<!--.*?-->", re.DOTALL | re.MULTILINE)
 
 
@@ -21,14 +22,17 @@ def in_value(value: str) -> str | None:
 
 
 def in_key(key: str) -> str | None:
-    """The same for a key that is not known."""
+    """The likely mistake in an unknown key, with its remedy. None if the key has only printable ASCII characters."""
     if key.isascii() and key.isprintable():
         return None
     return f"{key!a} has an invisible or full-width character, so it is not a key: type the line again in ASCII"
 
 
 def is_comment(key: str, value: str) -> bool:
-    """Whether the line is a comment or blank but for a wide space or a full-width sign. Java makes an unknown key of it."""
+    """Whether a parsed line was meant as a comment or as a blank line.
+
+    Such a line begins with a wide or invisible space, or with a full-width `#`. Java makes an unknown key of it.
+    """
     return re.match(r"[\s\u200b\ufeff]*([#!\uff03]|\Z)", key + value) is not None and bool(key)
 
 

@@ -29,12 +29,13 @@ class Entry(NamedTuple):
 
 
 def decode_properties(data: bytes) -> str:
-    """The text of a file in UTF-8, UTF-16 or UTF-32. Other bytes become U+FFFD, so a comment may be in GBK or Latin-1."""
-    return data.decode(json.detect_encoding(data), "replace")  # it needs a BOM or ASCII at the start, as in JSON
+    """Decode a file in UTF-8, UTF-16 or UTF-32. Invalid bytes become U+FFFD, so a comment may be in GBK or Latin-1."""
+    # JSON's detection fits here too: it needs a BOM, or ASCII characters at the start.
+    return data.decode(json.detect_encoding(data), "replace")
 
 
 def with_home(path: str | Path) -> Path:
-    """Replaces a leading `~`. As in a shell, that of an unknown user stays."""
+    """Replace a leading `~` by the home folder. As in a shell, the `~name` of an unknown user stays."""
     try:
         return Path(path).expanduser()
     except RuntimeError:
@@ -42,7 +43,7 @@ def with_home(path: str | Path) -> Path:
 
 
 def read_properties(path: Path) -> str:
-    """Raises `ConfigError`."""
+    """Read the text of a configuration file. Raises `ConfigError`."""
     try:
         return decode_properties(path.read_bytes())
     except OSError as error:
@@ -50,6 +51,7 @@ def read_properties(path: Path) -> str:
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
+    """Yield each entry's first line number and its text, with continued lines joined. Comments and blank lines are left out."""
     pending = ""
     start = 0
     for number, raw in enumerate(re.split(r"\r\n|\n|\r", text), 1):

@@ -45,11 +45,15 @@ class ProxyConfig(AccessConfig):
     proxy_protocol_trusted_addresses: str = f.networks("addresses and networks of proxies and balancers that may name a client's address")
 
     def check_place(self, *, is_on_loopback: bool) -> None:
-        """For a proxy. Raises `ConfigError` if its keys do not fit the place where it runs."""
+        """Raise `ConfigError` if a proxy's keys do not fit the place where it runs: on each broker's machine, or beside an application.
+
+        `is_on_loopback` says whether the proxy listens only on loopback.
+        """
         if self.proxy_on_each_machine and self.remoting_access_addr:
             raise ConfigError("with proxyOnEachMachine, routes name the brokers' machines: leave out that key, or --advertise")
         if not self.proxy_beside_application:
             return
+        # Each of these settings serves clients on other machines, which would then act with the application's user and certificate.
         for_others = {
             "--bind (bindAddress)": not is_on_loopback,
             "--advertise (remotingAccessAddr)": self.remoting_access_addr,
@@ -65,7 +69,11 @@ class ProxyConfig(AccessConfig):
 
     @property
     def shares_remoting_port(self) -> bool:
-        """The shared port reads no frames inside TLS, and does not pass a client's address on."""
+        """Whether remotingSharesPort is set and can take effect.
+
+        The shared port reads no frames inside TLS, and does not pass a client's address on. So it is off with a certificate or the PROXY
+        protocol. It is also off with proxyOnEachMachine.
+        """
         needs_own_ports = self.accepts_tls or self.send_proxy_protocol or self.proxy_protocol_trusted_addresses
         return self.remoting_shares_port and not (needs_own_ports or self.proxy_on_each_machine)
 

@@ -56,7 +56,10 @@ class ClusterShape:
                 yield group, member
 
     def keys(self, group: str, member: int, elections: Mapping[str, str]) -> dict[str, object]:
-        """A broker's keys, except for its addresses. `elections` has the host:port of the node "controller", or of each voter."""
+        """The keys of one broker, except for its addresses.
+
+        `elections` has the host:port for elections by a node's name: that of the node "controller", or in Raft mode that of each broker.
+        """
         role: dict[str, object]
         if self.mode == "controller":
             role = {"enableControllerMode": "true", "controllerAddr": elections["controller"]}

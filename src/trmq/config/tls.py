@@ -47,15 +47,17 @@ class TlsConfig:
 
     @property
     def tls_values(self) -> dict[str, Any]:
-        """The attributes for another server of the same process."""
+        """The values of all TLS keys by attribute, for the configuration of another server in the same process."""
         return {name: getattr(self, name) for name in attrs.fields_dict(TlsConfig)}
 
     @property
     def accepts_tls(self) -> bool:
+        """Whether this server's ports take TLS connections."""
         return self.tls_mode != "disabled" and bool(self.tls_cert_path)
 
     @property
     def dials_tls(self) -> bool:
+        """Whether the connections that this process opens use TLS."""
         return self.tls_enable or self.use_tls
 
     @property
@@ -65,6 +67,7 @@ class TlsConfig:
             return None
         asks = f"tls.server.need.client.auth={self.tls_client_auth}"
         if not self.tls_cert_path:
+            # There is no certificate. Name the first setting that needs one, if there is any.
             needing = {"tls.server.mode=enforcing": self.tls_mode == "enforcing", "tls.server.keyPath": self.tls_key_path}
             key = next((key for key, given in (needing | {asks: self.tls_client_auth != "none"}).items() if given), None)
             return key and f"{key} needs a certificate: set tls.server.certPath"
@@ -76,6 +79,7 @@ class TlsConfig:
 
     @property
     def tls_warnings(self) -> list[str]:
+        """Sentences about settings that are allowed, but leave a peer unchecked."""
         warnings = []
         if self.accepts_tls and self.tls_mode == "permissive" and self.tls_client_auth == "require":
             warnings.append("a client without TLS needs no certificate: set tls.server.mode=enforcing to refuse it")

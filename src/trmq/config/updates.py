@@ -1,14 +1,16 @@
 """Keeps the changes by admin commands (`mqadmin updateBrokerConfig`) for the next start of a broker or name server.
 
-Apache writes such changes into the configuration file. trmq never writes that file, and keeps the changes in the store:
+Apache writes such changes into the configuration file. trmq never writes that file, and keeps these *updates* in the store:
 
     trmq/updated-config.json    {"fileReservedTime": {"value": "24", "instead": "72", "from": "default"}}
 
 A name server keeps its own in `updated-config.json` in its folder.
 
-**The last change wins.** An update overrides file, environment and flags as long as they stay the same for its key. If they later give the
-key another value, or the value comes from another of these sources, the update is dropped. A start under elections drops a
-saved role, or it would return with the manual mode and choose a former master.
+**The last change wins.** An update overrides file, environment and flags, as long as they stay the same for its key. It is dropped if they
+later give the key another value, or if the value comes from another of these sources.
+
+A broker that starts with elections drops an update of its role. Otherwise that role would count again after a return to the master-slave
+mode, and make a former master the master.
 
 The updates of `GROUP_KEYS` belong to the broker's group: `broker/tables/updates.py` replicates them.
 """
@@ -69,7 +71,10 @@ GROUP_KEYS = frozenset(
 UPDATABLE = GROUP_KEYS | {"namesrvAddr"}
 """The keys that take effect at once in a running broker."""
 ADDRESS_KEYS = frozenset({"brokerIP1", "listenPort", "announcedPort"})
-"""A lone broker announces these at once, and listens where it did. They are not kept: a container gets another port at its next start."""
+"""Keys that change only the address that a lone broker announces, at once. It goes on listening where it did.
+
+These changes are not saved, because a container gets another port at its next start.
+"""
 
 
 class Update(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -86,7 +91,7 @@ Updates = Mapping[str, Update]
 
 
 def read_updates(text: bytes | None, path: str = PATH) -> dict[str, Update]:
-    """The content of the file at `path`. Raises `ConfigError`."""
+    """Decode the updates in `text`, the content of the file at `path`. `text` is None if there is no file. Raises `ConfigError`."""
     try:
         return {} if text is None else msgspec.json.decode(text, type=dict[str, Update])
     except msgspec.DecodeError as error:
@@ -95,15 +100,17 @@ def read_updates(text: bytes | None, path: str = PATH) -> dict[str, Update]:
 
 
 def noted(updates: Updates, loaded: Loaded[C], done: Mapping[str, str]) -> dict[str, Update]:
-    """Add the changes `done` by one command to `updates`. A value that equals the configured one is left out.
+    """Return `updates` together with the changes `done` by one command. `loaded` is the configuration without any update.
 
-    A group's setting stays even then, because another broker's file may differ."""
+    An update whose value equals the configured one is left out. A group's setting, which has a stamp, stays even then, because another
+    broker's file may differ.
+    """
     found = {**updates, **{key: Update(value, *configured(loaded, key)) for key, value in done.items()}}
     return {key: update for key, update in found.items() if update.stamp or update.value != update.instead}
 
 
 def in_effect(loaded: Loaded[C], key: str, update: Update) -> bool:
-    """False if the key was edited in file, environment or flags after the update."""
+    """Whether an update still counts. It does not if the key was edited in file, environment or flags after the update."""
     return configured(loaded, key) == (update.instead, update.source)
 
 

@@ -1,4 +1,4 @@
-"""`mqadmin updateControllerConfig`. A change applies to one controller, and is kept for its next start (`trmq.config.updates`)."""
+"""Serves `mqadmin updateControllerConfig`. A change applies to one controller, and is kept for its next start (`trmq.config.updates`)."""
 
 from __future__ import annotations
 
@@ -16,10 +16,14 @@ from trmq.runtime.durable_file import read_file, remove_file, replace_file
 from trmq.wire.codes import ResponseCode
 
 UPDATABLE = "enableElectUncleanMaster"
+"""The only key that can change while a controller runs."""
 
 
 class Settings:
-    """`config` is the current configuration. The file at `path` has its difference from the configured one."""
+    """The configuration of a running controller.
+
+    `config` is the current one. The file at `path` has its difference from the one that the controller was started with.
+    """
 
     def __init__(self, config: ControllerConfig, disk: Disk, path: str) -> None:
         self.config = config
@@ -37,7 +41,7 @@ class Settings:
             await remove_file(self._disk, self._path)
 
     async def change(self, body: bytes) -> None:
-        """The change takes effect when it is durable. Raises `RemoteProtocolError`."""
+        """Apply the `key=value` lines of an admin command. They take effect when they are durable. Raises `RemoteProtocolError`."""
         async with self._changing:
             config = _changed(self.config, body)
             kept = noted({}, self._configured, {UPDATABLE: in_java(config.enable_elect_unclean_master)})
