@@ -81,6 +81,8 @@ def connect(
 
         credentials = credentials or environment_credentials()
         host = RealHost(offsets_folder or _default_offsets_folder(namesrv))
+    # `tls=True` with a file that has TLS means the file's settings, so that its authorities are trusted. Any other `tls` that is given
+    # overrides the file.
     if tls is not False and not (tls is True and file is not None and file.dials_tls):
         from .tls import client_host
 
@@ -104,10 +106,12 @@ def connect(
         return opening
     from .real_host.sigterm import Sigterm
 
-    return Sigterm().around(opening)  # now, because `trmq.sync` enters the block in another thread
+    # `Sigterm` is made here, in the caller's thread, because `trmq.sync` enters the block in another one.
+    return Sigterm().around(opening)
 
 
 def _config_in_variable() -> Path | None:
+    """The client's file that TRMQ_CONFIG names, or None. Raises `ConfigError`."""
     from .real_host.environment import cluster_variables
 
     if "TRMQ_CONFIG" not in (variables := cluster_variables()):
@@ -124,6 +128,7 @@ def _read_config(path: str | Path) -> BrokerConfig:
 
 
 def _default_offsets_folder(namesrv: str | Sequence[str]) -> str:
+    """The folder for the offsets of broadcasting consumers: that of a test's cluster with this address, or else that of Java's client."""
     from pathlib import Path
 
     for address in [namesrv] if isinstance(namesrv, str) else namesrv:

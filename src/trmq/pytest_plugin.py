@@ -1,7 +1,11 @@
 """The pytest plugin: the fixtures `trmq_broker`, `trmq_session_broker` and `trmq_failed_checks`, and the marker `trmq_broker`.
 
-Every pytest run in the environment loads this module. So it imports the rest of trmq only when a test asks for a broker.
-It must also load under pytest 6 and an old pluggy.
+It also makes two kinds of errors fail a test: the crash of its broker, and a *failed check* in a consumer's handler or in a `with message:`
+block. A failed check is a failed `assert`, `pytest.fail` or `pytest.raises`. The client finds this module in `sys.modules`, and uses its
+`phase`, `record` and `is_failed_check`.
+
+Every pytest run in the environment loads this module. So it imports the rest of trmq only when a test asks for a broker. It must also load
+under pytest 6 and an old pluggy.
 """
 
 from __future__ import annotations
@@ -20,14 +24,17 @@ if TYPE_CHECKING:
 _REPORTED: WeakSet[Exception] = WeakSet()
 """The crashes that have failed a test, and need no second report when the broker stops."""
 _FAILED_CHECKS: list[BaseException] = []
-"""Those that `with message:` and `serve` have seen since the last report, in any thread."""
+"""The failed checks that `with message:` and `serve` have seen since the last report, in any thread."""
 phase: object = None
 """A new object for each setup, call and teardown of a test. None outside a run."""
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
-    """pytest rewrites the assertions of every module in a plugin's package. For trmq that takes seconds, and it has no public switch."""
+    """Keep pytest from rewriting the assertions in trmq's modules.
+
+    It does that for every module in a plugin's package, which takes seconds for trmq. pytest has no public switch for it.
+    """
     marked = getattr(getattr(early_config.pluginmanager, "rewrite_hook", None), "_must_rewrite", None)
     if isinstance(marked, set):
         marked -= {name for name in marked if name.partition(".")[0] in ("trmq", "trmq_specs")}
@@ -66,6 +73,7 @@ def trmq_failed_checks() -> list[BaseException]:
 
 
 def _running(options: dict[str, Any]) -> Iterator[RunningBroker]:
+    """Run a broker for a fixture. Its crash is raised at the teardown, unless it has failed a test already."""
     from trmq.testing import BrokerCrashed, broker
 
     with ExitStack() as stack:
@@ -78,6 +86,7 @@ def _running(options: dict[str, Any]) -> Iterator[RunningBroker]:
 
 
 def _leaves(error: BaseException) -> list[BaseException]:
+    """The single errors in an exception group, at any depth, or else the error itself."""
     return [leaf for each in error.exceptions for leaf in _leaves(each)] if isinstance(error, BaseExceptionGroup) else [error]
 
 
@@ -86,19 +95,27 @@ def _is_check(error: BaseException) -> bool:
 
 
 def record(error: BaseException) -> None:
-    """Every error that leaves a `with message:` block comes here, whatever happens to it afterwards. Nested blocks bring it twice."""
+    """Keep an error for the test's report, if it is or contains a failed check.
+
+    The client calls this for every error that leaves a `with message:` block, whatever happens to the error afterwards. Nested blocks bring
+    the same error twice.
+    """
     if any(map(_is_check, _leaves(error))) and error not in _FAILED_CHECKS:
         _FAILED_CHECKS.append(error)
 
 
 def is_failed_check(error: BaseException) -> bool:
-    """False for a group that also has a cancellation or Ctrl-C, which nobody may suppress."""
+    """Whether the error is or contains a failed check. False for a group that also has a cancellation or Ctrl-C, which nobody may
+    suppress."""
     leaves = _leaves(error)
     return any(map(_is_check, leaves)) and all(isinstance(leaf, Exception) or _is_check(leaf) for leaf in leaves)
 
 
 def pytest_runtest_makereport(call: pytest.CallInfo[None]) -> None:
-    """A failed check takes the place of a pass or a skip. This runs after pytest has read the result of a `unittest` case."""
+    """Turn a passed or skipped phase of a test into a failure, if a failed check was recorded during it.
+
+    This hook runs after pytest has read the result of a `unittest` case.
+    """
     errors = [_FAILED_CHECKS.pop(0) for _ in range(len(_FAILED_CHECKS))]  # other threads may append meanwhile
 
     def fail() -> None:
@@ -110,20 +127,25 @@ def pytest_runtest_makereport(call: pytest.CallInfo[None]) -> None:
 
 
 def _new_phase() -> Generator[None, None, None]:
+    """A hook wrapper that gives `phase` a new value before a test's setup, call or teardown."""
     global phase
     phase = object()
     yield
 
 
 def _around_test(item: pytest.Item) -> Generator[None, None, None]:
-    """A crash of its broker fails the test itself. It is probably the cause of any other failure."""
+    """The hook wrapper around a test's call. Afterwards it checks each broker among the test's fixtures.
+
+    So a crash fails the test itself, not only its teardown. The crash is probably the cause of any other failure.
+    """
     _check_marker(item)
     try:
         yield from _new_phase()
     finally:
         if (kind := getattr(sys.modules.get("trmq.testing"), "RunningBroker", None)) is not None:
             for value in (getattr(item, "funcargs", None) or {}).values():
-                if issubclass(type(value), kind):  # `isinstance` would wake another fixture's lazy object
+                # `isinstance` would read `__class__`, which makes another fixture's lazy object load itself.
+                if issubclass(type(value), kind):
                     _check(value)
 
 
@@ -133,6 +155,7 @@ with suppress(TypeError):  # pluggy before 1.1 has no such wrappers; the fixture
 
 
 def _check_marker(item: pytest.Item) -> None:
+    """Fail a test that has the marker `trmq_broker`, but uses only the shared broker, on which the marker has no effect."""
     names = getattr(item, "fixturenames", ())
     if "trmq_session_broker" in names and "trmq_broker" not in names and item.get_closest_marker("trmq_broker"):
         remedy = "use the fixture trmq_broker, or call trmq_session_broker.create_topics"
@@ -140,6 +163,7 @@ def _check_marker(item: pytest.Item) -> None:
 
 
 def _check(running: Any) -> None:
+    """Raise the crash of a `RunningBroker`, if it had one, and note that it is reported."""
     try:
         running.check()
     except Exception as crash:

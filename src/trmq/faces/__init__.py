@@ -1,4 +1,4 @@
-"""What `trmq.aio` and `trmq.sync` are made of. Both put proxies in front of the one client, which runs on Trio.
+"""The parts of `trmq.aio` and `trmq.sync`. Both put proxy objects in front of the one client, which runs on Trio.
 
-A new method or class of the client needs no code here. `proxies.py` tells the rules by which it crosses the border.
+A new method or class of the client needs no code here. `proxies.py` has the rules by which the proxies pass it on.
 """

@@ -1,4 +1,8 @@
-"""The `checker` of a producer runs where its program runs: in an asyncio task, or in a thread. The client gets a Trio function."""
+"""Runs a producer's `checker` where its program runs: in an asyncio task, or in a thread.
+
+The checker is the application's function that answers a broker's check of an open transaction. The client gets a Trio function that wraps
+it.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +23,10 @@ if TYPE_CHECKING:
 
 
 def in_asyncio(loop: AbstractEventLoop, checker: Checker) -> Checker:
+    """Wrap an asyncio checker, so that each call runs in a new task of `loop`. Cancelling the call cancels that task.
+
+    Raises `ConfigError` if the checker is not async.
+    """
     import asyncio  # `trmq.sync` does not need it
 
     refuse_plain(checker)
@@ -33,15 +41,20 @@ def in_asyncio(loop: AbstractEventLoop, checker: Checker) -> Checker:
             task.cancel()
         try:
             return task.result().unwrap()
+        # Other code has cancelled the asyncio task. The client must get an ordinary error, because nothing has cancelled it.
         except asyncio.CancelledError as error:
             raise RuntimeError("the checker was cancelled") from error
 
-    vars(check)["__wrapped__"] = checker  # the client needs its name
+    # The client unwraps the function to find the checker's name.
+    vars(check)["__wrapped__"] = checker
     return check
 
 
 def in_thread(run: Callable[[Callable[[], object], float], Awaitable[Any]], checker: Callable[[Received], object]) -> Checker:
-    """`run` is `TrioThread.in_thread`. A checker that is cancelled is left behind, because the broker will ask again."""
+    """Wrap a plain checker, so that each call runs in a thread. Raises `ConfigError` if the checker is not a plain function.
+
+    `run` is `TrioThread.in_thread`. A cancelled call does not wait for its thread, because the broker will ask again.
+    """
     if not callable(checker) or inspect.iscoroutinefunction(checker):
         name = getattr(checker, "__name__", checker)
         raise ConfigError(f"checker {name} must be a plain function: write 'def', or use an 'async def' with trmq.aio")

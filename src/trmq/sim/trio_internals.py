@@ -1,4 +1,6 @@
-"""The private names of Trio that the simulator needs. No other module of trmq imports a private part of Trio.
+"""The private names of Trio that the simulator needs.
+
+No other module of trmq imports a private part of Trio. `real_host/forks.py` looks one up, and goes on if it is missing.
 
 trmq sets no upper limit on Trio's version, so this import checks that the names still exist.
 """

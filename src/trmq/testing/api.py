@@ -18,6 +18,7 @@ from .loopback import on_loopback
 from .nodes import Cluster, Topics
 
 OUTSIDE = "TRMQ_TEST_NAMESRV"
+"""The variable that names the name server of a running cluster. With it, `broker` starts nothing."""
 
 
 @contextmanager
@@ -51,7 +52,10 @@ def broker(*, topics: Topics = (), **settings: object) -> Iterator[RunningBroker
 
 
 def single(settings: dict[str, Any]) -> ClusterShape:
-    """A broker's name is no name for a topic, and tests like the topic "a"."""
+    """The shape of a cluster with one broker.
+
+    The broker is called "broker-a", not "a". A broker's name is not available as a topic's name, and tests often want the topic "a".
+    """
     return ClusterShape(slaves=0, role="async_master", settings={"brokerName": "broker-a", **settings})
 
 
@@ -84,7 +88,8 @@ def cluster(
         shape = ClusterShape(
             groups, usual_slaves(mode) if slaves is None else slaves, role, settings=settings, mode=mode, standbys=standbys
         )
-    except ConfigError as error:  # it names the options of `trmq dev`
+    # The message names the options of `trmq dev`. It is reworded for the arguments here: `--slaves 0` becomes `slaves=0`.
+    except ConfigError as error:
         raise ConfigError(re.sub(r"--(\w+) ", r"\1=", str(error)).replace("--", "")) from None
     return ClusterStarter(shape, topics, seed)
 

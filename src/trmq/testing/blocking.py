@@ -122,12 +122,14 @@ class Loop:
 
     def __init__(self, main: Callable[[], Awaitable[None]]) -> None:
         self.ended: Future[None] = Future()
+        """Done when the Trio loop has ended. It has the error of `main`, if there was one."""
         self._started: Future[tuple[trio.lowlevel.TrioToken, trio.Nursery]] = Future()
         self._process_id = os.getpid()
         self._thread = threading.Thread(target=self._run, args=(main,), name="trmq.testing", daemon=True)
 
     @property
     def running(self) -> bool:
+        """Whether the Trio loop has not ended, and is in this process. A forked child does not have its thread."""
         return not self.ended.done() and os.getpid() == self._process_id
 
     def __enter__(self) -> Loop:
@@ -142,6 +144,11 @@ class Loop:
             self._thread.join()
 
     def _run(self, main: Callable[[], Awaitable[None]]) -> None:
+        """Run `main` under Trio, and then set `ended`. This is the thread's function.
+
+        `_started` is set even if Trio cannot start, so that no other thread waits for ever.
+        """
+
         async def in_nursery() -> None:
             async with trio.open_nursery() as nursery:
                 self._started.set_result((trio.lowlevel.current_trio_token(), nursery))
@@ -167,7 +174,8 @@ class Loop:
             except Exception as error:
                 result.set_exception(error)
             finally:
-                result.cancel()  # only if the loop is ending
+                # This has an effect only if `work` was cancelled, because the loop is ending. It wakes the waiting thread.
+                result.cancel()
 
         def start() -> None:
             try:
@@ -182,6 +190,10 @@ class Loop:
 
 @contextmanager
 def in_thread(shape: ClusterShape, topics: Topics) -> Iterator[BlockingCluster]:
+    """Run a cluster on loopback in a new thread, for the length of a `with` block.
+
+    An error of the cluster's start is raised at the beginning of the block. A later one, such as `BrokerCrashed`, is raised at its end.
+    """
     ready: Future[Cluster] = Future()
 
     async def main() -> None:
@@ -190,6 +202,7 @@ def in_thread(shape: ClusterShape, topics: Topics) -> Iterator[BlockingCluster]:
             await trio.sleep_forever()
 
     def tell(ended: Future[None]) -> None:
+        """If the loop has ended before the cluster was ready, give its error to the thread that waits for the cluster."""
         if not ready.done():
             ready.set_exception(ended.exception())
 

@@ -44,7 +44,10 @@ class Loopback:
         return self._hosts[name]
 
     def address(self, name: str, *, also_below: int = 0) -> Address:
-        """A free port. It stays reserved while its node is down, so no other test gets it. So does the port `also_below` it."""
+        """Reserve a free port, and the port that is `also_below` lower, if that is given. Raises `ConfigError` if no such pair is found.
+
+        On Linux, the ports stay reserved while their node is down, so no other test gets them.
+        """
         for _ in range(PORT_TRIES_MAX):
             port = self._reserve(0)
             with suppress(OSError):
@@ -54,6 +57,10 @@ class Loopback:
         raise ConfigError(f"no free pair of ports for {name} was found on {LOOPBACK}: run fewer tests at a time")
 
     def _reserve(self, port: int) -> int:
+        """Bind a socket to `port`, or with 0 to any free one, and return the port. Raises `OSError` if it is in use.
+
+        The socket never listens. So on Linux, a node's listener can bind the same port.
+        """
         sock = socket.socket()
         self._reserved.append(sock)
         sock.bind((LOOPBACK, port))
@@ -70,7 +77,11 @@ class Loopback:
 
 
 class LoopbackHost(RealHost):
-    """One life of a node, from a start to a crash. Implements `host.Host`."""
+    """The host of one node from a start to a crash. Implements `host.Host`.
+
+    It knows all of the node's sockets, so that `crash` can end them at once. After a crash it is `dead` for good: `connect`, `listen` and
+    `send_now` raise `Dead`. `next_disk` is then the disk for the node's next host.
+    """
 
     def __init__(self, name: str, disk: SimDisk) -> None:
         super().__init__(".", name=name)
@@ -109,10 +120,12 @@ class LoopbackHost(RealHost):
             self._scope.cancel()
 
     def _alive(self) -> None:
+        """Raise `Dead` if this host has crashed."""
         if self.dead:
             raise Dead(f"{self.name} was killed")
 
     def own(self, stream: trio.abc.Stream) -> None:
+        """Remember a new connection, so that `crash` ends it. If the host has crashed meanwhile, reset it and raise `Dead`."""
         assert isinstance(stream, RealStream | trio.SocketStream)
         self._sockets.add(stream.socket)
         if self.dead:
@@ -139,6 +152,7 @@ class LoopbackHost(RealHost):
         return super().send_now(stream, data)
 
     async def calculate(self, work: Callable[[], T]) -> T:
+        """Do the work in the event loop, where a real host would use a thread."""
         await trio.lowlevel.checkpoint()
         return work()
 

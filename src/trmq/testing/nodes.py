@@ -39,11 +39,14 @@ logger = logging.getLogger("trmq.testing")
 Topics: TypeAlias = Iterable[str] | Mapping[str, int]
 """Names of topics, or names with their numbers of queues."""
 QUEUES = 4
+"""The queues of a topic for which the test gives no number."""
 WAIT_S = 30.0
 LOOK_S = 0.01
+"""The pause between two looks at the nodes, while a method of `Cluster` waits."""
 SETTLE_S = 1.0
 ROLE_KEYS = ("brokerRole", "brokerId")
 OWN_KEYS = (*ROLE_KEYS, "namesrvAddr", "brokerIP1", "bindAddress", "listenPort", "haListenPort", "storePathRootDir")
+"""The keys that the cluster chooses for its brokers. A test may not set them."""
 
 
 class BrokerCrashed(Exception):
@@ -51,6 +54,8 @@ class BrokerCrashed(Exception):
 
 
 class Machine(Host, Protocol):
+    """The host of one node, from its start until it is killed. `LoopbackHost` and `SimHost` implement it."""
+
     dead: bool
 
     async def run(self, main: Callable[[Any], Awaitable[object]]) -> None: ...
@@ -58,20 +63,31 @@ class Machine(Host, Protocol):
 
 
 class Network(Protocol):
+    """Gives the nodes their hosts and addresses. `Loopback` and `Simulation` implement it.
+
+    `host` returns a node's present host, and `address` a new port for it. With real sockets, a second port is kept free too, at the
+    distance `also_below` under the first.
+    """
+
     def host(self, name: str) -> Machine: ...
     def address(self, name: str, *, also_below: int = 0) -> Address: ...
 
 
 @attrs.define
 class Node:
+    """One server of the cluster. Its name, its address and its disk outlast a kill. Each start gives it a new `server`."""
+
     name: str
     address: Address
     group: str = ""
+    """A broker's group, such as "a". It is empty for the other servers."""
     keys: dict[str, object] = attrs.field(factory=dict)
+    """The configuration of a broker or of the proxy, for its next start."""
     host: Machine | None = None
     server: Server | None = None
     """Set while the node is up."""
     ended: trio.Event = attrs.field(factory=trio.Event)
+    """Set when the task of the node's last start has ended."""
 
 
 class Cluster:
@@ -110,6 +126,7 @@ class Cluster:
         """The address for clients."""
         self.brokers = [f"{group}-{member}" for group, member in shape.members()]
         """The names of all brokers, running or not."""
+        # The addresses for elections: in Raft mode a port of its own for each broker, and in controller mode that of the controller.
         elections = {name: address_text(*network.address(name)) for name in self.brokers if shape.mode == "raft"}
         elections |= {name: self.address(name) for name in self._nodes}
         for name, (group, member) in zip(self.brokers, shape.members(), strict=True):
@@ -158,6 +175,7 @@ class Cluster:
         if not isinstance(node.server, Broker):
             raise ConfigError(f"{name} is not a running broker: name one of {', '.join(self.brokers)}, and restart it if it is down")
         await node.server.change_role(self._shape.role.upper())
+        # The two nodes swap their roles, so that the former master returns as a slave.
         old = next(each for each in self._group(node.group) if each.keys["brokerId"] == 0)
         for key in ROLE_KEYS:
             old.keys[key], node.keys[key] = node.keys[key], old.keys[key]
@@ -188,7 +206,7 @@ class Cluster:
 
     @property
     def _config(self) -> BrokerConfig:
-        """All nodes have the brokers' keys for TLS."""
+        """The first broker's configuration. All other nodes take their keys for TLS from it."""
         return load_broker(flags=self._nodes[self.brokers[0]].keys).config
 
     def _node(self, name: str) -> Node:
@@ -197,18 +215,23 @@ class Cluster:
         return self._nodes[name]
 
     def _group(self, group: str) -> list[Node]:
+        """The brokers of a group, running or not. Raises `ConfigError` if there is no such group."""
         self._node(f"{group}-0")
         return [node for node in self._nodes.values() if node.group == group]
 
     def _broker_name(self, group: str) -> str:
+        """The group's brokerName. A test's settings may have changed it, under the key or under the attribute's name."""
         keys = self._group(group)[0].keys
         return str(keys.get("broker_name", keys["brokerName"]))
 
     def _master(self, group: str) -> str | None:
+        """The name of the node that the name server lists as the group's master, if it runs and serves as the master. Otherwise None."""
         names = self._nodes["namesrv"].server
         listed = names.registry.master_address(self._broker_name(group)) if isinstance(names, NameServer) else None
         for node in self._group(group):
             if isinstance(broker := node.server, Broker) and address_text(*node.address) == listed and not broker.is_slave:
+                # In the manual mode, the role is enough. An elected master must also have its rule for commits, and that must let it take
+                # sends.
                 elected = broker.failover is None or (
                     broker.failover.assignment.rule is not None and not broker.replication.policy.refusal()
                 )
@@ -216,19 +239,25 @@ class Cluster:
         return None
 
     def _in_sync(self, group: str, log_end: int) -> str | None:
+        """The master's name if all running slaves of the group can replace it, else None. They must have its log up to `log_end`."""
         name = self._master(group)
         names = self._nodes["namesrv"].server
         if name is None or not isinstance(master := self._nodes[name].server, Broker) or not isinstance(names, NameServer):
             return None
         running = [node.server for node in self._group(group) if isinstance(node.server, Broker)]
+        # A controller elects only members of the SyncStateSet, so each running broker must be in that.
         counted = self._shape.mode != "controller" or master.replication.policy.size() >= len(running)
         copied = all(broker.store.max_phy >= min(log_end, master.store.max_phy) for broker in running)
+        # The master and the name server must both know each running broker that is no standby.
         members = sum(broker.failover is None or not broker.failover.is_standby for broker in running)
         known = master.replication.policy.in_sync() >= members and names.registry.has_members(self._broker_name(group), members)
         return name if counted and copied and known else None
 
     async def _until(self, find: Callable[[], str | None], timeout: float, otherwise: str) -> str:
-        """This polls: the state is spread over several nodes, and they have no hooks for tests."""
+        """Call `find` until it returns a text, and return that. Raises `TimeoutError(otherwise)`, or `BrokerCrashed`.
+
+        It polls, because the state is spread over several nodes, and they have no hooks for tests.
+        """
         with trio.move_on_after(timeout):
             while (found := find()) is None:
                 self.check()
@@ -237,8 +266,10 @@ class Cluster:
         raise TimeoutError(otherwise)
 
     async def _start_all(self) -> None:
+        """Start the nodes one by one, and wait until all groups are in sync."""
         for node in self._nodes.values():
             await self._start(node)
+            # A master comes before its slaves. They ask the name server for it, so it must have registered.
             if isinstance(node.server, Broker) and not node.server.config.elects:
                 await unless(node.ended, node.server.registration.answered.wait)
         await self.in_sync()
@@ -246,6 +277,7 @@ class Cluster:
             await self.grpc()
 
     async def _start(self, node: Node) -> None:
+        """Start a node in a task of its own, and wait until it listens. Raises `BrokerCrashed` or `TimeoutError`."""
         host = self._network.host(node.name)
         server = self._new_server(node, host)
         node.host = host
@@ -276,6 +308,7 @@ class Cluster:
         return Broker(host, loaded.config, loaded.origins)
 
     async def _run(self, node: Node, host: Machine, main: Callable[[Host], Awaitable[None]]) -> None:
+        """The task of one node. An error that no kill has caused is kept for `check`, so it does not cancel the test or the other nodes."""
         try:
             with trio.CancelScope(shield=True):  # only a kill ends a node; a cancellation would begin an orderly stop
                 await host.run(main)
@@ -293,6 +326,7 @@ class Cluster:
 
 
 async def _serve(node: Node, server: Server, listens: trio.Event, host: Machine) -> None:
+    """Run a node's server. When it listens, mark the node as up, unless it was killed meanwhile."""
     async with trio.open_nursery() as nursery:
         await nursery.start(server.run)
         node.server = None if host.dead else server
@@ -300,7 +334,10 @@ async def _serve(node: Node, server: Server, listens: trio.Event, host: Machine)
 
 
 def _forget_stored_role(disk: Disk) -> None:
-    """A node's `keys` have its present role. Its store may remember an older promotion, beside the settings of its group."""
+    """Remove the role that an earlier promotion has saved in a broker's store. It would override the present role in the node's `keys`.
+
+    The same file has the settings of the group, which stay.
+    """
     stored = updates.read_updates(read_file(disk, updates.PATH) or read_file(disk, f"{updates.PATH}.bak"))
     if not stored.keys().isdisjoint(ROLE_KEYS):
         with closing(Replacement(disk, updates.PATH)) as replacement:
@@ -309,12 +346,14 @@ def _forget_stored_role(disk: Disk) -> None:
 
 
 def _crash(node: Node) -> None:
+    """Kill a node. It does nothing if the node is down."""
     node.server = None
     if node.host is not None:
         node.host.crash()
 
 
 async def create_topics(namesrv: str, host: Host | None, topics: Topics, credentials: Credentials | None = None) -> None:
+    """Create topics with a client of its own. A `TrmqError` is raised as it is, not in an exception group."""
     wanted = topics if isinstance(topics, Mapping) else dict.fromkeys([topics] if isinstance(topics, str) else topics, QUEUES)
     if wanted:
         try:
@@ -326,12 +365,16 @@ async def create_topics(namesrv: str, host: Host | None, topics: Topics, credent
 
 
 async def settle() -> None:
-    """Let a crashing node finish. It closes its connections first, so its clients may fail before its error is known."""
+    """Wait until all other tasks are blocked, for at most `SETTLE_S`, so that a crashing node can finish.
+
+    Such a node closes its connections first. So its clients may fail before its error is known.
+    """
     with trio.move_on_after(SETTLE_S, shield=True):
         await trio.testing.wait_all_tasks_blocked()
 
 
 def _refuse_own_keys(shape: ClusterShape) -> None:
+    """Raise `ConfigError` if a test's settings have a key that the cluster chooses, in any spelling."""
     own = {key.lower() for key in (*OWN_KEYS, *(["brokerName"] if shape.groups > 1 else []))}
     for key in shape.settings:
         if key.replace("_", "").lower() in own:

@@ -31,7 +31,8 @@ class Simulation:
         self._ports = count(FIRST_PORT, PORT_STEP)
 
     def host(self, name: str) -> SimHost:
-        return self.world.host(name, f"127.0.1.{len(self.world.hosts) + 1}")  # a real client with this address stays on this machine
+        """The host of this name. A new one gets a loopback address, so that a real client that dials it stays on this machine."""
+        return self.world.host(name, f"127.0.1.{len(self.world.hosts) + 1}")
 
     def address(self, name: str, *, also_below: int = 0) -> Address:
         return self.host(name).ip, next(self._ports)
@@ -39,6 +40,7 @@ class Simulation:
 
 @asynccontextmanager
 async def in_simulation(shape: ClusterShape, topics: Topics, seed: int) -> AsyncIterator[Cluster]:
+    """Run a cluster in a new `World` with this seed. Raises `ConfigError` unless Trio's clock is a simulated one."""
     if not isinstance(trio.lowlevel.current_clock(), MockClock | JumpClock):
         raise ConfigError(
             "a seed needs simulated time: take pytest-trio's fixture `autojump_clock`, "
