@@ -6,10 +6,13 @@ import re
 from collections.abc import Mapping
 
 CLOCK_FIELD = "trmqClock"
-"""With this field, trmq's broker answers only this key: a `Reading` of `broker.features.clock.peers`, as JSON."""
+"""A field of the request. With it, trmq's broker answers only this key: a `Reading` of `broker.features.clock.peers`, as JSON."""
 
 
 def wall_ms_of(table: Mapping[str, str]) -> int:
-    """Apache's brokers and earlier releases tell their wall clock only as their start and the whole seconds since."""
+    """Compute a broker's wall clock from its runtime info: its start, plus the whole seconds that it has run.
+
+    Apache's brokers and earlier releases of trmq tell their time only in this way.
+    """
     days, hours, minutes, seconds = map(int, re.findall(r"-?\d+", table["runtime"].replace(",", "")))
     return int(table["bootTimestamp"]) + (((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000

@@ -18,7 +18,10 @@ HOLDS_NOTHING = "trmqHoldsNothing"
 
 
 class KeepLeases(Header):
-    """`holder` is the `trmq_holder` of the client's pops. It counts as alive for `alive_ms` from now."""
+    """The header of TRMQ_KEEP_LEASES, whose body is a `KeptBody`.
+
+    `holder` is the `trmq_holder` of the client's pops. It counts as alive for `alive_ms` from now.
+    """
 
     consumer_group: str
     holder: Int64
@@ -38,6 +41,8 @@ class Lent(Body):
 
 
 class KeptBody(Body):
+    """The body of TRMQ_KEEP_LEASES: what the endpoint has learned about the client's messages."""
+
     arrived: list[Lent] = field(default_factory=list)
     """The client has these messages."""
     lost: list[Lent] = field(default_factory=list)

@@ -9,13 +9,13 @@ from msgspec import field
 
 from trmq.wire.headers.send import SendMessageV2
 
-# Of a group, and of a topic: messages a second at one broker group.
+# The rate limit of a consumer group, and that of a topic. Both are in messages a second at one broker group.
 CONSUME_RATE = "trmq.consume.rate"
 SEND_RATE = "trmq.send.rate"
 
 RATES = range(1, 1_000_000_001)
 PAUSED_UNTIL = "trmq.state.paused.until"
-"""Of a group: ms since 1970, or `UNTIL_RESUMED`. It stays after that time, and then means nothing."""
+"""The end of a group's pause: ms since 1970, or `UNTIL_RESUMED`. The attribute stays after that time, and then means nothing."""
 UNTIL_RESUMED = (1 << 53) - 1
 """The largest number that JavaScript keeps exactly."""
 PAUSE_ENDS = range(UNTIL_RESUMED + 1)
@@ -31,11 +31,13 @@ SENDER = "trmqSender"
 
 
 class SendForUser(SendMessageV2):
+    """The header of a send with the field `SENDER`."""
+
     sender: str = field(name=SENDER, default="")
 
 
 class GroupLimit(NamedTuple):
-    """0 stands for no rate, and for no pause."""
+    """The rate limit and the pause of a consumer group. 0 stands for no limit, and for no pause."""
 
     rate: int = 0
     paused_until_ms: int = 0
@@ -45,7 +47,7 @@ class GroupLimit(NamedTuple):
         return cls(number_of(attributes, CONSUME_RATE), number_of(attributes, PAUSED_UNTIL))
 
     def at(self, now_ms: int) -> GroupLimit:
-        """Without a pause that has ended."""
+        """The limit that applies at `now_ms`: a pause that has ended is left out."""
         return self if self.paused_until_ms > now_ms else GroupLimit(self.rate)
 
 
@@ -53,6 +55,9 @@ NO_LIMIT = GroupLimit()
 
 
 def number_of(attributes: Mapping[str, str], name: str) -> int:
-    """0 if the attribute is missing. A slave copies its table unchecked, so other text counts as missing."""
+    """The value of a numeric attribute, or 0 if it is missing.
+
+    A slave copies its table unchecked, so the text may be no number. That counts as missing.
+    """
     text = attributes.get(name, "")
     return int(text) if text.isdecimal() and len(text) < 20 else 0

@@ -29,7 +29,7 @@ def is_blind_send_back(request: Request) -> bool:
 
 
 def safe_refusal(request: Request, response_code: int) -> Literal["error", "silence", "unknown offset"]:
-    """How to refuse this request."""
+    """How to refuse this request, so that its client loses no message: with the error, with no answer, or with `UNKNOWN_OFFSET`."""
     if is_blind_send_back(request):
         return "silence"
     if request.code == RequestCode.QUERY_CONSUMER_OFFSET and response_code != ResponseCode.QUERY_NOT_FOUND:

@@ -9,7 +9,8 @@ from typing import NamedTuple
 from trmq.wire.headers.base import Header
 from trmq.wire.names import check_group
 
-# Hours, or -1 for the broker's fileReservedTime. And the consumer groups that must have read a message, with `GROUP_SEPARATOR`.
+# The topic's attributes. The first has hours, or -1 for the broker's fileReservedTime. The second has the consumer groups that must have
+# read a message before it is deleted, separated by `GROUP_SEPARATOR`.
 RESERVE_TIME = "reserve.time"
 UNTIL_READ = "reserve.until.read"
 
@@ -21,14 +22,15 @@ HOUR_MS = 3_600_000
 
 
 class RetentionRule(NamedTuple):
-    """`hours` is None if the broker's time applies."""
+    """A topic's own retention: keep each message for `hours`, and until `groups` have read it. `hours` is None if the broker's time
+    applies."""
 
     hours: float | None = None
     groups: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, attributes: Mapping[str, str]) -> RetentionRule:
-        """A table from Apache's broker may have values that trmq refuses. They count as absent."""
+        """Read the rule from a topic's attributes. A table from Apache's broker may have values that trmq refuses. They count as absent."""
         groups = dict.fromkeys(filter(None, attributes.get(UNTIL_READ, "").split(GROUP_SEPARATOR)))
         return cls(_hours(attributes.get(RESERVE_TIME, "")), tuple(groups))
 
@@ -44,6 +46,7 @@ NO_RULE = RetentionRule()
 
 
 def _hours(text: str) -> float | None:
+    """The number in `text`, or None unless it is a plain decimal number above 0."""
     return float(text) or None if re.fullmatch(r"[0-9]{1,19}(\.[0-9]{1,9})?", text) else None
 
 

@@ -22,7 +22,8 @@ PROXY_GROUPS = "TRMQ_PROXY_GROUPS"
 UNREACHED = "TRMQ_UNREACHED"
 """The namespace in which proxies report the masters that they do not reach."""
 
-# A larger entry has no topics. It travels in a request's header, and a name server rewrites its whole file for each change.
+# An entry beyond these limits is stored without its topics. It travels in a request's header, and a name server rewrites its whole file for
+# each change.
 TOPICS_MAX = 2_000
 ENTRY_CHARS_MAX = 60_000
 
@@ -36,18 +37,22 @@ class RosterEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     unfinished: bool | None = None
     """True: a master has last seen messages that an application still has to get. False: it had none at its clean stop. None: unknown."""
     state_version: int = 0
-    """That of a manual group's last master. Each promotion raises it."""
+    """The state version of a manual group's last master. Each promotion raises it."""
 
     def encode(self) -> str:
         return msgspec.json.encode(self, order="sorted").decode()
 
     def texts(self) -> list[str]:
-        """The values to store, the best first. A full name server gets one without topics, so that it keeps no outdated ones."""
+        """The values that a caller tries to store, in order: the whole entry, and then the entry without topics. One that is too long is
+        left out.
+
+        A full name server may still take the second, and so keeps no outdated topics.
+        """
         return [text for text in (self.encode(), msgspec.structs.replace(self, topics=None).encode()) if len(text) <= ENTRY_CHARS_MAX]
 
     @classmethod
     def decode(cls, text: str) -> RosterEntry:
-        """A value that an operator has written by hand is the name of the cluster."""
+        """Read a stored value. A text that is no such JSON was written by an operator, and is taken for the name of the cluster."""
         try:
             return msgspec.json.decode(text, type=cls)
         except (msgspec.DecodeError, RecursionError):

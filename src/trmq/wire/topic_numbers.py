@@ -16,7 +16,7 @@ class GetTopicNumbers(Header):
 
 
 class TopicNumbers(Body):
-    """The rates are those of the last minute."""
+    """What one broker stores of one topic. The rates are those of the last minute."""
 
     queues: int = 0
     messages: int = 0
@@ -33,7 +33,8 @@ class TopicNumbers(Body):
     """The topic's `reserve.time`, if it has one."""
     until_read: list[str] = field(default_factory=list)
     held_bytes: dict[str, int] = field(default_factory=dict)
-    """The bytes of expired files that stay for each of these groups, and under "" for the topic's time."""
+    """The bytes of expired log files that are kept until a group of `until_read` has read them, by group. Those that are kept for
+    `keep_hours` are under the empty name."""
 
 
 class TopicNumbersPage(Body):

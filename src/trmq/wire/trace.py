@@ -47,15 +47,17 @@ class TraceRecord:
 
 
 def encode_trace(kind: str, **values: object) -> str:
+    """Encode one record. `values` must have each field that `FIELDS` lists for this kind."""
     return "\x01".join([kind, *(_text(values[name]) for name in FIELDS[kind].split())]) + "\x02"
 
 
 def _text(value: object) -> str:
+    """A field's value as Java prints it. A separator of fields in it becomes a blank."""
     return NULL if value is None else str(value).lower() if isinstance(value, bool) else str(value).replace("\x01", " ")
 
 
 def decode_trace(body: bytes) -> Iterator[TraceRecord]:
-    """Any client may write to the topic, so this skips what it cannot read."""
+    """Yield the records in a message's body. Any client may write to the topic, so this skips what it cannot read."""
     for line in body.decode("utf-8", "replace").split("\x02"):
         kind, *values = line.split("\x01")
         found = {name: value for name, value in zip(FIELDS.get(kind, "").split(), values, strict=False) if value not in ("", NULL)}

@@ -15,7 +15,8 @@ WAIT_LEFT_MS = "TRMQ_CHECK_AFTER_MS"
 AWAY_MS = "TRMQ_NO_PRODUCER_MS"
 """In a copy: for how long no producer could be asked."""
 OF_A_COPY = frozenset({CHECK_TIMES, AWAY_MS, WAIT_LEFT_MS, "TRAN_PREPARED_QUEUE_OFFSET"})
-"""A half message with one of these properties is a copy. Only Apache's broker writes the last one."""
+"""A half message with one of these properties is a *copy*: a broker has stored it again while its transaction was open. Only Apache's
+broker writes the last property."""
 HELD = {name: f"TRMQ_HELD_{name}" for name in (DELAY, *TIMERS)}
 """A half message has its delay under another name until the commit. Apache's broker would lose it otherwise (ref:features#T2)."""
 RELEASED = {held: name for name, held in HELD.items()}

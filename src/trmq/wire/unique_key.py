@@ -47,6 +47,7 @@ class UniqueKeys:
 
     def next(self, now_ms: int) -> str:
         """A new key, 32 hex digits (56 with an IPv6 address)."""
+        # This is the first key, a new month has begun, or the clock was set back. Times may now repeat, so the keys get the next loader.
         if not self._last_ms <= now_ms < self._next_month_ms:
             self._start = (self._process + (self._loader & 0xFFFFFFFF).to_bytes(4, "big")).hex().upper()
             self._loader += 1

@@ -23,7 +23,10 @@ def real_topic_of(topic: str, properties: Mapping[str, str]) -> str:
 
 
 class GetWaiting(Header):
-    """With `key`, the answer has `records` of both kinds that were stored in the range of times. Otherwise it has `rows` of one kind."""
+    """The header of TRMQ_GET_WAITING. The answer is a `WaitingList`.
+
+    With `key`, it has the `records` of both kinds that were stored between `begin_ms` and `end_ms`. Otherwise it has `rows` of one `kind`.
+    """
 
     topic: str
     kind: Kind = "timers"
@@ -34,7 +37,7 @@ class GetWaiting(Header):
 
 
 class WaitingRow(Body):
-    """`at_ms` is when a timer is due, or when a transaction began."""
+    """One waiting message. `at_ms` is when a timer is due, or when a transaction began."""
 
     at_ms: int
     message_id: str
@@ -47,7 +50,8 @@ class WaitingRow(Body):
 
 
 class WaitingList(Body):
-    """The broker has not read `uncounted` waiting messages yet, so it does not know their topics."""
+    """The answer to TRMQ_GET_WAITING. `uncounted` is the number of waiting messages that the broker has not read yet, so that it does not
+    know their topics."""
 
     rows: list[WaitingRow] = field(default_factory=list)
     total: int = 0
@@ -58,7 +62,7 @@ class WaitingList(Body):
 
 
 class WaitingCounts(Body):
-    """The keys are topics."""
+    """The answer to TRMQ_COUNT_WAITING: the numbers of waiting messages, by topic."""
 
     timers: dict[str, int] = field(default_factory=dict)
     transactions: dict[str, int] = field(default_factory=dict)

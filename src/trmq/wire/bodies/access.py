@@ -19,7 +19,8 @@ MARK_CONFIGURED = "trmqMarkConfigured"
 
 
 class UserInfo(Body, omit_defaults=True):
-    """Body of 3001 and 3002, and answer to 3004. In a change, None keeps the present value."""
+    """Body of AUTH_CREATE_USER (3001) and AUTH_UPDATE_USER (3002), and answer to AUTH_GET_USER (3004). In a change, None keeps the present
+    value."""
 
     password: str | None = None
     user_status: str | None = None
@@ -48,7 +49,7 @@ class PolicyInfo(Body, omit_defaults=True):
 
 
 class AclInfo(Body, omit_defaults=True):
-    """Body of 3006 and 3007, and answer to 3009."""
+    """Body of AUTH_CREATE_ACL (3006) and AUTH_UPDATE_ACL (3007), and answer to AUTH_GET_ACL (3009)."""
 
     policies: list[PolicyInfo] = field(default_factory=list)
     subject: str | None = None

@@ -17,7 +17,7 @@ from trmq.wire.headers.base import EnumName
 from .base import Body
 
 TagCode = Annotated[int, msgspec.Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
-"""An attacker could choose larger numbers with the same hash."""
+"""The hash of a tag. It is limited to 64 bits, because an attacker could choose larger numbers that collide in a Python set."""
 
 
 class SubscriptionData(Body):
@@ -51,7 +51,7 @@ class ProducerData(Body):
 
 
 class HeartbeatData(Body):
-    """Body of 34. With `without_sub` (v2) the subscriptions are those that belong to the fingerprint."""
+    """Body of HEART_BEAT (34). With `without_sub` (v2) the subscriptions are those that belong to the fingerprint."""
 
     client_id: str = field(name="clientID")
     producer_data_set: list[ProducerData] = field(default_factory=list)
@@ -61,13 +61,13 @@ class HeartbeatData(Body):
 
 
 class ConsumerList(Body):
-    """Body of 38 (Java: GetConsumerListByGroupResponseBody)."""
+    """Answer to GET_CONSUMER_LIST_BY_GROUP (38). In Java: GetConsumerListByGroupResponseBody."""
 
     consumer_id_list: list[str] = field(default_factory=list)
 
 
 class CheckClientRequestBody(Body):
-    """Body of 46."""
+    """Body of CHECK_CLIENT_CONFIG (46)."""
 
     client_id: str | None = None
     group: str | None = None
@@ -92,7 +92,7 @@ class WireQueue(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class LockBatchRequestBody(Body):
-    """Body of 41 and 42 (lock, unlock)."""
+    """Body of LOCK_BATCH_MQ (41) and UNLOCK_BATCH_MQ (42)."""
 
     consumer_group: str
     client_id: str
@@ -104,13 +104,13 @@ UnlockBatchRequestBody = LockBatchRequestBody
 
 
 class LockBatchResponseBody(Body):
-    """Answer to 41: the queues that the client holds now."""
+    """Answer to LOCK_BATCH_MQ (41): the queues that the client holds now."""
 
     lock_ok_mq_set: list[WireQueue] = field(default_factory=list, name="lockOKMQSet")
 
 
 class MessageQueueAssignment(Body):
-    """One queue of 400's answer."""
+    """One queue in the answer to QUERY_ASSIGNMENT (400)."""
 
     message_queue: WireQueue
     mode: str = "PULL"
@@ -118,7 +118,7 @@ class MessageQueueAssignment(Body):
 
 
 class QueryAssignmentRequestBody(Body):
-    """Body of 400."""
+    """Body of QUERY_ASSIGNMENT (400)."""
 
     topic: str
     consumer_group: str
@@ -128,13 +128,13 @@ class QueryAssignmentRequestBody(Body):
 
 
 class QueryAssignmentResponseBody(Body):
-    """Answer to 400."""
+    """Answer to QUERY_ASSIGNMENT (400)."""
 
     message_queue_assignments: list[MessageQueueAssignment] = field(default_factory=list)
 
 
 class SetMessageRequestModeRequestBody(Body):
-    """Body of 401."""
+    """Body of SET_MESSAGE_REQUEST_MODE (401)."""
 
     topic: str
     consumer_group: str

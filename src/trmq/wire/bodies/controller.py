@@ -17,21 +17,28 @@ OPEN_END = (1 << 63) - 1
 
 
 class SyncStateSet(Body):
-    """The ids of the brokers that have every acknowledged message. Body of 1001 and 1008, and of the answers to 1001, 1003 and 1004."""
+    """The ids of the brokers that have every acknowledged message.
+
+    It is the body of CONTROLLER_ALTER_SYNC_STATE_SET (1001) and of NOTIFY_BROKER_ROLE_CHANGED (1008). It is also in the answers to 1001, to
+    CONTROLLER_REGISTER_BROKER (1003) and to CONTROLLER_GET_REPLICA_INFO (1004).
+    """
 
     sync_state_set: list[Int64] = field(default_factory=list)
     sync_state_set_epoch: Int32 = 0
 
 
 class ElectedMaster(Body):
-    """Body of the answer to 1002 (Java: ElectMasterResponseBody). With code 2011, Apache leaves out the group."""
+    """Answer to CONTROLLER_ELECT_MASTER (1002). In Java: ElectMasterResponseBody.
+
+    With the code CONTROLLER_MASTER_STILL_EXIST (2011), Apache leaves out the group.
+    """
 
     sync_state_set: list[Int64] = field(default_factory=list)
     broker_member_group: MemberGroup | None = None
 
 
 class ReplicaIdentity(Body):
-    """One broker in the answer to 1006."""
+    """One broker in the answer to CONTROLLER_GET_SYNC_STATE_DATA (1006)."""
 
     broker_name: str = ""
     broker_id: Int64 = 0
@@ -40,7 +47,7 @@ class ReplicaIdentity(Body):
 
 
 class ReplicasInfo(Body):
-    """One broker group in the answer to 1006."""
+    """One broker group in the answer to CONTROLLER_GET_SYNC_STATE_DATA (1006)."""
 
     master_broker_id: Int64 | None = None
     master_address: str | None = None
@@ -51,7 +58,7 @@ class ReplicasInfo(Body):
 
 
 class BrokerReplicasInfo(Body):
-    """Body of the answer to 1006, by broker name. Unknown names are left out."""
+    """Body of the answer to CONTROLLER_GET_SYNC_STATE_DATA (1006), by broker name. Unknown names are left out."""
 
     replicas_info_table: dict[str, ReplicasInfo] = field(default_factory=dict)
 
@@ -65,7 +72,7 @@ class EpochEntry(Body):
 
 
 class EpochEntryCache(Body):
-    """Body of a broker's answer to 1007. That request has no fields."""
+    """Body of a broker's answer to GET_BROKER_EPOCH_CACHE (1007). That request has no fields."""
 
     cluster_name: str = ""
     broker_name: str = ""

@@ -36,20 +36,20 @@ class SubscriptionGroupConfig(Body):
 
 
 class SubscriptionGroupList(Body):
-    """Body of 225."""
+    """Body of UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST (225)."""
 
     group_config_list: list[SubscriptionGroupConfig]
 
 
 class DeleteGroupList(Body):
-    """Body of 5003."""
+    """Body of DELETE_SUBSCRIPTION_GROUP_LIST (5003)."""
 
     group_name_list: list[str] = []
     clean_offset: bool = False
 
 
 class SubscriptionGroupWrapper(Body):
-    """Body of 201 and text of subscriptionGroup.json."""
+    """Answer to GET_ALL_SUBSCRIPTIONGROUP_CONFIG (201), and text of subscriptionGroup.json."""
 
     data_version: DataVersion = DataVersion()
     subscription_group_table: dict[str, SubscriptionGroupConfig] = field(default_factory=dict)
@@ -61,7 +61,7 @@ class SubscriptionGroupWrapper(Body):
 
 
 class GroupForbidden(Body):
-    """Answer to 353."""
+    """Answer to UPDATE_AND_GET_GROUP_FORBIDDEN (353)."""
 
     group: str
     topic: str
@@ -69,15 +69,15 @@ class GroupForbidden(Body):
 
 
 class ConsumerOffsetWrapper(Body):
-    """Body of 43 and text of consumerOffset.json: queue offsets by `topic@group` and queue id."""
+    """Answer to GET_ALL_CONSUMER_OFFSET (43), and text of consumerOffset.json: queue offsets by `topic@group` and queue id."""
 
     data_version: DataVersion | None = None
     offset_table: dict[str, dict[Int64, int]] = field(default_factory=dict)
 
 
 class OffsetsAndResets(ConsumerOffsetWrapper):
-    """Body of 43 for a trmq slave. `resets` has the offset resets that no consumer has received yet. `began` has the time (ms) at which
-    each group began to consume each topic."""
+    """Answer to GET_ALL_CONSUMER_OFFSET (43) for a trmq slave. `resets` has the offset resets that no consumer has received yet. `began`
+    has the time (ms) at which each group began to consume each topic."""
 
     resets: dict[str, dict[Int64, int]] = field(default_factory=dict)
     began: dict[str, int] = field(default_factory=dict)
@@ -94,7 +94,7 @@ class OffsetsAndResets(ConsumerOffsetWrapper):
 
 
 class DelayOffsetWrapper(Body):
-    """Body of 45 and text of delayOffset.json: queue offsets by delay level."""
+    """Answer to GET_ALL_DELAY_OFFSET (45), and text of delayOffset.json: queue offsets by delay level."""
 
     data_version: DataVersion | None = None
     offset_table: dict[Int64, int] = field(default_factory=dict)

@@ -16,6 +16,7 @@ from .base import Body
 
 GLOBAL_SCOPE = "__global__"
 LOGICAL = "__syslo__"
+"""The start of the broker name that clients give to logical queues."""
 
 
 class Part(Struct, frozen=True, rename="camel"):
@@ -31,6 +32,7 @@ class Part(Struct, frozen=True, rename="camel"):
     time_of_end: Int64 = -1
 
     def physical(self, offset: int) -> int:
+        """The offset in this part's physical queue for a logical `offset`. An offset before the part gives 0."""
         return max(0, offset - self.logic_offset)
 
 
@@ -47,18 +49,20 @@ class MappingInfo(Body):
 
 
 class QueueMapping(MappingInfo):
-    """Body of 513. `hosted_queues` has the parts of the queues that this group leads or has led, the oldest first."""
+    """Body of UPDATE_AND_CREATE_STATIC_TOPIC (513). `hosted_queues` has the parts of the queues that this group leads or has led, the
+    oldest first."""
 
     hosted_queues: dict[Int64, list[Part]] = field(default_factory=dict)
 
     def led(self) -> dict[int, int]:
+        """The queues that this group leads: logical queue id -> physical queue id."""
         return {number: parts[-1].queue_id for number, parts in self.hosted_queues.items() if parts and parts[-1].bname == self.bname}
 
     def info(self) -> MappingInfo:
         return MappingInfo(self.topic, self.bname, self.scope, self.total_queues, self.epoch, self.dirty, self.led())
 
     def own(self) -> list[tuple[int, Part]]:
-        """The parts on this group, each after its logical queue id."""
+        """The parts on this group, as pairs of logical queue id and part."""
         return [(number, part) for number, parts in self.hosted_queues.items() for part in parts if part.bname == self.bname]
 
 

@@ -9,25 +9,25 @@ from .base import Header
 
 
 class OneUser(Header):
-    """3001 to 3004: create, update, delete, get."""
+    """AUTH_CREATE_USER (3001), AUTH_UPDATE_USER (3002), AUTH_DELETE_USER (3003) and AUTH_GET_USER (3004)."""
 
     username: str
 
 
 class ListUsers(Header):
-    """3005; `filter` is a part of the name."""
+    """AUTH_LIST_USER (3005); `filter` is a part of the name."""
 
     filter: str | None = None
 
 
 class OneAcl(Header):
-    """3006, 3007, 3009: create, update, get. `subject` is `User:NAME`."""
+    """AUTH_CREATE_ACL (3006), AUTH_UPDATE_ACL (3007) and AUTH_GET_ACL (3009). `subject` is `User:NAME`."""
 
     subject: str
 
 
 class DeleteAcl(Header):
-    """3008; without `resource`, all policies of the subject."""
+    """AUTH_DELETE_ACL (3008); without `resource`, all policies of the subject."""
 
     subject: str
     policy_type: str | None = None
@@ -35,7 +35,7 @@ class DeleteAcl(Header):
 
 
 class ListAcls(Header):
-    """3010; the filters are parts of the texts."""
+    """AUTH_LIST_ACL (3010); the filters are parts of the texts."""
 
     subject_filter: str | None = None
     resource_filter: str | None = None

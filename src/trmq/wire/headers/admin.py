@@ -29,19 +29,19 @@ class CreateTopic(Header):
 
 
 class DeleteTopic(Header):
-    """215."""
+    """DELETE_TOPIC_IN_BROKER (215)."""
 
     topic: str
 
 
 class GetTopicConfig(Header):
-    """351."""
+    """GET_TOPIC_CONFIG (351)."""
 
     topic: str
 
 
 class GetAllTopicConfig(Header):
-    """21; paged from 5.4.0 on, older clients send no fields."""
+    """GET_ALL_TOPIC_CONFIG (21); paged from 5.4.0 on, older clients send no fields."""
 
     topic_seq: Int32 | None = None
     data_version: str | None = None
@@ -49,13 +49,13 @@ class GetAllTopicConfig(Header):
 
 
 class GetAllTopicConfigResponse(Header):
-    """Answer to 21."""
+    """Answer to GET_ALL_TOPIC_CONFIG (21)."""
 
     total_topic_num: Int32
 
 
 class GetAllSubscriptionGroup(Header):
-    """201; paged from 5.4.0 on, older clients send no fields."""
+    """GET_ALL_SUBSCRIPTIONGROUP_CONFIG (201); paged from 5.4.0 on, older clients send no fields."""
 
     group_seq: Int32 | None = None
     data_version: str | None = None
@@ -63,38 +63,38 @@ class GetAllSubscriptionGroup(Header):
 
 
 class GetAllSubscriptionGroupResponse(Header):
-    """Answer to 201."""
+    """Answer to GET_ALL_SUBSCRIPTIONGROUP_CONFIG (201)."""
 
     total_group_num: Int32
 
 
 class GetSubscriptionGroupConfig(Header):
-    """352."""
+    """GET_SUBSCRIPTIONGROUP_CONFIG (352)."""
 
     group: str
 
 
 class DeleteSubscriptionGroup(Header):
-    """207."""
+    """DELETE_SUBSCRIPTIONGROUP (207)."""
 
     group_name: str
     clean_offset: bool | None = None
 
 
 class GetBrokerConfigResponse(Header):
-    """Answer to 26: the configuration's DataVersion as JSON text."""
+    """Answer to GET_BROKER_CONFIG (26): the configuration's DataVersion as JSON text."""
 
     version: str
 
 
 class GetTopicStatsInfo(Header):
-    """202."""
+    """GET_TOPIC_STATS_INFO (202)."""
 
     topic: str
 
 
 class GetConsumeStats(Header):
-    """208; `topic_list` is joined by semicolons."""
+    """GET_CONSUME_STATS (208); `topic_list` is joined by semicolons."""
 
     consumer_group: str
     topic: str | None = None
@@ -102,51 +102,51 @@ class GetConsumeStats(Header):
 
 
 class GetBrokerConsumeStats(Header):
-    """317."""
+    """GET_BROKER_CONSUME_STATS (317)."""
 
     is_order: bool
 
 
 class GetConsumerConnectionList(Header):
-    """203."""
+    """GET_CONSUMER_CONNECTION_LIST (203)."""
 
     consumer_group: str
 
 
 class GetProducerConnectionList(Header):
-    """204."""
+    """GET_PRODUCER_CONNECTION_LIST (204)."""
 
     producer_group: str
 
 
 class QueryTopicConsumeByWho(Header):
-    """300."""
+    """QUERY_TOPIC_CONSUME_BY_WHO (300)."""
 
     topic: str
 
 
 class QueryTopicsByConsumer(Header):
-    """343."""
+    """QUERY_TOPICS_BY_CONSUMER (343)."""
 
     group: str
 
 
 class QuerySubscriptionByConsumer(Header):
-    """345."""
+    """QUERY_SUBSCRIPTION_BY_CONSUMER (345)."""
 
     group: str
     topic: str | None = None
 
 
 class QueryConsumeTimeSpan(Header):
-    """303."""
+    """QUERY_CONSUME_TIME_SPAN (303)."""
 
     topic: str
     group: str
 
 
 class QueryCorrectionOffset(Header):
-    """308."""
+    """QUERY_CORRECTION_OFFSET (308)."""
 
     compare_group: str
     topic: str
@@ -154,7 +154,7 @@ class QueryCorrectionOffset(Header):
 
 
 class CloneGroupOffset(Header):
-    """314."""
+    """CLONE_GROUP_OFFSET (314)."""
 
     src_group: str
     dest_group: str
@@ -163,14 +163,14 @@ class CloneGroupOffset(Header):
 
 
 class ViewBrokerStatsData(Header):
-    """315."""
+    """VIEW_BROKER_STATS_DATA (315)."""
 
     stats_name: str
     stats_key: str
 
 
 class QueryConsumeQueue(Header):
-    """321; `index` is the first queue offset."""
+    """QUERY_CONSUME_QUEUE (321); `index` is the first queue offset."""
 
     topic: str | None = None
     queue_id: Int32 | None = None
@@ -180,7 +180,7 @@ class QueryConsumeQueue(Header):
 
 
 class UpdateGroupForbidden(Header):
-    """353."""
+    """UPDATE_AND_GET_GROUP_FORBIDDEN (353)."""
 
     group: str
     topic: str

@@ -15,7 +15,8 @@ from .base import Header, Int32, Int64
 
 
 class AlterSyncStateSet(Header):
-    """1001, master to controller. The body is a `SyncStateSet` with the new members and the *current* epoch of the set."""
+    """CONTROLLER_ALTER_SYNC_STATE_SET (1001), master to controller. The body is a `SyncStateSet` with the new members and the *current*
+    epoch of the set."""
 
     broker_name: str
     master_broker_id: Int64
@@ -24,15 +25,14 @@ class AlterSyncStateSet(Header):
 
 
 class AlterSyncStateSetResponse(Header):
-    """Answer to 1001. The body is the new `SyncStateSet`."""
+    """Answer to CONTROLLER_ALTER_SYNC_STATE_SET (1001). The body is the new `SyncStateSet`."""
 
     new_sync_state_set_epoch: Int32 = 0
 
 
 class ElectMaster(Header):
-    """1002. With `designate_elect`, only `broker_id` may win. Without it, `broker_id` is the broker that asks, or -1.
-
-    `trmqAwaits` is as in the heartbeat, which may come later. With 0, the first election waits for no store, whatever others report."""
+    """CONTROLLER_ELECT_MASTER (1002). With `designate_elect`, only `broker_id` may win. Without it, `broker_id` is the broker that asks, or
+    -1."""
 
     cluster_name: str = ""
     broker_name: str = ""
@@ -40,10 +40,14 @@ class ElectMaster(Header):
     designate_elect: bool = False
     invoke_time: Int64 | None = None
     trmq_awaits: Int32 | None = None
+    """For how many stores the group's first election is to wait. The heartbeat has this field too, but may come later.
+
+    With 0, the first election waits for no store, whatever others report.
+    """
 
 
 class ElectMasterResponse(Header):
-    """Answer to 1002, with code 0 or 2011 (the master stays). The body is an `ElectedMaster`."""
+    """Answer to CONTROLLER_ELECT_MASTER (1002), with code 0 or 2011 (the master stays). The body is an `ElectedMaster`."""
 
     master_broker_id: Int64 | None = None
     master_address: str | None = None
@@ -52,9 +56,11 @@ class ElectMasterResponse(Header):
 
 
 class RegisterToController(Header):
-    """1003: a broker that has an id gives its address. Send it only at the broker's start, and repeat it only until it succeeds: to trmq's
-    controller, a master that registers has restarted, and its epoch ends. `trmqStore` is the random id of its store.
-    `trmqMaxOffset` is the end of its log, and `trmqRebooted` says that a power cut may have shortened it."""
+    """CONTROLLER_REGISTER_BROKER (1003): a broker that has an id gives its address.
+
+    Send it only at the broker's start, and repeat it only until it succeeds. To trmq's controller, a master that registers has restarted,
+    and its epoch ends.
+    """
 
     cluster_name: str
     broker_name: str
@@ -62,12 +68,15 @@ class RegisterToController(Header):
     broker_address: str
     invoke_time: Int64 | None = None
     trmq_store: str | None = None
+    """The random id of the broker's store."""
     trmq_max_offset: Int64 | None = None
+    """The end of its log."""
     trmq_rebooted: bool | None = None
+    """A power cut may have shortened its log."""
 
 
 class RegisterToControllerResponse(Header):
-    """Answer to 1003. It names the master only if that is alive. The body is a `SyncStateSet`."""
+    """Answer to CONTROLLER_REGISTER_BROKER (1003). It names the master only if that is alive. The body is a `SyncStateSet`."""
 
     cluster_name: str | None = None
     broker_name: str | None = None
@@ -78,13 +87,13 @@ class RegisterToControllerResponse(Header):
 
 
 class GetReplicaInfo(Header):
-    """1004."""
+    """CONTROLLER_GET_REPLICA_INFO (1004)."""
 
     broker_name: str
 
 
 class GetReplicaInfoResponse(Header):
-    """Answer to 1004. A group without a master has only the epoch. The body is a `SyncStateSet`.
+    """Answer to CONTROLLER_GET_REPLICA_INFO (1004). A group without a master has only the epoch. The body is a `SyncStateSet`.
 
     `trmqAlive` lists the live trmq brokers of that set, as in `1;3`. `trmqAddresses` says where each trmq broker of the
     group is, as in `1-host:port;3-host:port`.
@@ -97,6 +106,7 @@ class GetReplicaInfoResponse(Header):
     trmq_addresses: str | None = None
 
     def address_of(self, id: int) -> str | None:
+        """The address of the broker with this id, or None if the answer does not have it."""
         if id == self.master_broker_id:
             return self.master_address
         found = re.search(rf"(?:^|;){id}-([^;]+)", self.trmq_addresses or "")
@@ -104,7 +114,7 @@ class GetReplicaInfoResponse(Header):
 
     @property
     def ids_by_address(self) -> dict[str, int]:
-        """A wiped broker may have had several ids. The latest one counts."""
+        """The id of each trmq broker, by its address. A broker whose store was wiped may have had several ids. The latest one counts."""
         found = re.findall(r"(?:^|;)([0-9]{1,10})-([^;]+)", self.trmq_addresses or "")
         return {address: int(id) for id, address in sorted(found, key=lambda pair: int(pair[0]))}
 
@@ -114,7 +124,8 @@ class GetReplicaInfoResponse(Header):
 
 
 class GetControllerMetadataResponse(Header):
-    """Answer to 1005, which has no fields. Every controller answers. `peers` is `n0:host:port;n1:host:port;`."""
+    """Answer to CONTROLLER_GET_METADATA_INFO (1005), which has no fields. Every controller answers. `peers` is
+    `n0:host:port;n1:host:port;`."""
 
     group: str | None = None
     controller_leader_id: str | None = None
@@ -126,7 +137,8 @@ class GetControllerMetadataResponse(Header):
 
 
 class NotifyBrokerRoleChanged(Header):
-    """1008, controller to broker, one-way, on a connection to the broker's own port. The body is a `SyncStateSet`."""
+    """NOTIFY_BROKER_ROLE_CHANGED (1008), controller to broker, one-way, on a connection to the broker's own port. The body is a
+    `SyncStateSet`."""
 
     master_address: str | None = None
     master_epoch: Int32 | None = None
@@ -135,7 +147,7 @@ class NotifyBrokerRoleChanged(Header):
 
 
 class CleanBrokerData(Header):
-    """1011: forget the ids in `broker_controller_ids_to_clean` (`1;2`), or else the whole group."""
+    """CLEAN_BROKER_DATA (1011): forget the ids in `broker_controller_ids_to_clean` (`1;2`), or else the whole group."""
 
     broker_name: str
     cluster_name: str | None = None
@@ -145,7 +157,8 @@ class CleanBrokerData(Header):
 
 
 class GetNextBrokerId(Header):
-    """1012. With `trmqAddress`, trmq's controller may answer with the id of the dead broker at that address."""
+    """CONTROLLER_GET_NEXT_BROKER_ID (1012). With `trmqAddress`, trmq's controller may answer with the id of the dead broker at that
+    address."""
 
     cluster_name: str
     broker_name: str
@@ -153,7 +166,7 @@ class GetNextBrokerId(Header):
 
 
 class GetNextBrokerIdResponse(Header):
-    """Answer to 1012. The id is not reserved: 1013 takes it."""
+    """Answer to CONTROLLER_GET_NEXT_BROKER_ID (1012). The id is not reserved: 1013 takes it."""
 
     next_broker_id: Int64
     cluster_name: str | None = None
@@ -161,7 +174,7 @@ class GetNextBrokerIdResponse(Header):
 
 
 class ApplyBrokerId(Header):
-    """1013. `register_check_code` is `address;ms`. A repeated request with the same code succeeds again."""
+    """CONTROLLER_APPLY_BROKER_ID (1013). `register_check_code` is `address;ms`. A repeated request with the same code succeeds again."""
 
     cluster_name: str
     broker_name: str
@@ -170,15 +183,16 @@ class ApplyBrokerId(Header):
 
 
 class ApplyBrokerIdResponse(Header):
-    """Answer to 1013."""
+    """Answer to CONTROLLER_APPLY_BROKER_ID (1013)."""
 
     cluster_name: str | None = None
     broker_name: str | None = None
 
 
 class RaftMessage(Header):
-    """31020, trmq only, one-way. The sender names its group and its peer list, so that the receiver can compare them with its own. The body
-    is a message of `trmq.raft` in MessagePack. With `changed`, the list comes from the sender's log. A voter adds its `View` as JSON."""
+    """TRMQ_RAFT_MESSAGE (31020), trmq only, one-way. The sender names its group and its peer list, so that the receiver can compare them
+    with its own. The body is a message of `trmq.raft` in MessagePack. With `changed`, the list comes from the sender's log. A voter adds
+    its `View` as JSON."""
 
     group: str
     peers: str
@@ -188,6 +202,6 @@ class RaftMessage(Header):
 
 
 class ChangeControllers(Header):
-    """31022, trmq only: the new value of controllerDLegerPeers, with one member more or less."""
+    """TRMQ_CHANGE_CONTROLLERS (31022), trmq only: the new value of controllerDLegerPeers, with one member more or less."""
 
     peers: str

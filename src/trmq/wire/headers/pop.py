@@ -13,7 +13,7 @@ FROM_LAST = 1
 
 
 class PopMessage(Header):
-    """200050. A negative `queue_id` means any queue. Times are in ms."""
+    """POP_MESSAGE (200050). A negative `queue_id` means any queue. Times are in ms."""
 
     consumer_group: str
     topic: str
@@ -32,7 +32,7 @@ class PopMessage(Header):
 
 
 class PopMessageResponse(Header):
-    """Clients decode it for every answer without messages too. `wire.pop` explains the texts."""
+    """Answer to POP_MESSAGE (200050). Clients decode it for every answer without messages too. `wire.pop` explains the texts."""
 
     pop_time: Int64 = 0
     invisible_time: Int64 = 0
@@ -44,7 +44,7 @@ class PopMessageResponse(Header):
 
 
 class PeekMessage(Header):
-    """200052."""
+    """PEEK_MESSAGE (200052)."""
 
     consumer_group: str
     topic: str
@@ -53,7 +53,7 @@ class PeekMessage(Header):
 
 
 class Notification(Header):
-    """200054."""
+    """NOTIFICATION (200054)."""
 
     consumer_group: str
     topic: str
@@ -72,7 +72,7 @@ class NotificationResponse(Header):
 
 
 class PollingInfo(Header):
-    """200055."""
+    """POLLING_INFO (200055)."""
 
     consumer_group: str
     topic: str
@@ -84,7 +84,7 @@ class PollingInfoResponse(Header):
 
 
 class PoppedMessage(Header):
-    """`extra_info` is the message's `Handle`."""
+    """The fields that name a popped message in a later request. `extra_info` is the message's `Handle`."""
 
     consumer_group: str
     topic: str
@@ -94,7 +94,7 @@ class PoppedMessage(Header):
 
 
 class AckMessage(PoppedMessage):
-    """200051."""
+    """ACK_MESSAGE (200051)."""
 
     lite_topic: str | None = None
     trmq_strict: bool | None = None
@@ -103,7 +103,7 @@ class AckMessage(PoppedMessage):
 
 
 class ChangeInvisibleTime(PoppedMessage):
-    """200053. With `suspend`, the next delivery does not count as an attempt."""
+    """CHANGE_MESSAGE_INVISIBLETIME (200053). With `suspend`, the next delivery does not count as an attempt."""
 
     invisible_time: Int64
     suspend: bool | None = None
@@ -115,7 +115,7 @@ class ChangeInvisibleTime(PoppedMessage):
 
 
 class ChangeInvisibleTimeResponse(Header):
-    """The parts of the message's new `Handle`."""
+    """Answer to CHANGE_MESSAGE_INVISIBLETIME (200053): the parts of the message's new `Handle`."""
 
     pop_time: Int64
     invisible_time: Int64

@@ -9,7 +9,8 @@ from .base import Header, Int32, Int64
 
 
 class Join(Header):
-    """31001, slave to master. Offsets are those of the slave's log; `tail_digest` is the SHA-256 (hex) of its last `tail_size` bytes."""
+    """TRMQ_JOIN (31001), slave to master. Offsets are those of the slave's log; `tail_digest` is the SHA-256 (hex) of its last `tail_size`
+    bytes."""
 
     cluster_name: str
     broker_name: str
@@ -23,29 +24,37 @@ class Join(Header):
     tail_digest: str = ""
     sync_from_last_file: bool = False
     log_id: str | None = None
+    """The store in which the slave's log began. A slave that may have records of its own sends none."""
     wants_copy: bool | None = None
+    """The slave lacks older records of the group, and would drop its log to copy all of them."""
     is_whole: bool | None = None
     """This was the master of a manual pair, and its log has lost nothing since."""
 
 
 class JoinResponse(Header):
-    """Answer to 31001. With the `verdict` "follow", the slave sends `token` first on the HA port. With "longer" or "diverged", its log is
-    not a copy of the master's. With "shorter tail", it compares again from `min_offset` on. Other problems get an error answer. The offsets
-    refer to the master's log. `parted_at` is where that log diverges from the previous master's, if consumers may have read beyond that
-    offset. `log_id` names the store in which the log began. A slave with the same id gets "outlived" if its records are deleted here.
+    """Answer to TRMQ_JOIN (31001). The offsets refer to the master's log. The `verdict` is one of these:
 
-    `lacks_from` is the start of the group's log, if the master's begins later. `may_copy` answers `wants_copy`: another slave has all
-    records of this one, so it may drop its log to copy the older records too."""
+    * "follow": the slave may copy. It sends `token` first on the HA port.
+    * "longer" or "diverged": its log is not a copy of the master's.
+    * "shorter tail": the master lacks some of the compared bytes. The slave compares again, from `min_offset` on.
+    * "outlived": the slave has the same `log_id`, and its records are deleted here.
+
+    Other problems get an error answer.
+    """
 
     verdict: str
     token: Int64 = 0
     min_offset: Int64 = 0
     max_offset: Int64 = 0
     parted_at: Int64 | None = None
+    """Where the master's log diverges from the previous master's, if consumers may have read beyond that offset."""
     ha_address: str = ""
     log_id: str = ""
+    """The store in which the log began."""
     lacks_from: Int64 | None = None
+    """The start of the group's log, if the master's begins later."""
     may_copy: bool | None = None
+    """The answer to `wants_copy`. Another slave has all records of this one, so it may drop its log to copy the older records too."""
     whole_below: Int64 | None = None
     """From earlier releases: `parted_at` without the promotions that have lost nothing, if that is higher."""
     divergences: str | None = None
@@ -55,8 +64,8 @@ class JoinResponse(Header):
 
 
 class MetadataChanged(Header):
-    """31002, master to slave: the table kept in `path` (config/topics.json and the like) changed. One-way, unless the master wants to know
-    when the slave has saved the change. It adds the end of its log, and whether it is `leaving` its role."""
+    """TRMQ_METADATA_CHANGED (31002), master to slave: the table kept in `path` (config/topics.json and the like) changed. One-way, unless
+    the master wants to know when the slave has saved the change. It adds the end of its log, and whether it is `leaving` its role."""
 
     path: str
     log_end: Int64 | None = None
@@ -66,28 +75,33 @@ class MetadataChanged(Header):
 
 
 class ChangeRole(Header):
-    """31003, operator to broker: serve with this role and id. The broker answers, then closes all connections and changes."""
+    """TRMQ_CHANGE_ROLE (31003), operator to broker: serve with this role and id. The broker answers, then closes all connections and
+    changes."""
 
     broker_role: str
     broker_id: Int64
 
 
 class ChangeVoters(Header):
-    """31023, operator to the master of a vote: the new value of dLegerPeers, with one voter more or less."""
+    """TRMQ_CHANGE_VOTERS (31023), operator to the master of a vote: the new value of dLegerPeers, with one voter more or less."""
 
     peers: str
 
 
 class SwitchVoters(Header):
-    """31025 to the master, and 31026 to one of the new voters: their ids, with commas. `generation` is the highest that is known."""
+    """TRMQ_SWITCH_VOTERS (31025) to the master, and TRMQ_FORCE_VOTERS (31026) to one of the new voters.
+
+    `voters` has the ids of the new voters, separated by commas. `generation` is the highest that is known.
+    """
 
     voters: str
     generation: Int32 | None = None
 
 
 class TransferMaster(Header):
-    """31004, operator to an elected master: let the slave with this broker id take over.
+    """TRMQ_TRANSFER_MASTER (31004), operator to an elected master: let the slave with this broker id take over.
 
-    A master with a masterSpreadNumber also accepts its own id. The spread then leaves the role with it, until its epoch ends."""
+    A master with a masterSpreadNumber also accepts its own id. The spread then leaves the role with it, until its epoch ends.
+    """
 
     broker_id: Int64

@@ -27,9 +27,10 @@ class GetRouteInfo(Header):
 
 
 class RegisterBroker(Header):
-    """103. Addresses are `host:port`; `body_crc32` is that of the body as sent, 0 when the broker did not compute it.
+    """REGISTER_BROKER (103). Addresses are `host:port`; `body_crc32` is that of the body as sent, 0 when the broker did not compute it.
 
-    A voting trmq broker adds its generation if that is above 0, and a mark if it is a standby."""
+    A voting trmq broker adds its generation if that is above 0, and a mark if it is a standby.
+    """
 
     broker_name: str
     broker_addr: str
@@ -46,7 +47,8 @@ class RegisterBroker(Header):
 
 
 class RegisterBrokerResponse(Header):
-    """Answer to 103: the master's addresses, for slaves. trmq's name server adds the group's highest generation if that is above 0."""
+    """Answer to REGISTER_BROKER (103): the master's addresses, for slaves. trmq's name server adds the group's highest generation if that
+    is above 0."""
 
     ha_server_addr: str | None = None
     master_addr: str | None = None
@@ -54,7 +56,7 @@ class RegisterBrokerResponse(Header):
 
 
 class UnregisterBroker(Header):
-    """104."""
+    """UNREGISTER_BROKER (104)."""
 
     broker_name: str
     broker_addr: str
@@ -63,7 +65,7 @@ class UnregisterBroker(Header):
 
 
 class QueryDataVersion(Header):
-    """322: does the name server know this version of the broker's topics? Counts as a heartbeat."""
+    """QUERY_DATA_VERSION (322): does the name server know this version of the broker's topics? Counts as a heartbeat."""
 
     broker_name: str
     broker_addr: str
@@ -72,20 +74,14 @@ class QueryDataVersion(Header):
 
 
 class QueryDataVersionResponse(Header):
-    """Answer to 322."""
+    """Answer to QUERY_DATA_VERSION (322)."""
 
     changed: bool
 
 
 class BrokerHeartbeat(Header):
-    """904 (sic: `heartbeatTimeoutMills`). With `trmqKeepsSet`, the broker can become the master of a SyncStateSet with other members.
-
-    `trmqHasRoom` is false if its disk is too full for sends, and true if it can take over from such a master. `trmqMinOffset` is the start
-    of its log; a master names the start at its election. With `trmqRebooted`, it may have lost acknowledged records in a power cut.
-    It acknowledges nothing to a master before `trmqKnownEpoch`. `trmqAllAck` is its allAckInSyncStateSet.
-
-    Before the first election, `trmqAwaits` says how many stores the group had, and `trmqWasMember` that this is one of them.
-    """
+    """BROKER_HEARTBEAT (904). The spelling `heartbeatTimeoutMills` is Apache's. The fields that begin with `trmq` are for trmq's
+    controller."""
 
     cluster_name: str
     broker_addr: str
@@ -97,24 +93,32 @@ class BrokerHeartbeat(Header):
     heartbeat_timeout_mills: Int64 | None = None
     election_priority: Int32 | None = None
     trmq_keeps_set: bool | None = None
+    """The broker can become the master of a SyncStateSet with other members."""
     trmq_has_room: bool | None = None
+    """False if its disk is too full for sends, and true if it can take over from such a master."""
     trmq_min_offset: Int64 | None = None
+    """The start of its log. A master names the start that its log had at its election."""
     trmq_rebooted: bool | None = None
+    """It may have lost acknowledged records in a power cut."""
     trmq_known_epoch: Int32 | None = None
+    """It acknowledges nothing to the master of an earlier epoch."""
     trmq_all_ack: bool | None = None
+    """Its allAckInSyncStateSet."""
     trmq_awaits: Int32 | None = None
+    """Before the first election: how many stores the group had."""
     trmq_was_member: bool | None = None
+    """Before the first election: this broker's store is one of those."""
 
 
 class GetBrokerMemberGroup(Header):
-    """901."""
+    """GET_BROKER_MEMBER_GROUP (901)."""
 
     cluster_name: str
     broker_name: str
 
 
 class NotifyMinBrokerIdChange(Header):
-    """905, name server to broker, one-way."""
+    """NOTIFY_MIN_BROKER_ID_CHANGE (905), name server to broker, one-way."""
 
     min_broker_id: Int64 | None = None
     broker_name: str | None = None
@@ -124,7 +128,7 @@ class NotifyMinBrokerIdChange(Header):
 
 
 class PutKVConfig(Header):
-    """100."""
+    """PUT_KV_CONFIG (100)."""
 
     namespace: str
     key: str
@@ -132,63 +136,63 @@ class PutKVConfig(Header):
 
 
 class GetKVConfig(Header):
-    """101."""
+    """GET_KV_CONFIG (101)."""
 
     namespace: str
     key: str
 
 
 class GetKVConfigResponse(Header):
-    """Answer to 101."""
+    """Answer to GET_KV_CONFIG (101)."""
 
     value: str | None = None
 
 
 class DeleteKVConfig(Header):
-    """102."""
+    """DELETE_KV_CONFIG (102)."""
 
     namespace: str
     key: str
 
 
 class GetKVListByNamespace(Header):
-    """219."""
+    """GET_KVLIST_BY_NAMESPACE (219)."""
 
     namespace: str
 
 
 class GetTopicsByCluster(Header):
-    """224."""
+    """GET_TOPICS_BY_CLUSTER (224)."""
 
     cluster: str
 
 
 class WipeWritePermOfBroker(Header):
-    """205."""
+    """WIPE_WRITE_PERM_OF_BROKER (205)."""
 
     broker_name: str
 
 
 class WipeWritePermOfBrokerResponse(Header):
-    """Answer to 205."""
+    """Answer to WIPE_WRITE_PERM_OF_BROKER (205)."""
 
     wipe_topic_count: Int32
 
 
 class AddWritePermOfBroker(Header):
-    """327."""
+    """ADD_WRITE_PERM_OF_BROKER (327)."""
 
     broker_name: str
 
 
 class AddWritePermOfBrokerResponse(Header):
-    """Answer to 327."""
+    """Answer to ADD_WRITE_PERM_OF_BROKER (327)."""
 
     add_topic_count: Int32
 
 
 class DeleteTopicFromNamesrv(Header):
-    """216."""
+    """DELETE_TOPIC_IN_NAMESRV (216)."""
 
     topic: str
     cluster_name: str | None = None
@@ -197,6 +201,6 @@ class DeleteTopicFromNamesrv(Header):
 
 
 class RegisterTopic(Header):
-    """217; the body is a route."""
+    """REGISTER_TOPIC_IN_NAMESRV (217); the body is a route."""
 
     topic: str

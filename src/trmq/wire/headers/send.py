@@ -79,7 +79,7 @@ class SendMessageResponse(Header):
 
 
 class ConsumerSendMsgBack(Header):
-    """36: put a message that was not consumed back, to be delivered again later. `offset` is physical."""
+    """CONSUMER_SEND_MSG_BACK (36): put a message that was not consumed back, to be delivered again later. `offset` is physical."""
 
     offset: Int64
     group: str
@@ -93,7 +93,7 @@ class ConsumerSendMsgBack(Header):
 
 
 class EndTransaction(Header):
-    """37: commit (8), roll back (12) or unknown (0) of a prepared message."""
+    """END_TRANSACTION (37): commit (8), roll back (12) or unknown (0) of a prepared message."""
 
     producer_group: str
     tran_state_table_offset: Int64
@@ -106,7 +106,7 @@ class EndTransaction(Header):
 
 
 class CheckTransactionState(Header):
-    """39, broker to producer: asks for the state of a transaction."""
+    """CHECK_TRANSACTION_STATE (39), broker to producer: asks for the state of a transaction."""
 
     tran_state_table_offset: Int64
     commit_log_offset: Int64
@@ -118,14 +118,15 @@ class CheckTransactionState(Header):
 
 
 class ResumeCheckHalfMessage(Header):
-    """323: opens a transaction again that had too many checks. `msg_id` is the offset message id of its discarded copy."""
+    """RESUME_CHECK_HALF_MESSAGE (323): opens a transaction again that had too many checks. `msg_id` is the offset message id of its
+    discarded copy."""
 
     topic: str | None = None
     msg_id: str | None = None
 
 
 class RecallMessage(Header):
-    """370: take a delayed message back before it is delivered."""
+    """RECALL_MESSAGE (370): take a delayed message back before it is delivered."""
 
     topic: str
     recall_handle: str
@@ -133,13 +134,13 @@ class RecallMessage(Header):
 
 
 class RecallMessageResponse(Header):
-    """Answer to 370."""
+    """Answer to RECALL_MESSAGE (370)."""
 
     msg_id: str
 
 
 class PushReplyMessage(Header):
-    """326, broker to the client that sent a request message: its reply. Hosts are `ip:port`."""
+    """PUSH_REPLY_MESSAGE_TO_CLIENT (326), broker to the client that sent a request message: its reply. Hosts are `ip:port`."""
 
     producer_group: str
     topic: str
