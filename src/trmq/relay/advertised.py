@@ -15,14 +15,20 @@ _HOST_AND_PORT = re.compile(r"(?:\[(?P<ipv6>[^\]]+)\]|(?P<name>[\w-]+(?:\.[\w-]+
 
 
 class Advertised(NamedTuple):
-    """Of the name server port. An empty part is taken from the address that the client has dialled."""
+    """The host and port at which clients reach the proxy's name server port.
+
+    An empty part is taken from the address that the client has dialled.
+    """
 
     host: str = ""
     port: int = 0
 
     @classmethod
     def parse(cls, text: str) -> Advertised:
-        """Raises `ConfigError`."""
+        """Read the value of remotingAccessAddr: nothing, a host, or `host:port`. Raises `ConfigError`.
+
+        The host must not be a wildcard such as 0.0.0.0. The port must leave room above it for the ports of one broker group.
+        """
         if not text:
             return cls()
         found = _HOST_AND_PORT.fullmatch(f"[{text}]" if _is_ip(text) and ":" in text else text)

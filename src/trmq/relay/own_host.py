@@ -19,6 +19,11 @@ ON_EVERY_MACHINE = frozenset({"127.0.0.1", "::1"})
 
 
 class OwnHost:
+    """The `name` under which routes name this proxy, and the `ips` that count as this machine's own.
+
+    The name is brokerIP1, unless `look_up` finds that this belongs to another machine.
+    """
+
     def __init__(self, host: Host, config: BrokerConfig) -> None:
         config = config.resolved(host.name, host.local_ip())
         self._host = host
@@ -27,14 +32,19 @@ class OwnHost:
         self._announced = config.broker_ip1.strip("[]")
         self.name = self._announced
         self._of_name: frozenset[str] = frozenset()
+        """The addresses from the last successful `look_up`."""
         self._in_cluster: set[str] = set()
+        """The addresses from which this proxy has reached name servers on other machines."""
 
     @property
     def ips(self) -> frozenset[str]:
         return self._of_name | self._in_cluster
 
     def note_name_server(self, conn: Connection) -> None:
-        """With two interfaces, the cluster may use an address to which neither the own name nor the default route leads."""
+        """With proxyOnEachMachine, count the local address of a connection to another machine's name server as this machine's own.
+
+        With two interfaces, the cluster may use an address to which neither the own name nor the default route leads.
+        """
         if self._is_on_machine and conn.local[0] != conn.peer[0] and not is_loopback(conn.local[0]):
             self._in_cluster.add(conn.local[0])
 
@@ -44,7 +54,7 @@ class OwnHost:
         return bool(self.ips - ON_EVERY_MACHINE)
 
     async def look_up(self) -> None:
-        """A failed lookup changes nothing."""
+        """Resolve the machine's name, and update `name` and `ips`. A failed lookup changes nothing."""
         name = self._announced
         ips = frozenset(await ips_of(self._host, self._announced))
         if self._bound not in EVERYWHERE:
@@ -59,7 +69,10 @@ class OwnHost:
             self._of_name = ips
 
     async def keep_looking_up(self) -> None:
-        """The name of a replaced machine may still have led to the former one."""
+        """Repeat `look_up` until cancelled. Returns at once if brokerIP1 needs no lookup.
+
+        When a machine was replaced, its name may still have led to the former one at the start.
+        """
         while fixed_ip(self._announced) is None:
             await trio.sleep(LOOK_AGAIN_S)
             await self.look_up()

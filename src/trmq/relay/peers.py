@@ -17,14 +17,17 @@ from trmq.wire.bodies.route import ProxyEntry
 
 
 class Peers:
+    """This proxy's own entry, and the proxies that each name server has last reported."""
+
     def __init__(self) -> None:
         self.own: ProxyEntry | None = None
-        """None if this proxy has no address for other proxies' clients."""
+        """This proxy's entry. None if it has no address for other proxies' clients."""
         self.is_leaving = False
         self._reports: dict[Address, list[ProxyEntry]] = {}
 
     @property
     def announced(self) -> ProxyEntry | None:
+        """The entry that the name servers and the routes get. None also while this proxy is leaving."""
         return None if self.is_leaving else self.own
 
     def report(self, server: Address, proxies: list[ProxyEntry]) -> None:
@@ -34,7 +37,11 @@ class Peers:
         self._reports.pop(server, None)
 
     def others(self) -> list[ProxyEntry]:
-        """Those that may share clients with this proxy. A name server that has just started knows none, so one report is enough."""
+        """The other proxies that may share clients with this one.
+
+        A name server that has just started knows none, so the report of one name server is enough. Proxies on loopback share clients only
+        with each other.
+        """
         if (own := self.own) is None:
             return []
         listed = {(one.host, one.port): one for report in self._reports.values() for one in report}
@@ -42,17 +49,22 @@ class Peers:
         return [one for one in listed.values() if is_loopback(one.host) == is_loopback(own.host)]
 
     def candidates(self) -> list[ProxyEntry]:
-        """For `route_addresses`, in the same order at each proxy."""
+        """The proxies that routes may name, for `route_addresses`. They have the same order at each proxy."""
         return sorted(filter(None, (*self.others(), self.announced)), key=lambda one: (one.host, one.port))
 
 
 def route_addresses(
     proxies: list[ProxyEntry], group: str, brokers: Mapping[int, str], steps: Mapping[int, int], asked: str = ""
 ) -> dict[int, str]:
-    """By broker id. `brokers` has their own addresses, the master first, and `steps` their ports.
+    """Choose a proxy for each broker of `group`. Returns the address of the broker's port at that proxy, by broker id.
 
-    A broker whose machine has no proxy gets that of another member of its group, or else any. It is left out if none has its port.
-    The clients of a crowded proxy spread out: each gets the host that it has `asked`, or else one with room."""
+    `brokers` has the brokers' own addresses, the master first. `steps` has the distance of each broker's port from a proxy's `port`.
+
+    The first choice is the proxy on the broker's machine, then that of another member of its group, then any. A broker is left out if no
+    proxy has its port.
+
+    If that choice is crowded, its clients spread out: each gets the host that it has `asked`, or else one with room.
+    """
     machines = {id: address.rpartition(":")[0].strip("[]") for id, address in brokers.items()}
     addresses = {}
     for id, step in steps.items():

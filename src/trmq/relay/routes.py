@@ -13,25 +13,35 @@ from trmq.wire.bodies.route import BrokerData, ClusterInfo, TopicRouteData
 
 
 class Served(NamedTuple):
-    """A group at the proxy. `addresses` are the proxy's, by broker id."""
+    """How the proxy serves one broker group. `addresses` has the proxy's address for each broker id, always with the master's."""
 
     addresses: Mapping[int, str]
     takes_sends: bool
+    """The group has a master, or may still elect one in time."""
     shadows: frozenset[int] = frozenset()
-    """The slaves to which the master's port leads too."""
+    """The ids of the slaves to which the master's port leads too."""
     stand_in: str = ""
-    """The own address of that slave, while there is no master."""
+    """The own address of the slave to which the master's port leads, while there is no master. Otherwise it is empty."""
     hides_master: bool = False
     """This client must not take a slave for the master; see `stand_ins`."""
 
     def distinct(self) -> dict[int, str]:
+        """The addresses for a route, with each broker only once.
+
+        A slave to which the master's port leads appears as the master. With `hides_master` it appears as a slave, and the route has no
+        master.
+        """
         omitted = {MASTER_ID} if self.hides_master else self.shadows
         return {id: address for id, address in self.addresses.items() if id not in omitted}
 
 
 def route_for_client(route: TopicRouteData, served: Mapping[str, Served]) -> TopicRouteData:
-    """A route names a master, unless it `hides_master`. A producer that polls during an election would else fail until its next poll, and a
-    pop consumer asks nobody else. A group without a master has no write permission instead, as with Apache's acting master."""
+    """Rewrite a topic's route with the proxy's addresses. Groups that are not in `served` are left out.
+
+    The route names a master also for a group that has none, unless it `hides_master`. Otherwise a producer that polls during an election
+    would fail until its next poll, and a pop consumer asks only the master. Such a group loses its write permission instead, when no master
+    is elected in time. That is as with Apache's acting master.
+    """
     brokers = [_at(one, served[one.broker_name].distinct()) for one in route.broker_datas if one.broker_name in served]
     queues = [
         one if served[one.broker_name].takes_sends else replace(one, perm=one.perm & ~WRITE)
@@ -42,13 +52,16 @@ def route_for_client(route: TopicRouteData, served: Mapping[str, Served]) -> Top
 
 
 def cluster_for_client(cluster: ClusterInfo, served: Mapping[str, Served]) -> ClusterInfo:
-    """Tools read this, so it names a master only if there is one."""
+    """Rewrite the list of all brokers with the proxy's addresses. Tools read it, so it names a master only if there is one."""
     groups = {name: _at(one, members_for_client(name, one.broker_addrs, served)) for name, one in cluster.broker_addr_table.items()}
     return replace(cluster, broker_addr_table=groups)
 
 
 def members_for_client(name: str, members: Mapping[int, str], served: Mapping[str, Served]) -> dict[int, str]:
-    """A master appears only when the routes have its queues too. Else its group would seem to be read-only on purpose."""
+    """The proxy's addresses for the `members` of the group `name`, by broker id.
+
+    A master appears only when the routes have its queues too. Otherwise its group would seem to be read-only on purpose.
+    """
     if name not in served:
         return {}
     addresses = served[name].addresses
@@ -57,8 +70,10 @@ def members_for_client(name: str, members: Mapping[int, str], served: Mapping[st
 
 
 def any_master(served: Mapping[str, Served]) -> str | None:
+    """The proxy's address for the master of the first group that takes sends, or None."""
     return next((group.addresses[MASTER_ID] for group in served.values() if group.takes_sends), None)
 
 
 def _at(group: BrokerData, addresses: Mapping[int, str]) -> BrokerData:
+    """A copy of `group` with these addresses. The addresses of its hidden brokers are removed."""
     return replace(group, broker_addrs=dict(addresses), trmq_hidden={} if group.trmq_hidden else None)

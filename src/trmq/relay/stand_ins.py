@@ -1,7 +1,7 @@
-"""`StandIns`: whether a slave may stand in for its master towards clients whose TLS passes through.
+"""`StandIns`: decides whether a slave may stand in for its master, for clients whose TLS passes through the proxy.
 
-The proxy cannot see their pops, and Apache's slave must get none (see `session`). So unless the slave shows that it is trmq's, these
-clients get what they would without a proxy: a route without a master, and no connection at the master's port.
+Apache's slave must get no pops (see `session`), and the proxy cannot see the pops of these clients. So unless the slave shows that it is
+trmq's, they get what they would without a proxy: a route without a master, and no connection at the master's port.
 """
 
 from __future__ import annotations
@@ -25,12 +25,16 @@ class StandIns:
         self._remoting = remoting
 
     async def takes_pops(self, address: str) -> bool:
-        """False also without an answer, as from a broker that demands TLS of a proxy without `tls.enable`."""
+        """Whether the broker at this address is trmq's. It is asked for a nonce, which is a request that Apache's broker lacks.
+
+        False also without an answer, as from a broker that demands TLS of a proxy without `tls.enable`.
+        """
         with suppress(TrmqError):
             conn = await self._remoting.connection(address, timeout=ASK_S)
             return NONCE in (await conn.request(RequestCode.TRMQ_NONCE, timeout=ASK_S)).ext
         return False
 
     async def checked(self, served: Mapping[str, Served]) -> dict[str, Served]:
+        """Ask each slave that stands in. Returns a copy of `served`, with `hides_master` for the groups whose slave must get no pops."""
         takes_pops, _ = await ask_each({group.stand_in for group in served.values() if group.stand_in}, self.takes_pops)
         return {name: group._replace(hides_master=takes_pops.get(group.stand_in) is False) for name, group in served.items()}

@@ -22,7 +22,7 @@ class Jobs:
         return len(self._scopes)
 
     def add(self, size: int) -> trio.CancelScope:
-        """Count one more job. It must run in the returned scope."""
+        """Count one more job, whose request has `size` bytes. It must run in the returned scope."""
         scope = trio.CancelScope()
         self._scopes.add(scope)
         self.size += size

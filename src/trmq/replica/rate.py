@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class Rate:
-    """`now` is in seconds of a monotonic clock. Samples that are less than a second apart give the same rate."""
+    """The rate at which a counter grows. `now` is in seconds of a monotonic clock."""
 
     __slots__ = ("_count", "_since", "_value")
 
@@ -14,7 +14,10 @@ class Rate:
         self._value = 0
 
     def sample(self, now: float, count: int) -> int:
-        """The rate per second since an earlier sample. `count` is the total so far."""
+        """Return the rate per second. `count` is the total so far.
+
+        The rate is computed anew at most once a second, over the time since it was last computed. Calls in between return the same value.
+        """
         if now - self._since >= 1:
             self._value = int((count - self._count) / (now - self._since))
             self._since = now

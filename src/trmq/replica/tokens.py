@@ -1,6 +1,7 @@
 """The tokens that a master has issued, and that no slave has shown at the HA port yet.
 
-Any peer on the client port can ask for one, so unused tokens must not block a slave. At the limit, the ip with the most loses its oldest.
+Any peer on the client port can ask for a token, so unused tokens must not block a slave. At the limit, the IP address with the most tokens
+loses its oldest one.
 """
 
 from __future__ import annotations
@@ -13,7 +14,10 @@ TOKEN_LIFE_S = 30.0
 
 
 class Tokens(Generic[T]):
-    """`T` identifies a slave. `now` is in seconds of a monotonic clock."""
+    """The unused tokens, at most one for each slave. Each is valid once, for `TOKEN_LIFE_S`.
+
+    `T` identifies a slave. `now` is in seconds of a monotonic clock.
+    """
 
     def __init__(self) -> None:
         self._out: dict[int, tuple[float, T, str]] = {}

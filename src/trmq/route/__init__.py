@@ -10,7 +10,7 @@ __all__ = ["NameServer"]
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> type:
-        """A client uses this package too. The name server would add a fifth to its start."""
+        """Import `NameServer` at its first use. A client uses this package too, and that import would add a fifth to its start."""
         if name != "NameServer":
             raise AttributeError(f"module 'trmq.route' has no attribute {name!r}")
         from .service import NameServer

@@ -40,6 +40,7 @@ def is_public(command: Command) -> bool:
     if command.code in KV_READS:
         return command.ext.get("namespace") in PUBLIC_NAMESPACES
     if command.code == RequestCode.GET_BROKER_CLUSTER_INFO and WITH_PROXIES in command.ext:
-        # With this poll a proxy enters itself, and other proxies then name it in their routes. An unsigned one enters nothing.
+        # With this poll a proxy registers itself, and other proxies then name it in their routes. So its signature must be checked. An
+        # unsigned poll registers nothing, and is only a lookup.
         return not command.ext.get(SIGNATURE)
     return command.code in LOOKUPS

@@ -18,8 +18,12 @@ GENERATIONS_MAX = 1_000
 
 @attrs.define(eq=False)
 class Fencing:
+    """The generations and the hidden brokers, by broker group. It only keeps them: its callers decide which broker is hidden."""
+
     _generations: dict[str, int] = attrs.field(factory=dict, init=False)
+    """By broker name, with the oldest forced switch first. A group without an entry is in generation 0."""
     _hidden: dict[str, dict[Key, LiveBroker]] = attrs.field(factory=dict, init=False)
+    """By broker name, and then by cluster and address. No inner table is empty."""
     hidden_bytes: int = attrs.field(default=0, init=False)
     """The size of the hidden brokers' names and addresses."""
 
@@ -27,7 +31,7 @@ class Fencing:
         return self._generations.get(name, 0)
 
     def begin(self, name: str, generation: int) -> str | None:
-        """Returns the group that was forgotten to make room."""
+        """Record the new generation of the group `name`. Returns the group that was forgotten to make room, if any."""
         self.forget(name)
         self._generations[name] = generation
         if len(self._generations) <= GENERATIONS_MAX:
@@ -36,6 +40,7 @@ class Fencing:
         return oldest
 
     def forget(self, name: str) -> None:
+        """Forget a group's generation. Its hidden brokers stay."""
         self._generations.pop(name, None)
 
     def hidden(self, name: str) -> Collection[LiveBroker]:
@@ -45,6 +50,7 @@ class Fencing:
         return (member.cluster, member.address) in self._hidden.get(member.broker_name, ())
 
     def add(self, live: LiveBroker) -> None:
+        """Hide a broker that is not hidden yet."""
         member = live.member
         assert not self.is_hidden(member)
         self._hidden.setdefault(member.broker_name, {})[member.cluster, member.address] = live

@@ -23,6 +23,7 @@ BUCKETS_FOR_TREES = 64
 
 
 def in_java_order(names: Collection[str]) -> list[str]:
+    """Sort names as a `HashMap` would list them: by their bucket, in a table of the size to which it would have grown."""
     buckets = BUCKETS_MIN
     while len(names) > buckets * LOAD_FACTOR or _has_long_chain(names, buckets):
         buckets *= 2
@@ -30,6 +31,7 @@ def in_java_order(names: Collection[str]) -> list[str]:
 
 
 def _has_long_chain(names: Collection[str], buckets: int) -> bool:
+    """Whether Java would double a table with so many buckets, because one of them has too many names."""
     if len(names) <= CHAIN_MAX or buckets >= BUCKETS_FOR_TREES:
         return False
     return max(Counter(_spread_hash(name) % buckets for name in names).values()) > CHAIN_MAX
@@ -37,5 +39,6 @@ def _has_long_chain(names: Collection[str], buckets: int) -> bool:
 
 @lru_cache(maxsize=10_000)
 def _spread_hash(name: str) -> int:
+    """`HashMap#hash`: the string's hash code, with its high half mixed into its low half."""
     code = java_hash(name) & 0xFFFFFFFF
     return code ^ (code >> 16)

@@ -13,6 +13,7 @@ import attrs
 LEVELS: tuple[tuple[int, int], ...] = ((15_000, 30_000), (5_000, 10_000), (3_000, 6_000), (1_800, 5_000), (550, 2_000), (100, 0), (50, 0))
 """(latency at least, ms; unavailable for, ms), the slowest first."""
 ISOLATED_LATENCY_MS = 10_000
+"""The latency that a failed send counts as."""
 
 
 def unavailable_ms(latency_ms: float) -> int:

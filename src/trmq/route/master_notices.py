@@ -23,21 +23,26 @@ PAUSE_S = 0.05
 
 
 class MasterNotices:
-    """`run` must be running. A notice names the address that the routes name, which is the group's balancer if it has one."""
+    """Gathers the changes of masters, and sends them to the `clients` that have asked. Nothing is sent unless `run` is running.
+
+    A notice names the address that the routes name, which is the group's balancer if it has one.
+    """
 
     def __init__(self, balancers: Mapping[str, str]) -> None:
         self._balancers = balancers
         self.clients: dict[Connection, None] = {}
         self._masters: dict[str, str] = {}
+        """The changes that are not sent yet: broker name -> the latest address."""
         self._changed = Signal()
 
     def tell(self, broker_name: str, address: str) -> None:
+        """Queue a notice of this group's new master. It is dropped if no client listens, or if `GROUPS_MAX` changes wait."""
         if self.clients and len(self._masters) < GROUPS_MAX:
             self._masters[broker_name] = self._balancers.get(broker_name, address)
             self._changed.set()
 
     async def run(self) -> None:
-        """Never returns."""
+        """Send the queued notices to all clients, until cancelled."""
         while True:
             await self._changed.wait()
             while self._masters:

@@ -22,7 +22,8 @@ log = logging.getLogger(__name__)
 NOTICE_TIMEOUT_S = 0.3
 NOTICES_MAX = 10_000
 NOTICE_LIMITS = Limits(frame_bytes_max=4096, outbox_bytes_max=64 * 1024)
-"""Any peer may register an address, and no budget counts the connections to it. A real broker sends nothing on them."""
+"""The limits of the connections for notices. They are low, because any peer may register an address, and no budget counts the connections
+to it. A real broker sends nothing on them."""
 
 
 class Notifier:
@@ -32,6 +33,7 @@ class Notifier:
         self._notices_came = Signal()
 
     def tell(self, notices: Iterable[Notice]) -> None:
+        """Queue notices for `run`. Beyond `NOTICES_MAX`, the oldest are dropped."""
         self._notices += notices
         if self._notices:
             self._notices_came.set()

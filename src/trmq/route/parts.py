@@ -25,6 +25,7 @@ def read_topics(command: Command, compressed: bool) -> Steps[TopicConfigSerializ
         return RegisterBrokerBody().topic_config_serialize_wrapper
     data = command.body
     deflated = compressed or command.body[:1] == ZLIB_MARK
+    # A very old broker sends only the table of topics, uncompressed. It gets the wrapping of a newer one.
     if command.version < VERSION_REGISTER_BODY:
         data = b'{"topicConfigSerializeWrapper":%b}' % data
         deflated = False
@@ -44,6 +45,8 @@ def registration_parts(
     if len(table) <= TOPICS_A_PART or (registry.config.delete_topic_with_broker_registration and len(table) < PART):
         yield body
         return
+    # If the registry has this version of the table already, all parts keep it. Otherwise each early part gets a negative counter of its
+    # own.
     known = registry.has_id(member) and not registry.version_changed(member, body.data_version)
     names = list(table)
     for first in range(0, len(names), TOPICS_A_PART):

@@ -1,4 +1,7 @@
-"""`ProxyTable`: the proxies for remoting clients that serve now. They find each other here, with their polls for the cluster."""
+"""`ProxyTable`: a name server's list of the running proxies for remoting clients.
+
+Each proxy announces itself with its poll for the cluster, and finds the others in the answer.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import ProxyEntry, ProxyPoll
 
 SILENT_S = 4.0
-"""A proxy polls twice a second. One on a dead machine closes no connection."""
+"""A proxy counts as dead after this time without a poll. It polls twice a second. One on a dead machine closes no connection."""
 
 # A proxy beyond these limits is unknown to the others, and serves its own clients.
 POLL_BYTES_MAX = 16 << 10
@@ -24,7 +27,10 @@ class ProxyTable:
         """By connection, with the time of its last poll. Each worker of a proxy has one."""
 
     def enter(self, conn: Hashable, body: Buffer, now: float) -> None:
-        """Take a `ProxyPoll`. Raises `RemoteProtocolError`."""
+        """Record the `ProxyPoll` in `body` for this connection. Raises `RemoteProtocolError`.
+
+        A poll without an entry, or one that is too large, removes the connection's entry.
+        """
         entry = decode_body(body, ProxyPoll).entry if len(body) <= POLL_BYTES_MAX else None
         if entry is None:
             self.forget(conn)
@@ -34,6 +40,8 @@ class ProxyTable:
             self._entries[conn] = entry, now
 
     def alive(self, now: float) -> list[ProxyEntry]:
+        """The proxies that have polled within `SILENT_S`, each once, and at most `PROXIES_MAX`. Those that name ports for brokers come
+        first."""
         alive = {(one.host, one.port): one for one, heard_at in self._entries.values() if now < heard_at + SILENT_S}
         return sorted(alive.values(), key=lambda one: not one.steps)[:PROXIES_MAX]
 

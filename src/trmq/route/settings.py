@@ -33,7 +33,11 @@ UPDATABLE = frozenset(
 
 
 class Settings:
-    """`config` is the current configuration. `origins` gives the source of each key at the start, if known."""
+    """The configuration of a running name server.
+
+    `config` is the current one. `origins` gives the source of each key at the start, if known. This class does no I/O: the caller saves
+    `kept()` after a change.
+    """
 
     def __init__(self, config: NamesrvConfig, origins: Mapping[str, str] | None) -> None:
         self.config = config

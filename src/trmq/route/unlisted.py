@@ -13,17 +13,24 @@ from .values import BrokerMember
 
 
 class UnlistedTopics:
-    """The state of one connection of a trmq broker. Its whole table begins with a request that has the system topics, and ends with one
-    that has fewer than `PART` topics."""
+    """Finds the topics that a master no longer lists. Each connection of a trmq broker has one instance.
+
+    Such a broker may send its whole table in several requests. The first has the system topics, and the last has fewer than `PART` topics.
+    """
 
     def __init__(self) -> None:
         self._missing: set[str] = set()
+        """While a whole table arrives: the group's topics in the registry that the table has not listed so far."""
 
     def follow(self, registry: Registry, member: BrokerMember, listed: Collection[str]) -> Steps[None]:
-        """Call it after each registration."""
+        """Note the topics `listed` in one registration. At the end of a whole table, drop the missing retry and dead-letter topics.
+
+        Call it after each registration.
+        """
         name = member.broker_name
         if registry.master_address(name) != member.address:
             self._missing = set()
+        # A whole table begins.
         elif ALWAYS_THERE in listed and BENCHMARK_TOPIC in listed:
             self._missing = set(registry.queues.topics_of.get(name, ()))
         self._missing.difference_update(listed)
@@ -33,6 +40,7 @@ class UnlistedTopics:
         self._missing = set()
         pace = Pace()
         for topic in sorted(topic for topic in missing if topic.startswith((RETRY_PREFIX, DLQ_PREFIX))):
+            # The group may have got another master between two steps.
             if registry.master_address(name) == member.address:
                 registry.queues.drop(topic, name)
             if pace.due():

@@ -22,8 +22,11 @@ def show_acting_masters(found: TopicRouteData) -> None:
 
 
 def show_balancers(found: TopicRouteData, balancers: Mapping[str, str]) -> None:
-    """Show each group's balancer as its only broker, also during an election: a producer that polls then would else fail until its next
-    poll. Brokers find each other in the cluster's list, which keeps their own addresses."""
+    """Show each group's balancer as its only broker, with the master's id.
+
+    That holds also during an election. Otherwise a producer that polls then would fail until its next poll. Brokers find each other in the
+    cluster's list, which keeps their own addresses.
+    """
     for group in found.broker_datas:
         if group.broker_name in balancers:
             group.broker_addrs = {MASTER_ID: balancers[group.broker_name]}

@@ -1,4 +1,4 @@
-"""When the certificates of this process's servers end. Metrics and probes ask here."""
+"""Tells when the certificates of this process's servers expire. The metrics and the probes ask here."""
 
 from __future__ import annotations
 
@@ -16,12 +16,16 @@ class HasCertificate(Protocol):
 
 
 in_use: WeakKeyDictionary[HasCertificate, str] = WeakKeyDictionary()
+"""The objects that hold a certificate, each with its use. An entry ends with its object."""
 enforced: WeakSet[HasCertificate] = WeakSet()
-"""Those of ports that take no plain connections."""
+"""The holders of the certificates of those ports that take no plain connections."""
 
 
 def reachable_until() -> datetime | None:
-    """From then on, a port has no new clients. None if all ports also serve clients without TLS."""
+    """The earliest expiry of a certificate at a port that enforces TLS. From then on, that port gets no new clients.
+
+    None if all ports also serve clients without TLS.
+    """
     return min((holder.certificate_end() for holder in list(enforced)), default=None)
 
 

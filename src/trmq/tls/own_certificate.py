@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 
 def lacks_name(config: TlsConfig, name: str) -> bool:
+    """Whether a client that dials `name` would refuse this server's certificate, because it has other names."""
     return _objection(config, config.tls_cert_path, name) in OTHER_NAME
 
 
@@ -22,7 +23,11 @@ def has_other_authority(config: TlsConfig) -> bool:
 
 
 def _objection(config: TlsConfig, trust: str, name: str | None) -> int | None:
-    """OpenSSL's reason to refuse the certificate. None also for files that cannot be used, which `Contexts` explains."""
+    """OpenSSL's code for why a client refuses this server's certificate, or None.
+
+    The client trusts the file `trust`, and checks `name` if that is given. The result is None also for files that cannot be used, which
+    `Contexts` explains.
+    """
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -33,6 +38,7 @@ def _objection(config: TlsConfig, trust: str, name: str | None) -> int | None:
         server.load_cert_chain(config.tls_cert_path, config.tls_key_path or None, lambda: config.tls_key_password)
         client.load_verify_locations(trust)
         dialling = client.wrap_bio(to_client, to_server, server_hostname=name)
+        # The client's hello, the server's answer with its certificate, and the client's check of that.
         for side in dialling, server.wrap_bio(to_server, to_client, server_side=True), dialling:
             with suppress(ssl.SSLWantReadError):
                 side.do_handshake()

@@ -16,7 +16,10 @@ NO_AGREEMENT = ("UNSUPPORTED_PROTOCOL", "NO_SHARED_CIPHER", "ALERT_PROTOCOL_VERS
 
 
 def explain(error: ssl.SSLError, names: Names, server_name: str | None) -> str:
-    """In the sentence, "it" is the peer. `server_name` is None on the server's side."""
+    """Word an error of TLS for a log line or an exception. In the sentence, "it" is the peer.
+
+    `names` has the names of this side's settings. `server_name` is the name that a client has dialled, and None on the server's side.
+    """
     if isinstance(error, ssl.SSLCertVerificationError):
         return _unverified(error, names, server_name)
     reason = error.reason or "UNKNOWN"
@@ -39,6 +42,7 @@ def explain(error: ssl.SSLError, names: Names, server_name: str | None) -> str:
 
 
 def _unverified(error: ssl.SSLCertVerificationError, names: Names, server_name: str | None) -> str:
+    """Word the reason why this side refuses the peer's certificate."""
     if error.verify_code == EXPIRED:
         return "its certificate has expired: renew it"
     if error.verify_code == NOT_YET_VALID:

@@ -12,7 +12,10 @@ LOG_EVERY_S = 60.0
 
 
 class Refusals:
-    """Logs each reason once in `LOG_EVERY_S`. No reason may have text from the peer."""
+    """Counts refused connections, and logs each reason at most once in `LOG_EVERY_S`.
+
+    Each reason is remembered for good. So no reason may have text from the peer.
+    """
 
     def __init__(self) -> None:
         self.count = 0

@@ -13,7 +13,7 @@ from .stream import HandshakeFailed
 
 
 class SelfSigned(Contexts):
-    """The first handshake makes the certificate, so a start does not wait for it."""
+    """A server's TLS context with a self-signed certificate. The first handshake makes the certificate, so a start does not wait for it."""
 
     def __init__(self, protocols: str, ciphers: str, alpn: str) -> None:
         super().__init__(Tls(verify=False), SERVER_KEYS, protocols, ciphers, alpn=alpn)
@@ -31,7 +31,10 @@ class SelfSigned(Contexts):
 
 
 def _load(context: ssl.SSLContext, pem: bytes) -> None:
-    """OpenSSL takes only a path. On Linux that needs no writable folder, which a container may lack."""
+    """Load a key and its certificate from `pem` into the context.
+
+    OpenSSL takes only a path. On Linux, that of a file in memory is used, because a container may have no writable folder.
+    """
     if hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
         with open(os.memfd_create("key"), "wb", buffering=0) as memory:
             memory.write(pem)

@@ -18,7 +18,7 @@ class Trust:
         self._revoked = {revoked for one in from_pem(text, b"X509 CRL") for revoked in revoked_ids(one)}
 
     def objection(self, connection: ssl.SSLObject) -> str | None:
-        """Why a peer that OpenSSL has verified must go, or None."""
+        """The reason to disconnect a peer that OpenSSL has verified, or None."""
         verified = connection._sslobj.get_verified_chain()  # type: ignore[attr-defined]  # public only since Python 3.13
         if not verified:  # client certificates are optional
             return None

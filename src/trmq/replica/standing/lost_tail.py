@@ -20,17 +20,22 @@ GIVE_UP = f"to give those records up, stop this broker and {forget(PATH)}"
 
 
 class FormerEnd(msgspec.Struct, frozen=True, order=True):
+    """Where the log ended before the truncation. Of two such ends, that with the later epoch is the greater."""
+
     epoch: int
     end: int
 
 
 class LostTail:
-    """Raises `StoreMismatch` if the file is damaged."""
+    """Whether this broker lacks a tail of its log, as `PATH` says. The constructor raises `StoreMismatch` if the file is damaged.
+
+    The order of calls is `note`, then `save` before the log is truncated, and `forget` when the records are no longer missing.
+    """
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self.former: FormerEnd | None = None
-        """None while the log lacks nothing."""
+        """The end that the log had. None while the log lacks nothing."""
         self.damaged_at: int | None = None
         """The offset of the damage, while the log is not truncated yet."""
         try:
@@ -50,14 +55,19 @@ class LostTail:
         )
 
     def note(self, damaged_at: int, epoch: int, end: int) -> None:
+        """Note in memory that the log will lose its records from `damaged_at` on. It ends at `end` now, in `epoch`.
+
+        If an earlier loss is not repaired yet, the greater of the two ends stays.
+        """
         now = FormerEnd(epoch, end)
         self.former = max(now, self.former or now)
         self.damaged_at = damaged_at
 
     async def save(self) -> None:
-        """Raises `DiskFull`."""
+        """Make the noted loss durable. Raises `DiskFull`."""
         await replace_file(self._disk, PATH, msgspec.json.encode(self.former))
 
     async def forget(self) -> None:
+        """Remove the file durably. The loss then no longer keeps this broker from becoming the master."""
         await remove_file(self._disk, PATH)
         self.former = self.damaged_at = None
