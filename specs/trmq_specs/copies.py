@@ -8,14 +8,21 @@ from .history import AckSent, BrokerStarted, History, LogSent, NodeStopped, Slav
 
 
 class Copied(NamedTuple):
+    """A log offset of a master, and the slaves that have copied its log up to there."""
+
     end: int
-    """The master's log had reached at most this offset."""
+    """At the time in question, the master's log had reached at most this offset."""
     since: dict[str, float]
     """The slaves that have reported that much, each with the time of its first such report."""
 
 
 def copied_log(history: History, master: str, at: float) -> Copied | None:
-    """None if this master had no slave between its start and `at`, or sent to none between then and the end of its role."""
+    """Find the slaves that have copied all that the log of `master` had at the time `at`, before that broker stopped or started again.
+
+    The history does not have the log's end at `at`. So this takes the end that the master names in its first transfer from then on.
+
+    Returns None if this master had no slave between its start and `at`, or sent to none between then and the end of its role.
+    """
     slaves: dict[int, str] = {}
     found: Copied | None = None
     had_slave = False

@@ -30,15 +30,17 @@ class Violation(NamedTuple):
 
 @dataclass
 class Report:
-    """The result of a check. `witnesses` counts how often each rule applied. `owed` counts the messages answered with SEND_OK, `promised`
-    those that must survive the faults, and `lost` those that are missing and may be."""
+    """The result of a check. `witnesses` counts how often each rule applied."""
 
     events: int = 0
     witnesses: Counter[str] = field(default_factory=Counter)
     violations: list[Violation] = field(default_factory=list)
     owed: int = 0
+    """The number of messages that were answered with SEND_OK."""
     promised: int = 0
+    """How many of those must survive the faults."""
     lost: int = 0
+    """How many of the others are missing. Their loss is allowed."""
 
     def add(self, rule: str, witness: str) -> None:
         self.violations.append(Violation(rule, CLAUSES[rule], witness))

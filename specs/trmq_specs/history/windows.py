@@ -1,4 +1,4 @@
-"""Events that say which remedies against duplicates are switched on, and what a consumer's window did."""
+"""Events that say which protections against duplicates are switched on, and which messages a consumer has dropped as duplicates."""
 
 from __future__ import annotations
 

@@ -1,19 +1,19 @@
-"""The times of the official clients, and the waits that follow from them. No request tells any of these times.
+"""The timeouts and intervals of the official clients, and the servers' waits that follow from them.
 
-They are the defaults of Java's client 5.5. Go's has the same, and trmq's own client follows them.
-An operator who gives the producers a longer send timeout tells the servers by `clientSendTimeoutMs`.
+No request tells a server any of these times. They are the defaults of Java's client 5.5. Go's has the same, and trmq's own client follows
+them. An operator who gives the producers a longer send timeout tells the servers by `clientSendTimeoutMs`.
 """
 
 from __future__ import annotations
 
 TIMEOUT_S = 3.0
-"""Of a send with all its tries (`sendMsgTimeout`), and of most other requests (`mqClientApiTimeout`)."""
+"""The timeout of a send with all its tries (`sendMsgTimeout`), and of most other requests (`mqClientApiTimeout`)."""
 LOCK_TIMEOUT_S = 1.0
-"""Of a request for queue locks (`RebalanceImpl.lock`). It cannot be configured."""
+"""The timeout of a request for queue locks (`RebalanceImpl.lock`). It cannot be configured."""
 HEARTBEAT_S = 30.0
-"""Between two heartbeats to a broker (`heartbeatBrokerInterval`)."""
+"""The time between two heartbeats to a broker (`heartbeatBrokerInterval`)."""
 ROUTE_POLL_S = 30.0
-"""Between two requests for a topic's route (`pollNameServerInterval`)."""
+"""The time between two requests for a topic's route (`pollNameServerInterval`)."""
 
 SEND_TIMEOUT_MAX_S = ROUTE_POLL_S
 """The limit of `clientSendTimeoutMs`. After a poll, a producer knows of a new master or another group without any help."""
@@ -27,13 +27,13 @@ MEMBER_EXPIRY_S = 4 * HEARTBEAT_S
 """By default, a broker forgets a client after this time without a heartbeat."""
 
 ANSWER_MARGIN_S = 0.2
-"""For the way of a request and its answer."""
+"""The time that is allowed for a request and its answer on the network."""
 RETRY_MARGIN_S = 0.5
-"""For a try at another broker group."""
+"""The time that a producer needs for a try at another broker group."""
 WORK_MARGIN_S = 1.0
-"""For the rest of a request's handling, after a wait for another server."""
+"""The time for the rest of a request's handling, after a wait for another server."""
 REPEAT_MARGIN_S = 1.0
-"""For a repeated send on its way to the broker's handler."""
+"""The time that a repeated send may take to reach the broker's handler."""
 
 
 def given_up_s(timeout_s: float = TIMEOUT_S) -> float:

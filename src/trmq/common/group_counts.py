@@ -12,9 +12,12 @@ GROUP_COUNT_FIELD = "trmqGroups"
 
 
 def count_difference(runtimes: Mapping[str, Mapping[str, str]], *, elects: bool) -> str:
-    """One sentence, or "". `runtimes` has the runtime info of one group's brokers by address; it is empty for a broker that is down.
+    """A sentence that says how the machines differ in `--groups`, or "" if they agree.
 
-    Without elections, a plain `trmq serve` is not compared: the slave of each group may run as a command of its own.
+    `runtimes` has the runtime info of one group's brokers by address. It is empty for a broker that is down.
+
+    A broker without the field runs in a plain `trmq serve`. With elections, that counts as one group. Without them it is not compared,
+    because the slave of each group may run as a command of its own.
     """
     holders: dict[str, list[str]] = {}
     for address, runtime in sorted(runtimes.items()):

@@ -37,10 +37,14 @@ class _Failures:
     """The recent failures of one address."""
 
     refusals: Bucket = attrs.Factory(lambda: Bucket(REFUSALS_A_SECOND, BURST_S))
+    """Counts each wrong password. Its debt is the delay of the refusal."""
     of_new_connections: Bucket = attrs.Factory(lambda: Bucket(NEW_FAILURES_A_SECOND, BURST_S))
+    """Counts only the first failure of each connection. While it is in debt, first checks from this address wait."""
 
 
 class Guesses:
+    """The recent wrong passwords of up to `ADDRESSES_MAX` addresses. Beyond that, the address with the oldest last failure is forgotten."""
+
     def __init__(self) -> None:
         self._failures: OrderedDict[str, _Failures] = OrderedDict()
         """By IP address, in the order of their last failure."""
@@ -63,7 +67,7 @@ class Guesses:
 
 
 def _take_one(bucket: Bucket, now: float, debt_max_s: float) -> float:
-    """Take one token, and return the bucket's debt in seconds."""
+    """Take one token, and return the bucket's debt in seconds. The debt is capped at `debt_max_s`."""
     bucket.take(1, now)
     bucket.open_at = min(bucket.open_at, now + debt_max_s)
     return max(0.0, bucket.open_at - now)

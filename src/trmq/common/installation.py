@@ -41,7 +41,8 @@ def requirements_of(extra: str, requires: Iterable[str]) -> list[str]:
 
 
 def _installer(installed_by: str) -> list[str]:
-    """The words that install into the running interpreter. The environments of uv and pipx have no pip of their own."""
+    """The start of a command that installs packages for the running interpreter. The environments of uv and pipx have no pip of
+    their own."""
     from importlib.util import find_spec
 
     if find_spec("pip"):
@@ -52,4 +53,5 @@ def _installer(installed_by: str) -> list[str]:
 
 
 def _without_metadata(extra: str) -> str:
+    """The text of `needs_extra` if the extra's packages are not known, as when trmq runs from a clone without an installation."""
     return f"needs the extra [{extra}]: run `pip install '.[{extra}]'` in trmq's clone"

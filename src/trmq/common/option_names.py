@@ -12,7 +12,8 @@ R = TypeVar("R")
 
 
 def unknown_option(owner: str, name: str, known: Collection[str]) -> TypeError:
-    """The error names the most similar option, or all of them."""
+    """Make the error for the unknown keyword `name` of the function `owner`. It suggests the most similar option, or else lists all of
+    them."""
     from difflib import get_close_matches
 
     close = get_close_matches(name.lower(), known, 1)
@@ -21,7 +22,7 @@ def unknown_option(owner: str, name: str, known: Collection[str]) -> TypeError:
 
 
 def names_checked(function: Callable[P, R]) -> Callable[P, R]:
-    """Decorates a plain function that has no `**options`."""
+    """Decorate a plain function without `**options`, so that an unknown keyword argument raises the error of `unknown_option`."""
     known = [name for name in inspect.signature(function).parameters if name != "self"]
 
     @wraps(function)

@@ -9,7 +9,10 @@ _ACTIVE = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u206
 
 
 def inert(text: str, indent: int = 0) -> str:
-    """The text with such characters as JSON escapes, so JSON keeps its meaning. Further lines are indented."""
+    """Make a text safe to print: replace each character of `_ACTIVE` by its JSON escape, so that a JSON text keeps its meaning.
+
+    Each line but the first is indented by `indent` spaces.
+    """
     return _ACTIVE.sub(lambda found: f"\\u{ord(found[0]):04x}", text).replace("\n", "\n" + " " * indent)
 
 

@@ -1,4 +1,4 @@
-"""The commands that errors about a store's files name. No remedy edits or removes such a file by hand."""
+"""The advice in errors about a store's files. Each remedy names a command, so that no operator edits or removes such a file by hand."""
 
 NEW_COPY = "if another broker is the master, run `trmq store resync STORE --master-too`; otherwise run `trmq store restore` with a backup"
 
@@ -8,5 +8,5 @@ def forget(*parts: str) -> str:
 
 
 def forget_table(path: str) -> str:
-    """Without its `.bak`, too. A start would take that in its place."""
+    """The advice to forget a table's file together with its `.bak`. A start would otherwise read that in its place."""
     return forget(f"{path}.bak", path)

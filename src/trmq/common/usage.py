@@ -16,7 +16,7 @@ NEARLY_FULL_FIELD = "trmqLimitsNearlyFull"
 
 
 class Usage(NamedTuple):
-    """`advice` says what happens at the limit, and what to do."""
+    """How much of the limit `name` is used. `advice` says what happens at the limit, and what to do."""
 
     name: str
     used: int

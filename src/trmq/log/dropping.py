@@ -24,20 +24,25 @@ PATH = "trmq/dropping"
 
 
 def begin_drop(disk: Disk) -> None:
-    """The file is empty, so it fits on a full disk. Raises `DiskFull`, `DiskFailed`."""
+    """Create the file that marks a drop. It is empty, so it fits on a full disk. Raises `DiskFull`, `DiskFailed`."""
     disk.open(PATH).close()
 
 
 async def finish_drop(disk: Disk, log_folder: str) -> None:
-    """Does nothing unless a drop has begun. The top folders stay, because they may be links or mount points. Raises `DiskFailed`."""
+    """Remove the log and the indexes, if a drop has begun. Raises `DiskFailed`.
+
+    The top folders stay, because they may be links or mount points.
+    """
     if not disk.exists(PATH):
         return
+    # The mark must be durable before the first removal.
     await sync_name(disk, PATH)
     tops = [QUEUE_FOLDER, BATCH_FOLDER]
     queues = list(_queue_folders(disk))
     folders = [log_folder, CHECKSUM_FOLDER, INDEX_FOLDER, *queues]
     for folder in folders:
         for name in disk.names(folder):
+            # In the log's folder, only the segments are removed. Their names are numbers.
             if (name.isdecimal() or folder != log_folder) and not disk.is_folder(f"{folder}/{name}"):
                 await _remove(disk, f"{folder}/{name}")
     for path in (OWN_PATH, ENDS_PATH, APACHE_PATH, ABORT_PATH):

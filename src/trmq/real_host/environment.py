@@ -12,7 +12,7 @@ SECRET_KEY = "TRMQ_SECRET_KEY"
 
 
 def environment_credentials() -> Credentials | None:
-    """Raises `ConfigError` if only one of the two variables is set."""
+    """The user in TRMQ_ACCESS_KEY and TRMQ_SECRET_KEY, or None. Raises `ConfigError` if only one of the two variables is set."""
     name = os.environ.get(ACCESS_KEY, "")
     secret = os.environ.get(SECRET_KEY, "")
     if bool(name) != bool(secret):
@@ -21,12 +21,12 @@ def environment_credentials() -> Credentials | None:
 
 
 def cluster_variables() -> dict[str, str]:
-    """Those that name a cluster, if they are set."""
+    """The variables that name a cluster, as far as they are set."""
     return {name: os.environ[name] for name in ("TRMQ_CONFIG", "NAMESRV_ADDR") if name in os.environ}
 
 
 def environment_name_servers() -> str:
-    """The variable that Apache's clients and tools read. Raises `ConfigError` if it is not set."""
+    """The value of NAMESRV_ADDR, which Apache's clients and tools read too. Raises `ConfigError` if it is not set."""
     if not (text := os.environ.get("NAMESRV_ADDR", "").strip()):
         raise ConfigError("no name server address: give namesrv as 'host:port', or set the variable NAMESRV_ADDR or TRMQ_CONFIG")
     return text

@@ -24,6 +24,7 @@ class Folders:
         """New folders whose own names are not durable yet."""
 
     def make(self, full: str) -> None:
+        """Create the folder `full` and its missing parents. They are not durable before `sync`."""
         missing = []
         while full and not os.path.isdir(full):
             missing.append(full)
@@ -38,7 +39,10 @@ class Folders:
             self.unsynced.add(folder)
 
     def sync(self, full: str) -> None:
-        """Sync the folder, and the parent of each new folder on the way up. Runs in a thread."""
+        """Make the names in the folder `full` durable. Runs in a thread. Raises `DiskFailed`.
+
+        If the folder is new, its parent is synced too, and so on upwards.
+        """
         while True:
             try:
                 _sync_folder(full)

@@ -17,6 +17,7 @@ REFUSED = frozenset({errno.EACCES, errno.EPERM, errno.EROFS})
 
 @contextmanager
 def translated_errors(what: str, root: str) -> Iterator[None]:
+    """Pass an `OSError` of the block to `raise_translated`."""
     try:
         yield
     except OSError as error:
@@ -24,7 +25,10 @@ def translated_errors(what: str, root: str) -> Iterator[None]:
 
 
 def raise_translated(error: OSError, what: str, root: str) -> NoReturn:
-    """Raise the trmq error for a failed system call. Other errors, such as a missing file, remain an `OSError`."""
+    """Raise the trmq error for a failed system call. Other errors, such as a missing file, remain an `OSError`.
+
+    `what` is the action for the message, such as "make the folder x". `root` is the store's folder.
+    """
     code = error.errno
     if code in FULL:
         raise DiskFull(f"no space left to {what}: free some or move the store") from error
@@ -42,11 +46,13 @@ def raise_translated(error: OSError, what: str, root: str) -> NoReturn:
 
 
 def listen_error_message(ip: str, port: int, key: str, error: OSError) -> str:
+    """Explain why a port could not be opened. `key` is the configuration key that has set the port."""
     code = error.errno
     if code == errno.EADDRINUSE:
         return f"port {port} is in use on {ip or 'this machine'}: stop the other process or set {key} to a free port"
     if code in REFUSED:
         return f"port {port} may not be opened by this user: set {key} to a port above 1023"
+    # The address comes from this member's entry in a list such as dLegerPeers, not from bindAddress.
     if code == errno.EADDRNOTAVAIL and key.endswith("Peers"):
         return f"{ip} is not an address of this machine: check {key.removesuffix('Peers')}SelfId, and that member's entry in {key}"
     if code == errno.EADDRNOTAVAIL:

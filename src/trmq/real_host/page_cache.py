@@ -22,7 +22,10 @@ _libc.mincore.argtypes = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p
 
 
 class PageCache:
-    """The pages of one open file. For one thread. `close` it, or a removed file keeps its space."""
+    """Tells which pages of one open file are in memory. Only one thread may use it.
+
+    It maps the file at the first question. `close` it, or a removed file keeps its space.
+    """
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
@@ -35,6 +38,7 @@ class PageCache:
             return True
         first = offset - offset % mmap.PAGESIZE
         end = offset + size
+        # This is the first question, or the file has grown: map the whole file anew.
         if end > self._mapped:
             self.close()
             length = max(end, os.fstat(self._fd).st_size)
@@ -43,6 +47,7 @@ class PageCache:
                 return True
             self._address = address
             self._mapped = length
+        # The number of pages, rounded up. `mincore` writes one byte for each, which is 0 if the page is not in memory.
         count = -((first - end) // mmap.PAGESIZE)
         pages = self._few if count <= FEW_PAGES else ctypes.create_string_buffer(count)
         return _libc.mincore(self._address + first, end - first, pages) != 0 or b"\0" not in pages.raw[:count]

@@ -15,7 +15,7 @@ def send_descriptor(channel: socket.socket, data: bytes, descriptor: int) -> Non
 
 
 def receive_descriptor(channel: socket.socket, size_max: int) -> tuple[bytes, list[int]]:
-    """The data and its descriptor. The list is empty if this process has no free one."""
+    """Receive the data and its descriptor. The list is empty if this process has no free descriptor to take it."""
     if sys.platform == "win32":
         raise NotImplementedError(NOT_ON_WINDOWS)
     return socket.recv_fds(channel, size_max, 1)[:2]

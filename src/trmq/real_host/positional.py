@@ -16,7 +16,7 @@ class Positional(Protocol):
 
 
 class Seeking:
-    """A descriptor has one position, so its threads take turns."""
+    """`pread` and `pwrite` as a seek and a read or write. A descriptor has only one position, so a lock makes its threads take turns."""
 
     def __init__(self) -> None:
         self._locks: dict[int, threading.Lock] = {}

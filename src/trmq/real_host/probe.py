@@ -1,4 +1,4 @@
-"""The probe of a real disk: one page is written, flushed and read, and one is saved like a table."""
+"""Probes a real disk, and records the times in a `DiskMeter`. One page is written, flushed and read, and one is saved like a table."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from .positional import calls
 
 PAGE_BYTES = 4096
 
-# A kill may leave one of them. The next probe replaces it, and a backup leaves it out.
+# The files of the probe of tables. A kill may leave one of them. The next probe replaces it, and a backup leaves it out.
 FIRST_NAME = "probe.new"
 SECOND_NAME = "probed.new"
 
 
 def probe(meter: DiskMeter, root: str, log_folder: str) -> bool:
-    """Runs in a thread. Returns whether all calls succeeded."""
+    """Probe the disk of the log and that of the tables. Returns whether all calls succeeded. Runs in a thread."""
     page = os.urandom(PAGE_BYTES)
     tables = os.path.join(root, TABLES)
     try:
@@ -32,7 +32,11 @@ def probe(meter: DiskMeter, root: str, log_folder: str) -> bool:
 
 
 def _unnamed_file(root: str, log_folder: str) -> int:
-    """The log may have a volume of its own. But a name in its folder, if a kill left it, would keep Apache's broker from starting."""
+    """Open a file without a name, in the log's folder if the system can, and otherwise in `root`. Returns its descriptor.
+
+    The log may have a volume of its own, so its folder is the better place. But the file must have no name there: if a kill left it,
+    Apache's broker would not start.
+    """
     if sys.platform == "linux":
         with suppress(OSError, AttributeError):
             return os.open(log_folder, os.O_TMPFILE | os.O_RDWR | OPEN_FLAGS, 0o600)
@@ -41,6 +45,7 @@ def _unnamed_file(root: str, log_folder: str) -> int:
 
 
 def _probe_log(meter: DiskMeter, fd: int, page: bytes) -> None:
+    """Time a write, a flush and a read of `page`, and close `fd`. On Linux, the page is dropped from the cache before the read."""
     try:
         with meter.timing(Work.WRITE):
             calls.pwrite(fd, page, 0)
@@ -56,6 +61,7 @@ def _probe_log(meter: DiskMeter, fd: int, page: bytes) -> None:
 
 
 def _probe_tables(meter: DiskMeter, folder: str, page: bytes) -> None:
+    """Time the steps that save a table: create a file, write it, sync it and rename it."""
     first = os.path.join(folder, FIRST_NAME)
     second = os.path.join(folder, SECOND_NAME)
     with meter.timing(Work.SAVE):

@@ -20,15 +20,17 @@ def bytes_on_disk(status: os.stat_result) -> int:
 
 
 def has_sparse_files(folder: Path) -> bool:
-    """Whether a new file in `folder`, which need not exist, takes only the space of what is written. Linux is not asked."""
+    """Whether a new file in `folder` takes only the space of what is written. The folder need not exist. On Linux this is assumed."""
     is_like_windows = not hasattr(os, "SEEK_DATA")  # there `os.ftruncate` writes the zeros
     return ALWAYS_SPARSE or (not is_like_windows and _keeps_a_hole(folder))
 
 
 def _keeps_a_hole(folder: Path) -> bool:
-    """On macOS, APFS does, and HFS+ and exFAT do not. True if no file can be made.
+    """Test whether a file stays sparse when it is extended. On macOS, that is so with APFS, and not with HFS+ or exFAT.
 
-    Small files from one failed probe would keep the store from opening after the next."""
+    Returns True if no file can be made. With False, a new store would get small files. It would then not open after the next test, which
+    may succeed and so ask for large ones.
+    """
     nearest = next(each for each in (folder, *folder.absolute().parents) if os.path.isdir(each))
     try:
         with tempfile.TemporaryFile(dir=nearest) as file:

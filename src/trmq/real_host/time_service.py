@@ -16,6 +16,7 @@ TRIAL_S = 5
 
 
 def is_synchronised() -> bool:
+    """Whether the system says that its clock is synchronised. False also if it cannot be asked."""
     if sys.platform == "linux" and not _call_is_harmless():
         return False
     with suppress(ImportError, AttributeError, OSError, TypeError):  # Windows has no such call
@@ -29,7 +30,10 @@ def is_synchronised() -> bool:
 
 @cache
 def _call_is_harmless() -> bool:
-    """A systemd unit with `SystemCallFilter=@system-service` kills the process that makes this call. So a child tries it first."""
+    """Whether this process may call `adjtimex`. A child process tries it first.
+
+    A systemd unit with `SystemCallFilter=@system-service` kills the process that makes this call.
+    """
     try:
         return subprocess.run([sys.executable, "-I", "-S", "-c", TRIAL], capture_output=True, timeout=TRIAL_S).returncode == 0
     except (OSError, subprocess.TimeoutExpired):

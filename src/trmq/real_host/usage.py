@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def process_usage() -> tuple[float, int]:
-    """Seconds of processor time, and resident bytes. These are 0 where they are unknown."""
+    """The seconds of processor time that this process has used, and its resident bytes. The bytes are 0 where they are unknown."""
     try:
         pages = int(Path("/proc/self/statm").read_text().split()[1])
     except OSError:

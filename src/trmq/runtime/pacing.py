@@ -24,6 +24,8 @@ UNTIMED_ITEMS = 64
 
 
 class Pace:
+    """Tells one loop when it has used the time of a step."""
+
     __slots__ = ("_began", "_clock", "_items")
 
     def __init__(self) -> None:
@@ -32,7 +34,10 @@ class Pace:
         self._began = None if self._clock is None else self._clock()
 
     def due(self) -> bool:
-        """Call it once for each item. A later step is timed from its first call, so that the time of other tasks does not count."""
+        """Whether the loop should give way now. Call it once for each item.
+
+        After a True, the next step is timed from the next call, so that the time of other tasks does not count.
+        """
         if self._clock is None:
             self._items += 1
             return self._items % UNTIMED_ITEMS == 0

@@ -19,7 +19,7 @@ class ProgressLog:
         self._told_at = clock()
 
     def tell(self, text: str, *values: object) -> None:
-        """Call this after each step."""
+        """Log this line if the pause since the last one has passed. Call it after each step of the work."""
         if (now := self._clock()) >= self._told_at + self._pause_s:
             logger.info(text, *values)
             self._told_at = now

@@ -13,6 +13,7 @@ FLOAT = "float"
 END = "end"
 KEYWORDS = frozenset({"NOT", "AND", "OR", "BETWEEN", "IN", "TRUE", "FALSE", "NULL", "IS", "CONTAINS", "STARTSWITH", "ENDSWITH"})
 OPERAND_ENDS = frozenset({NAME, STRING, INTEGER, FLOAT, "TRUE", "FALSE", "NULL", ")"})
+"""The kinds of token with which an operand can end. No sign of a number can follow them."""
 
 TOKEN = re.compile(
     r"""(?P<space>[ \t\r\n\f]+|/\*.*?\*/)
@@ -57,7 +58,8 @@ def tokens(text: str) -> Iterator[Token]:
     kind = END
     last_break = max(text.rfind("\n"), text.rfind("\r"))
     while at < len(text):
-        is_comment = text.startswith("--", at) and (at < last_break or kind in OPERAND_ENDS)  # in the last line, `a = --3` has two signs
+        # `--` begins a comment. In the last line it does so only after an operand, because there `a = --3` has two signs.
+        is_comment = text.startswith("--", at) and (at < last_break or kind in OPERAND_ENDS)
         found = (LINE if is_comment else TOKEN).match(text, at)
         if found is None:
             raise BadSelector(at, f"{text[at]!r} is not allowed here; {ADVICE.get(text[at], 'remove it, or put it into a string')}")

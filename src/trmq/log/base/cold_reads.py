@@ -14,7 +14,11 @@ LOADS_MAX = 64
 
 
 def read_in_steps(disk: Disk, read: Callable[[], T]) -> Generator[Callable[[], Awaitable[None]], None, T]:
-    """Return the result of `read`. Yield each load that the caller must await before the next attempt."""
+    """Return the result of `read`. Yield each load that the caller must await before the next attempt.
+
+    During an attempt, the disk raises `NotInMemory` where it would wait. `read` then runs again from its start, so it must be safe to
+    repeat.
+    """
     for number in range(LOADS_MAX):
         disk.memory_only = number + 1 < LOADS_MAX
         try:

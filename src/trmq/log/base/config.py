@@ -12,7 +12,7 @@ HOUR_MS = 3_600_000
 
 @attrs.frozen(kw_only=True)
 class StoreConfig:
-    """The layout and the promises of one store. All paths are relative to the disk's root (Apache's `storePathRootDir`)."""
+    """The layout, durability and retention of one store. All paths are relative to the disk's root (Apache's `storePathRootDir`)."""
 
     commit_log_path: str = "commitlog"  # storePathCommitLog
     segment_size: int = 1 << 30  # mappedFileSizeCommitLog
@@ -48,7 +48,11 @@ class StoreConfig:
 
     @property
     def record_bytes_max(self) -> int:
-        """The largest plausible record size. `max_message_size` may have been larger earlier, up to the usual frame limit."""
+        """The largest size that an intact record can have.
+
+        It allows for a body of 16 MiB, the usual limit of a frame, because `max_message_size` may have been larger when the record was
+        stored.
+        """
         return max(self.max_message_size, 16 << 20) + (64 << 10)
 
     @property

@@ -1,9 +1,15 @@
-"""Where the log ended when a topic was deleted: `trmq/deleted-topics.json`. The broker writes it (`broker/tables/deletion.py`).
+"""Reads `trmq/deleted-topics.json`: where the log ended when a topic was deleted. The broker writes it (`broker/tables/deletion.py`).
 
     {"deletedTopics": {"orders": 1234567, "@billing": 1234999}}
 
-Records of `orders` below that offset belong to the deleted topic, so no queue is built from them. `@billing` is a consumer group whose
-offsets were deleted. The records of `!orders` were purged, and those of `<orders` are older than its `reserve.time`: they keep their units.
+The value is a log offset. The key's prefix says what happened:
+
+* `orders`: the topic was deleted. Its records below the offset belong to the deleted topic, so no queue is built from them.
+* `@billing`: the offsets of this consumer group were deleted.
+* `!orders`: the topic's records below the offset were purged.
+* `<orders`: they are older than the topic's `reserve.time`.
+
+In the last two cases the messages are only hidden, and keep their units.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Results of reading, and the few lines that check a record before it is handed out."""
+"""The results of a pull and of an append, and the check of a record's start before it is handed out."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import msgspec
 from trmq.common.record import FIXED_SIZE, MAGIC_V1, MAGIC_V2
 
 _FRONT = struct.Struct(">II20xq")
+"""The start of a record: its size, its magic number and its own log offset."""
 FRONT_SIZE = _FRONT.size
 
 
@@ -28,8 +29,11 @@ class PullStatus(enum.StrEnum):
 
 
 class Pull(msgspec.Struct, frozen=True, gc=False):
-    """`slices` are whole records, neighbours merged; `size` their bytes, `count` their number; offsets are queue offsets.
-    `last_phy` is where the last scanned record lies, -1 if none was."""
+    """The result of reading a queue. The offsets are queue offsets.
+
+    `slices` has whole records, and those that are neighbours in the log share one slice. `size` is their bytes, and `count` their number.
+    `last_phy` is the log offset of the last scanned record, or -1 if none was scanned.
+    """
 
     status: PullStatus
     next_offset: int
@@ -40,7 +44,7 @@ class Pull(msgspec.Struct, frozen=True, gc=False):
     count: int
     last_phy: int
     effort: float = 0.0
-    """The share of one step that a filter has used for reading records."""
+    """The work that a filter has spent on records, as a share of the limit for one pull (`FILTER_COST_MAX`)."""
 
 
 class Put(msgspec.Struct, frozen=True, gc=False):

@@ -1,4 +1,4 @@
-"""The scheduler's tools that `Durability` uses."""
+"""What `Durability` needs of an event loop: locks, a shield against cancellation, a pause and a clock."""
 
 from __future__ import annotations
 

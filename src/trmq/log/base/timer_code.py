@@ -1,4 +1,4 @@
-"""The queue unit of a timer message holds its time of delivery. So the timer queue is also the index of all timers.
+"""The *timer code*: a timer's time of delivery, kept in the tag code of its unit. So the timer queue is also the index of all timers.
 
     code = due_ms << 2 | kind
 
@@ -14,12 +14,13 @@ from trmq.message import TIMER_DEL_UNIQKEY, TIMER_DELAY_MS, TIMER_DELAY_SEC, TIM
 KIND_BITS = 2
 KIND_MASK = (1 << KIND_BITS) - 1
 
-# A rolled timer is the copy of an earlier one, and replaces it.
+# The kinds. A recall cancels an earlier timer. A rolled timer is the copy of an earlier one, and replaces it.
 TIMER = 0
 RECALL = 1
 ROLLED = 2
 
 CODE_MIN = 1 << 31
+"""A lower code is a tag's hash, which Apache's broker has written."""
 DUE_MS_MAX = 1 << 50
 CODE_MAX = DUE_MS_MAX << KIND_BITS | KIND_MASK
 """A higher code is damaged. Its record must be read too."""
@@ -48,7 +49,10 @@ def timer_code(properties: Mapping[str, str], store_ms: int) -> int | None:
         asked = asked_ms(properties, store_ms)
     except (KeyError, ValueError):
         return None
-    latest = out_ms + SLOT_MS_MAX  # a rolled copy may have the whole delay, which then ends too late
+    # The timer is due at the time that it asks for, but after TIMER_OUT_MS and at most one slot later. The upper limit matters for a rolled
+    # copy: it may still have the whole delay, which would count again from the copy's store time.
+    latest = out_ms + SLOT_MS_MAX
     due_ms = latest if asked is None or asked > latest else asked if asked > out_ms else out_ms + 1
     kind = RECALL if TIMER_DEL_UNIQKEY in properties else ROLLED if TIMER_ROLL_TIMES in properties else TIMER
+    # The time is clamped, so that the code is taken neither for a tag's hash nor for a damaged one.
     return (CODE_MIN if due_ms < CODE_MIN else DUE_MS_MAX if due_ms > DUE_MS_MAX else due_ms) << KIND_BITS | kind

@@ -28,6 +28,7 @@ def batch_queue_ends(disk: Disk) -> dict[tuple[str, int], int]:
 
 
 def _end(disk: Disk, path: str) -> int:
+    """The queue offset after the last message in one queue file, or 0 if the file has no unit. Unused units have a count of 0."""
     with closing(disk.open_read(path)) as file:
 
         def unit(number: int) -> tuple[int, int]:

@@ -1,9 +1,10 @@
 """`trmq/queue-starts-N`: the offsets at which some queues go on when the log begins at log offset N.
 
-Without its oldest segment, only the queue files know a queue's next offset. On a completely full disk they cannot be written: each queue
-may need a page. This file needs a few bytes for each, so the segment can go first. Recovery uses it until the checkpoint has passed N.
+When the segment with a queue's last record is deleted, only the queue files know that queue's next offset. So they must be written first.
+On a completely full disk they cannot be, because each queue may need a page. This file needs only a few bytes for each queue, so with it
+the segment can be deleted first. Recovery uses the file until the checkpoint has passed N.
 
-    zlib([["orders", 0, 1200], ...])
+    zlib([["orders", 0, 1200], ...])    topic, queue id, queue offset
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ def starts_path(min_phy: int) -> str:
 
 
 def read_starts(disk: Disk, min_phy: int) -> Starts:
-    """Empty if there is no such file. Raises `StoreMismatch`."""
+    """Read the file for a log that begins at `min_phy`. The result is empty if there is no such file. Raises `StoreMismatch`."""
     if not disk.exists(path := starts_path(min_phy)):
         return {}
     content = disk.head(path, disk.size_of(path))
@@ -42,6 +43,7 @@ def encode_starts(starts: Starts) -> bytes:
 
 
 def remove_other_starts(disk: Disk, min_phy: int) -> None:
+    """Remove the files for all other starts of the log than `min_phy`."""
     for name in disk.names(FOLDER):
         if name.startswith(PREFIX) and name != f"{PREFIX}{min_phy}":
             disk.remove(f"{FOLDER}/{name}")

@@ -12,11 +12,17 @@ Boundary = Literal["LOWER", "UPPER"]
 
 
 def offset_by_time(queue: QueueIndex, ms: int, boundary: Boundary, store_ms: Callable[[int], int | None]) -> int:
-    """LOWER: the least offset stored at or after `ms`, `max_offset` if none. UPPER: the greatest stored at or before `ms`,
-    `min_offset` if none. `store_ms(offset)` reads a message's store time, None if its record is no longer kept.
+    """Find the queue offset for the store time `ms`.
 
-    Deleted records count as older than any time. The search assumes that store times do not decrease. After a step back of the clock it
-    returns any offset at which the time passes `ms` (ref:store#S5).
+    * LOWER: the least offset stored at or after `ms`, or `max_offset` if there is none.
+    * UPPER: the greatest offset stored at or before `ms`, or `min_offset` if there is none.
+
+    `store_ms(offset)` reads a message's store time, or returns None if its record is no longer kept. Such a record counts as older than any
+    time.
+
+    The search assumes that store times do not decrease. After a step back of the clock, it returns any offset at which the time passes `ms`
+    (ref:store#S5).
+
     Source: ref:store#2.4; `ConsumeQueue#getOffsetInQueueByTime`. Upholds P-TIME-1.
     """
 

@@ -13,11 +13,15 @@ from trmq.log.consumequeue.queue_ends import topic_names
 
 
 def twin_name(topic: str) -> str:
+    """The folder name of a *twin*: a topic whose own name is taken by a topic that differs only in case."""
     return f"{topic}.{zlib.crc32(topic.encode()):08x}"
 
 
 class TopicFolders:
-    """The topics below `top`: those on the disk, and those whose folder was asked for. A folder is made only when a queue is written."""
+    """Chooses the folder of each topic below `top`. It makes no folder: that happens when a queue is written.
+
+    It knows the topics on the disk, and those whose folder was asked for. A topic keeps its folder until `forget`.
+    """
 
     def __init__(self, disk: Disk, top: str) -> None:
         self._disk = disk
@@ -25,9 +29,10 @@ class TopicFolders:
         self._spellings: dict[str, tuple[str, ...]] = {}
         """By a name in lower case: the topics that have a folder with their own name."""
         self._twins: set[str] = set()
+        """The topics whose folder has their `twin_name`."""
 
     def load(self) -> list[str]:
-        """Returns the topics that have a folder."""
+        """Read the folder names from the disk, and return the topics that have a folder."""
         topics = {}
         for name in topic_names(self._disk, self._top):
             topic = name.rpartition(".")[0]
@@ -40,6 +45,7 @@ class TopicFolders:
         return list(topics)
 
     def of(self, topic: str) -> str:
+        """The path of a topic's folder. For a new topic, this call decides whether it is a twin."""
         spellings = self._spellings.get(topic.lower(), ())
         if topic not in spellings and topic not in self._twins:
             if spellings and self._is_taken(topic):
@@ -49,12 +55,16 @@ class TopicFolders:
         return f"{self._top}/{twin_name(topic) if topic in self._twins else topic}"
 
     def _is_taken(self, topic: str) -> bool:
-        """The other topic may have no folder yet. Then `top`, or before that the lock file of the store, shows whether case counts."""
+        """Whether a folder with this new topic's name would be that of another topic, which differs only in case.
+
+        That is so if the file system ignores case. The other topic may have no folder yet. So this also looks for an existing name in upper
+        case: that of `top`, or before that exists, that of the store's lock file.
+        """
         probe = self._top if self._disk.exists(self._top) else "lock"
         return self._disk.exists(f"{self._top}/{topic}") or self._disk.exists(probe.upper())
 
     def forget(self, topic: str) -> None:
-        """Call this when the topic's folder is gone."""
+        """Free a topic's name. Call this when its folder is gone."""
         self._twins.discard(topic)
         if others := tuple(name for name in self._spellings.pop(topic.lower(), ()) if name != topic):
             self._spellings[topic.lower()] = others

@@ -19,8 +19,13 @@ Pause = Callable[[], Awaitable[None]]
 
 
 async def queues_of_tail(store: Store, at: int, kept: KeptChecksums, pause: Pause) -> list[tuple[str, int]]:
-    """The queues that may have units from log offset `at` on. An open queue knows its end, and the tail's records name the others."""
+    """The topic and queue id of each queue that may have units from log offset `at` on.
+
+    An open queue knows its end. The queues that were not opened yet are found by reading the tail's records, from `kept.start` on. If the
+    tail cannot be read to its end, all queues are returned.
+    """
     keys = set(store.indexes.open_beyond(at))
+    # Nothing needs to be read if all queues are open, or if no record of the tail was dispatched.
     if not store.indexes.closed or at >= store.confirm:
         return sorted(keys)
     scan = Scan(store.log, kept.start, checksum_position=kept.position, check_body=False)
@@ -34,7 +39,10 @@ async def queues_of_tail(store: Store, at: int, kept: KeptChecksums, pause: Paus
 
 
 async def truncate_queues(store: Store, at: int, keys: list[tuple[str, int]], pause: Pause) -> None:
-    """Truncate these queues durably. Only files that may hold units of the tail are written. Raises one of `UNUSABLE`."""
+    """Drop the units from log offset `at` on in the queues `keys`, durably. Raises one of `index_files.UNUSABLE`.
+
+    Only files that may hold units of the tail are written.
+    """
     pace = Pace()
     for key in keys:
         await loaded(store.disk, partial(store.truncate_queue, *key, at))
@@ -45,7 +53,7 @@ async def truncate_queues(store: Store, at: int, keys: list[tuple[str, int]], pa
 
 
 async def truncate_keys(store: Store, index: KeyIndex, at: int, pause: Pause) -> None:
-    """Truncate the key index durably. Raises one of `UNUSABLE`."""
+    """Drop the key index's entries from log offset `at` on, durably. Raises one of `index_files.UNUSABLE`."""
     try:
         while await loaded(store.disk, partial(index.shrink, at)):
             await pause()
@@ -59,6 +67,7 @@ async def remove_indexes(store: Store, pause: Pause) -> None:
     """Remove all queues and the key index durably. The next start builds them from the log."""
     for key in store.queues():
         store.delete_queue(*key)
+    # Without queues, this call only makes the removals durable.
     await truncate_queues(store, 0, [], pause)
     if store.index is not None:
         store.index.remove_all()

@@ -16,8 +16,10 @@ from trmq.log.consumequeue.queue_index import QueueIndex
 
 
 def drop_reused(log: CommitLog, queue: QueueIndex, topic: str, queue_id: int, queue_offset: int, phy: int) -> int:
-    """If the record at `phy` reuses a queue offset, drop the units from that offset on and return their number. If the old unit has no
-    matching record, the queue is damaged and stays unchanged. Raises one of `UNUSABLE`."""
+    """If the record at `phy` reuses a queue offset, drop the queue's units from that offset on. Returns how many were dropped.
+
+    If the log has no matching record for the old unit, the queue is damaged and stays unchanged. Raises one of `index_files.UNUSABLE`.
+    """
     if phy < queue.end_phy or queue_offset == 0 or not queue.min_offset <= queue_offset < queue.max_offset:
         return 0
     unit = queue.unit(queue_offset)
@@ -36,4 +38,5 @@ def is_message(log: CommitLog, phy: int, size: int, topic: str, queue_id: int, q
     record = parse_record(segment.file.read_at(phy - segment.base, size), 0, segment.end - phy, phy, check_body=False)
     if isinstance(record, str) or (record.topic, record.queue_id) != (topic, queue_id):
         return False
+    # An inner batch has a range of queue offsets.
     return 0 <= queue_offset - record.queue_offset < (inner_count(record.sys_flag, record.queue_offset, record.properties) or 1)
