@@ -39,8 +39,13 @@ class Source:
 
     @property
     def room(self) -> str:
-        """The first part of `name`: "log". The modules of `common/` and `runtime/` have different users, so each is a room of its own."""
+        """The first part of `name`: "log".
+
+        The modules of `common/` and `runtime/` have different users, so each is a room of its own. So is each folder of `cluster_ops/`.
+        """
         first, _, rest = self.name.partition("/")
+        if first == "cluster_ops" and "/" in rest:
+            return rest.partition("/")[0]
         return (rest if first in ("common", "runtime") else first).removesuffix(".py")
 
     @cached_property

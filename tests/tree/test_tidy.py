@@ -90,10 +90,19 @@ ARROWS["relay"] = VALUES | WAITING | {"wire", "remoting", "tls", "route", "clien
 ARROWS["cli"] |= {"relay", "raft", "replica"}
 ARROWS["moving"] = VALUES | {"wire", "route", "client"}
 ARROWS["cli"] |= {"moving"}
+ARROWS["cluster_ops"] = set()
+ARROWS["definitions"] = VALUES | {"wire", "remoting", "replica", "broker", "client", "survey", "moving", "plain_text"}
+ARROWS["processes"] = {"config", "errors", "real_host", "signals"}
+ARROWS["new_cluster"] = {"config", "credentials", "errors", "tls", "relay", "processes"}
+ARROWS["store_layout"] = set()
+ARROWS["store_ops"] = VALUES | {"durable_file", "wire", "log", "replica", "real_host", "plain_text", "store_layout"}
+ARROWS["log"] |= {"store_layout"}
+ARROWS["cli"] |= {"definitions", "processes", "new_cluster", "store_ops", "store_layout"}
 ARROWS["remoting"] |= {"tls"}
 ARROWS = {room: arrows | {"kernel", "installation"} for room, arrows in ARROWS.items()} | {"kernel": set(), "installation": set()}
 SHELL_ROOMS = WAITING | {"remoting", "broker", "client", "sim", "verify", "cli", "real_host", "__init__", "__main__", "aio", "faces"}
 SHELL_ROOMS |= {"testing", "tls", "grpc", "metrics", "survey", "console", "moving"}
+SHELL_ROOMS |= {"definitions", "processes", "store_ops"}
 SHELL_MODULES = {
     "trio_asyncio.py",
     "controller/service.py",
@@ -184,6 +193,9 @@ MACHINE_ALLOWED = {
     "console/logins.py": {"secrets"},
     "console/password_check.py": {"secrets"},
     "cli": {"os", "subprocess", "shutil", "tempfile"},
+    "processes": {"os", "subprocess"},
+    "new_cluster": {"os", "tempfile"},
+    "store_ops": {"os", "shutil"},
 }
 LAB_ALLOWED = {
     "campaign.py": {"time"},
@@ -193,6 +205,10 @@ LAB_ALLOWED = {
     "reports/records.py": {"subprocess"},
 }
 """These modules of the laboratory start, measure or record its searches. All of its modules may import `random`, for seeded generators."""
+OF_NAMED_TUPLES = {"_replace", "_asdict", "_fields", "_make"}
+"""These are public, despite their underscore."""
+OWN_MEMBERS = {"testing/nodes.py": {"cluster._nodes"}}
+"""Private members of a file's own classes that have the name of one of the client's."""
 FUNCTION_LINES_MAX = 75
 BROKER_STATE_IMPORTERS_MAX = 25
 Rule = Callable[[list[Source]], Iterator[str]]
@@ -269,6 +285,43 @@ def the_event_simulator_drives_modules_without_trio(sources: list[Source]) -> It
             yield from imports_of(target, {"trio", "trmq.runtime.signals", "trmq.runtime.watermark", "trmq.runtime.nursery"})
 
 
+def is_private(name: str) -> bool:
+    return name.startswith("_") and not name.startswith("__")
+
+
+def private_members(sources: list[Source]) -> set[str]:
+    """The private names that these files define: functions, classes, fields, variables and attributes."""
+    names = set()
+    for source in sources:
+        for node in source.nodes:
+            match node:
+                case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) | ast.ClassDef(name=name):
+                    names.add(name)
+                case ast.Attribute(attr=name, ctx=ast.Store()) | ast.Name(id=name, ctx=ast.Store()):
+                    names.add(name)
+    return set(filter(is_private, names))
+
+
+def only_the_client_touches_its_private_members(sources: list[Source]) -> Iterator[str]:
+    """It sees no types, so it goes by the members' names, in each room that can get a client. `faces/` is a part of the client."""
+    members = private_members(under(sources, "src/trmq/client/")) - OF_NAMED_TUPLES
+    for source in under(sources, "src"):
+        if source.room in ("client", "faces") or not ARROWS.get(source.room, set()) & {"client", "entry", "testing"}:
+            continue
+        for name in source.imports:
+            if name.startswith("trmq.client.") and any(map(is_private, name.split("."))):
+                yield f"{source.path} imports {name}: use client/internals.py"
+        for node in source.nodes:
+            match node:
+                case (
+                    ast.Attribute(value=owner, attr=name)
+                    | ast.Call(func=ast.Name(id="getattr" | "setattr"), args=[owner, ast.Constant(value=name), *_])
+                ) if name in members and ast.unparse(owner) not in ("self", "cls", "super()"):
+                    use = f"{ast.unparse(owner)}.{name}"
+                    if use not in OWN_MEMBERS.get(source.name, ()):
+                        yield f"{source.path}:{node.lineno} uses {use}: use client/internals.py"
+
+
 def nothing_imports_a_test_file(sources: list[Source]) -> Iterator[str]:
     for source in under(sources, "tests", "benchmarks"):
         if not re.search(r"test_(?<!def test_)", source.text):  # parsing all tests takes seconds
@@ -330,7 +383,7 @@ def few_files_take_the_whole_broker(sources: list[Source]) -> Iterator[str]:
 def the_architecture_page_names_every_room(sources: list[Source]) -> Iterator[str]:
     page = (ROOT / "docs/internals/architecture.md").read_text()
     for room in sorted({source.room for source in under(sources, "src")} - {"__init__", "__main__"}):
-        if not re.search(rf"`(trmq[./]|common/|runtime/)?{room}(/|\.py)?`", page):
+        if not re.search(rf"`(trmq[./]|common/|runtime/|cluster_ops/)?{room}(/|\.py)?`", page):
             yield f"docs/internals/architecture.md does not name `{room}`"
 
 
@@ -345,6 +398,8 @@ def the_store_page_names_every_file_of_our_own(sources: list[Source]) -> Iterato
 # --- the tests
 
 A, B, SIM = "src/trmq/log/a.py", "src/trmq/log/b.py", "lab/trmq_lab/event_sim/a.py"
+CLIENT = {"src/trmq/client/a.py": "class A:\n def _ask(self):\n  self._instance = other._instance"}
+TOOL = "src/trmq/cluster_ops/survey/a.py"
 RULES: dict[Rule, dict[str, dict[str, str]]] = {
     no_circle_of_files_or_folders: {
         "p -> p.a -> p": {"lab/p/__init__.py": "import_module('.a', __name__)", "lab/p/a.py": "import p"},
@@ -353,7 +408,10 @@ RULES: dict[Rule, dict[str, dict[str, str]]] = {
         "p.r -> p.c -> p.r": {"lab/p/r/a.py": "from .. import c", "lab/p/c.py": "import p.r.b", "lab/p/r/b.py": ""},
         "p.q.r -> p.q.c -> p.q.r": {"lab/p/q/r/a.py": "from .. import c", "lab/p/q/c.py": "import p.q.r.b", "lab/p/q/r/b.py": ""},
     },
-    imports_follow_the_arrows: {"log must not use broker": {A: "from ..broker.c import C", "src/trmq/broker/c.py": ""}},
+    imports_follow_the_arrows: {
+        "log must not use broker": {A: "from ..broker.c import C", "src/trmq/broker/c.py": ""},
+        "survey must not use moving": {TOOL: "from ..moving.c import C", "src/trmq/cluster_ops/moving/c.py": ""},
+    },
     the_product_never_imports_the_lab: {"imports trmq_lab": {A: "def f():\n import trmq_lab"}},
     the_core_never_waits: {"is async": {A: "async def f(): ..."}, "imports trmq.runtime.signals": {A: "from trmq.runtime import signals"}},
     only_the_real_host_touches_the_machine: {"imports os": {A: "import os"}, "imports time": {SIM: "import random, time"}},
@@ -363,6 +421,12 @@ RULES: dict[Rule, dict[str, dict[str, str]]] = {
         "uses a._f": {SIM: "from trmq.log import a\na._f()"},
     },
     the_event_simulator_drives_modules_without_trio: {"a.py imports trio": {SIM: "import trmq.log.a", A: "import trio", B: "import trio"}},
+    only_the_client_touches_its_private_members: {
+        "a.py:2 uses mq.admin._instance": CLIENT | {TOOL: "self._instance = row._replace()\nmq.admin._instance.host"},
+        "uses self._mq._ask": CLIENT | {"src/trmq/cli/a.py": "self._mq._ask()", "src/trmq/faces/a.py": "mq._ask()"},
+        "uses mq._instance": CLIENT | {TOOL: "getattr(mq, '_instance', None)"},
+        "imports trmq.client.a._some": {TOOL: "from trmq.client.a import _some"},
+    },
     nothing_imports_a_test_file: {
         "imports p.test_b.helper": {"tests/p/test_a.py": "from p.test_b import helper"},
         "imports p.test_b": {"tests/p/rig.py": "from . import test_b"},
@@ -400,5 +464,5 @@ def test_the_tables_match_the_files(sources: list[Source]) -> None:
     rooms, names = {source.room for source in product}, {source.name for source in product}
     assert set(ARROWS) == rooms, "ARROWS needs exactly one line for each room"
     assert not SHELL_ROOMS.union(*ARROWS.values()) - rooms
-    assert not (SHELL_MODULES | set(MACHINE_ALLOWED)) - rooms - names
+    assert not (SHELL_MODULES | set(MACHINE_ALLOWED) | set(OWN_MEMBERS)) - rooms - names
     assert not LAB_ALLOWED.keys() - {source.name for source in under(sources, "lab")}

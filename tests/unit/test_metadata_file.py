@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from trmq.cli.definitions.file import read_definitions
-from trmq.cli.definitions.queue_sums import divided
+from trmq.cluster_ops.definitions.file import read_definitions
+from trmq.cluster_ops.definitions.queue_sums import divided
 from trmq.errors import ConfigError
 from trmq.message import PAUSED, SENDS_STATE
 from trmq.wire.bodies.route import TopicConfig

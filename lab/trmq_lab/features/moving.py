@@ -10,8 +10,8 @@ from math import inf
 
 import trio
 
-from trmq.moving import DrainOptions, Ordered, add_group, drain_groups, undo_drain
-from trmq.moving.session import ROUTES_S
+from trmq.cluster_ops.moving import DrainOptions, Ordered, add_group, drain_groups, undo_drain
+from trmq.cluster_ops.moving.session import ROUTES_S
 from trmq_lab.features.moving_shop import HOLDOUTS, Shop
 from trmq_lab.features.play import Feature, Run
 from trmq_lab.features.stage import STUCK_S

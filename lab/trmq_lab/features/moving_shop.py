@@ -17,9 +17,9 @@ import trmq
 from trmq import message as names
 from trmq.client.send.sender import Sender
 from trmq.client.values.messages import Message
+from trmq.cluster_ops.moving import MoveContext
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.message import MessageQueue, encode_properties
-from trmq.moving import MoveContext
 from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
 from trmq.wire.retention import UNTIL_READ

@@ -14,10 +14,11 @@ from msgspec import Meta, Struct
 
 from trmq.client import Client
 from trmq.client.admin.limits import RATE_MAX, pause_end_ms
+from trmq.client.internals import Internals
+from trmq.cluster_ops.survey import changes
+from trmq.cluster_ops.survey.reports import moves_single_queues
 from trmq.errors import ConfigError
 from trmq.message import MessageQueue
-from trmq.survey import changes
-from trmq.survey.reports import moves_single_queues
 
 from .browse import offset_since
 from .fields import Moment, Offset, QueueId, Text
@@ -163,7 +164,7 @@ async def set_group(mq: Client, asked: SetGroup) -> View:
     """Preview the consumer group's new settings, and apply them if confirmed. Returns the preview in both cases."""
     given = {name: value for name in changes.GROUP_SETTINGS if (value := getattr(asked, name)) is not None}
     seconds = None if asked.pause_s == UNTIL_RESUMED else asked.pause_s
-    until_ms = asked.pause_s and pause_end_ms(mq._instance.host.wall_ms(), seconds)
+    until_ms = asked.pause_s and pause_end_ms(Internals(mq.admin).wall_ms(), seconds)
     wanted = given | {"retry_delays": asked.retry_delays, "rate": asked.rate, "paused_until_ms": until_ms}
     preview = await changes.preview_group(mq, asked.group, wanted)
     if asked.confirm:

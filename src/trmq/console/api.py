@@ -23,9 +23,9 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from trmq.client import Client
+from trmq.cluster_ops.survey.reports import is_denial
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError, MessageIllegal, RouteNotFound, TrmqError
-from trmq.survey.reports import is_denial
 
 from . import actions, messages, views, whereabouts
 from .browse import Browse, browse

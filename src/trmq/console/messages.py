@@ -12,9 +12,9 @@ from msgspec import Meta, Struct
 
 from trmq.client import Client
 from trmq.client.values.messages import Received
+from trmq.cluster_ops.survey.reports import is_denial
 from trmq.errors import ConfigError, CorruptRecord, MessageIllegal, RemoteRefused, RouteNotFound, TrmqError
 from trmq.message import DLQ_PREFIX, TRACE_TOPIC, MessageQueue
-from trmq.survey.reports import is_denial
 
 from .browse import Browse, browse
 from .fields import END_MS, PAGE, Moment, Offset, QueueId, Text, message_row

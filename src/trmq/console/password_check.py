@@ -19,10 +19,11 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from trmq.client import Client
+from trmq.client.internals import Internals
+from trmq.cluster_ops.survey.reports import BrokerReport, is_denial, release
 from trmq.config.fields import parse_codes
 from trmq.credentials import Credentials
 from trmq.errors import TrmqError
-from trmq.survey.reports import BrokerReport, is_denial, release
 from trmq.wire.codes import RequestCode
 from trmq.wire.signature import AWAITS_USERS
 
@@ -136,7 +137,7 @@ class PasswordCheck:
         fields = {"clientID": "console"} if code == RequestCode.UNREGISTER_CLIENT else {}
         async with self._connect(credentials=user) as mq:
             try:
-                await mq._instance.ask(address, code, fields, timeout=ANSWER_S)
+                await Internals(mq.admin).ask(address, code, fields, timeout=ANSWER_S)
             except TrmqError as error:
                 if not _is_of_access_control(error):
                     raise

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from trmq.survey.replication import describe_member
-from trmq.survey.reports import BrokerReport, moves_single_queues, release, traffic
-from trmq.survey.sites import member_id
+from trmq.cluster_ops.survey.replication import describe_member
+from trmq.cluster_ops.survey.reports import BrokerReport, moves_single_queues, release, traffic
+from trmq.cluster_ops.survey.sites import member_id
 
 LOST_MS = 3_600_000
 """Name servers forget a dead broker at once. The picture shows it as down for this long."""

@@ -10,11 +10,12 @@ from contextlib import suppress
 from heapq import nlargest
 from typing import Any
 
+from trmq.client.internals import Internals
+from trmq.cluster_ops.survey.causes import Cause
+from trmq.cluster_ops.survey.changes import group_settings, topic_settings
+from trmq.cluster_ops.survey.groups import group_view
+from trmq.cluster_ops.survey.topics import queue_row, topic_row
 from trmq.errors import TrmqError
-from trmq.survey.causes import Cause
-from trmq.survey.changes import group_settings, topic_settings
-from trmq.survey.groups import group_view
-from trmq.survey.topics import queue_row, topic_row
 
 from .watcher import Watcher
 
@@ -97,7 +98,7 @@ async def group(watcher: Watcher, name: str) -> View:
         return found | {"error": str(error)}
     with suppress(TrmqError):  # Apache's brokers show settings only to a user who may list all groups
         stored = await watcher.mq.admin.group(name)
-        found["settings"] = stored and group_settings(stored, watcher.mq._instance.host.wall_ms())
+        found["settings"] = stored and group_settings(stored, Internals(watcher.mq.admin).wall_ms())
     return found
 
 

@@ -17,13 +17,14 @@ from trmq.client import Client
 from trmq.client.admin import BrokerInfo
 from trmq.client.core.master_check import unreached_masters
 from trmq.client.core.parallel import ask_each
+from trmq.client.internals import Internals
+from trmq.cluster_ops.survey.cluster import down_groups, generations_of
+from trmq.cluster_ops.survey.elections import ask_controllers
+from trmq.cluster_ops.survey.groups import group_rows
+from trmq.cluster_ops.survey.replication import describe
+from trmq.cluster_ops.survey.reports import BrokerReport, ask_all
+from trmq.cluster_ops.survey.topics import topic_rows
 from trmq.errors import RemoteRefused, TrmqError
-from trmq.survey.cluster import down_groups, generations_of
-from trmq.survey.elections import ask_controllers
-from trmq.survey.groups import group_rows
-from trmq.survey.replication import describe
-from trmq.survey.reports import BrokerReport, ask_all
-from trmq.survey.topics import topic_rows
 from trmq.wire.codes import RequestCode
 from trmq.wire.signature import CONSOLE_LOGIN
 
@@ -153,7 +154,7 @@ class Watcher:
         """
         if any(report.config.get(CONSOLE_LOGIN) == "true" for report in reports):
             return True
-        remoting = self.mq._instance.remoting
+        remoting = Internals(self.mq.admin).remoting
         refusing = [report.info.address for report in reports if report.denied]
         answers, failures = await ask_each(refusing, lambda address: remoting.request(address, RequestCode.TRMQ_NONCE))
         if any(CONSOLE_LOGIN in answer.ext for answer in answers.values()):

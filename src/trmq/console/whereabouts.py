@@ -8,10 +8,10 @@ from msgspec import Struct
 
 from trmq.client import Client
 from trmq.client.admin.offset_query import MessageExpired
+from trmq.cluster_ops.survey.fate import fate_at, fate_of
+from trmq.cluster_ops.survey.waiting import open_transactions, pending_timers
 from trmq.errors import ConfigError
 from trmq.message import MessageQueue
-from trmq.survey.fate import fate_at, fate_of
-from trmq.survey.waiting import open_transactions, pending_timers
 
 from .fields import Offset, QueueId, Text
 

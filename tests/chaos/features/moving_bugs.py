@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from support.seeded import Patch, bug
 from trmq.broker.tables import old_routes
-from trmq.moving import broker_group, dead_letters, order, remains, routes, timers
+from trmq.cluster_ops.moving import broker_group, dead_letters, order, remains, routes, timers
 
 FIRST = range(0, 48, 4)
 """These have a single master, whose runs are the shortest."""

@@ -22,7 +22,10 @@ ACCESS = {
     "innerClientAuthenticationCredentials": '{"accessKey":"root","secretKey":"root-secret"}',
 }
 OFFLINE = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
-IMPATIENT = ("-c", "import runpy, trmq.survey.causes as c; c.STUCK_MS, c.TURNS_MIN = 1, 0; runpy.run_module('trmq', run_name='__main__')")
+IMPATIENT = (
+    "-c",
+    "import runpy, trmq.cluster_ops.survey.causes as c; c.STUCK_MS, c.TURNS_MIN = 1, 0; runpy.run_module('trmq', run_name='__main__')",
+)
 """A `program` that calls a queue stuck without waiting for a minute."""
 
 

@@ -6,8 +6,8 @@ import trmq.sync
 from host.console.rig import AS_ROOT, PATIENCE_S, ROOT, console_of, make_dead_letters, offsets_of, with_backlog
 from support.waiting import wait_until
 from trmq.client.admin import BrokerInfo
+from trmq.cluster_ops.survey.reports import BrokerReport
 from trmq.console.picture import Picture
-from trmq.survey.reports import BrokerReport
 
 pytestmark = pytest.mark.slow
 

@@ -4,7 +4,7 @@ import re
 from typing import get_args
 
 from support.source_tree import ROOT
-from trmq.survey.causes import Cause
+from trmq.cluster_ops.survey.causes import Cause
 from trmq.wire.fate import DetourState, GroupState
 
 STATIC = ROOT / "src/trmq/console/static"

@@ -10,11 +10,11 @@ import trmq.testing
 from trmq.cli.tools.ha_cluster import forget_group
 from trmq.client.admin import Admin
 from trmq.client.core.instance import Instance
+from trmq.cluster_ops.survey.groups import group_rows
 from trmq.console.picture import LOST_MS
 from trmq.console.series import POINTS_MAX, Series
 from trmq.console.watcher import REST, Watcher
 from trmq.errors import RequestTimeout
-from trmq.survey.groups import group_rows
 
 SETTLED_S = 15
 

@@ -5,11 +5,10 @@ import trio
 
 import trmq
 from interop.moving import WITH_TIMERS, site
-from trmq.client.admin.tables import BrokerTables
+from trmq.cluster_ops.moving import DrainOptions, MoveContext, Ordered, add_group, drain_groups, undo_drain
+from trmq.cluster_ops.survey.waiting import pending_timers
 from trmq.errors import ConfigError, RemoteRefused
 from trmq.message import MessageQueue
-from trmq.moving import DrainOptions, MoveContext, Ordered, add_group, drain_groups, undo_drain
-from trmq.survey.waiting import pending_timers
 from trmq.wire.codes import RequestCode
 from trmq_lab.reporter import Lines
 
@@ -64,7 +63,7 @@ async def send_back_and_recall(namesrv, start_trmq):
         await mq.admin.create_topic("archive", perm=4)
         await mq.admin.create_topic("steps", queues=1, order=True)
         address, session = (await mq.admin.masters())[0].address, MoveContext(mq, lines := Lines(), ROUTES_S)
-        tables = BrokerTables(session.instance, address)
+        tables = session.internals.tables(address)
         await mq.admin.update_broker_config(address, {"recallMessageEnable": "true"})
         await mq.admin.create_group("billing")
         await mq.admin.create_topic("%RETRY%billing", queues=1)
@@ -83,7 +82,7 @@ async def send_back_and_recall(namesrv, start_trmq):
         for topic in "orders", "%RETRY%billing":
             assert {queue.broker_name for queue in (await mq.admin.route(topic)).publish} == {"trmq-a"}
         fields = {"group": "billing", "offset": str(int(failed.offset_message_id[-16:], 16)), "delayLevel": "0", "maxReconsumeTimes": "16"}
-        await session.instance.ask(address, RequestCode.CONSUMER_SEND_MSG_BACK, fields)
+        await session.internals.ask(address, RequestCode.CONSUMER_SEND_MSG_BACK, fields)
         with pytest.raises(RemoteRefused, match="recall failed"):
             await producer.recall(far)
 

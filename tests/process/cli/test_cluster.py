@@ -6,9 +6,9 @@ import pytest
 from trio.testing import MockClock
 
 from simulated.client.lab import NAMES, running
+from trmq.cluster_ops.survey.replication import describe_member
+from trmq.cluster_ops.survey.reports import ask, release, traffic
 from trmq.remoting import RemotingClient
-from trmq.survey.replication import describe_member
-from trmq.survey.reports import ask, release, traffic
 from trmq.wire.codes import RequestCode
 
 

@@ -9,9 +9,9 @@ from simulated.broker.pair import pair
 from simulated.failover.group import group
 from trmq.cli.tools.config_set import parse_settings, set_groups
 from trmq.cli.tools.ha import show_groups
+from trmq.cluster_ops.survey.replication import describe
+from trmq.cluster_ops.survey.reports import ask_all, members_of
 from trmq.errors import ConfigError, ConnectionLost
-from trmq.survey.replication import describe
-from trmq.survey.reports import ask_all, members_of
 
 
 async def status(mq):

@@ -11,10 +11,10 @@ import trmq
 from process.server import Finished
 from support.manual_pages import section
 from trmq import cli
-from trmq.cli.definitions import masters, plan
-from trmq.cli.definitions.user_file import User
-from trmq.cli.definitions.user_plan import merged
 from trmq.client.admin.retention import count_before
+from trmq.cluster_ops.definitions import masters, plan
+from trmq.cluster_ops.definitions.user_file import User
+from trmq.cluster_ops.definitions.user_plan import merged
 from trmq.message import PAUSED, PREPARED, SENDS_STATE
 from trmq.wire.limits import PAUSED_UNTIL, UNTIL_RESUMED
 from trmq.wire.retention import HOUR_MS

@@ -12,8 +12,8 @@ import pytest
 from process.server import Server, trmq
 from trmq.cli.tools.ha import rows, show_groups
 from trmq.client.admin import BrokerInfo
-from trmq.survey.replication import describe
-from trmq.survey.reports import BrokerReport
+from trmq.cluster_ops.survey.replication import describe
+from trmq.cluster_ops.survey.reports import BrokerReport
 from trmq.wire.bodies.report import HAClientRuntimeInfo, HAConnectionRuntimeInfo, HARuntimeInfo
 
 pytestmark = pytest.mark.slow

@@ -10,11 +10,12 @@ from simulated.client.lab import NAMES, running, take
 from trmq.cli.tools.ha import show_groups
 from trmq.cli.tools.ha_cluster import forget_group
 from trmq.client import Client
+from trmq.client.internals import Internals
+from trmq.cluster_ops.moving.marks import set_mark
+from trmq.cluster_ops.survey.cluster import survey
+from trmq.cluster_ops.survey.disks import disk_problem
 from trmq.errors import ConfigError
-from trmq.moving.marks import set_mark
 from trmq.route import registry
-from trmq.survey.cluster import survey
-from trmq.survey.disks import disk_problem
 
 
 async def problems(mq: Client, broker: str | None = None) -> dict[str, list[str]]:
@@ -114,7 +115,7 @@ async def test_a_group_whose_messages_are_consumed_is_retired(autojump_clock):
 async def test_a_group_that_was_opened_after_its_drain_is_not_taken_for_drained(autojump_clock):
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:
         await mq.admin.update_broker_config(lab.address("a"), {"brokerPermission": "4"})
-        await set_mark(mq._instance, "a")
+        await set_mark(Internals(mq.admin), "a")
         await mq.admin.update_broker_config(lab.address("a"), {"brokerPermission": "6"})
         await trio.sleep(1)
         await producer.send("T", b"unread")

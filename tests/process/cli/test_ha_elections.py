@@ -8,10 +8,10 @@ import trio
 from simulated.controller.rig import start_controller
 from simulated.failover.group import OK, group
 from trmq.client import Client
+from trmq.cluster_ops.survey.elections import ask_controllers, voter_problems
+from trmq.cluster_ops.survey.replication import describe
+from trmq.cluster_ops.survey.reports import ask_all, members_of
 from trmq.errors import ConfigError, RemoteRefused
-from trmq.survey.elections import ask_controllers, voter_problems
-from trmq.survey.replication import describe
-from trmq.survey.reports import ask_all, members_of
 from trmq.wire.codes import RequestCode
 
 

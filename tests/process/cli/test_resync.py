@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from process.server import PULL, Server, pull_fields, trmq
-from trmq.cli.tools.resync import carry_out, plan_resync
 from trmq.real_host import RealDisk
+from trmq.store_ops.aside import set_aside
+from trmq.store_ops.resync import plan_resync
 
 pytestmark = pytest.mark.slow
 
@@ -65,7 +66,7 @@ def test_an_interrupted_resync_is_completed_by_the_next(store: Path) -> None:
     assert found.moves[-1] == "commitlog"
     for end in range(len(found.moves)):
         part = plan_resync(store, "commitlog", datetime(2026, 1, 1 + end))
-        carry_out(RealDisk(store), type(part)(part.store, part.aside, part.moves[:1], 0, 0, {}))
+        set_aside(RealDisk(store), store, part.moves[:1], part.aside, note=print)
         assert (store / "commitlog").exists() == (end < len(found.moves) - 1)
     assert plan_resync(store, "commitlog", datetime(2026, 2, 1)).moves == ()
 
@@ -82,7 +83,8 @@ def test_a_part_has_its_new_name_for_good_before_the_next_one_moves(store: Path)
         async def sync_directory(self, folder: str) -> None:
             unsynced.discard(folder)
 
-    carry_out(Noting(), plan_resync(store, "commitlog", datetime(2026, 1, 1)))  # type: ignore[arg-type]  # a partial Disk
+    found = plan_resync(store, "commitlog", datetime(2026, 1, 1))
+    set_aside(Noting(), store, found.moves, found.aside, note=print)  # type: ignore[arg-type]  # a partial Disk
     assert not unsynced
 
 
@@ -160,7 +162,8 @@ def test_a_commit_log_that_is_a_mount_point_stays_on_its_disk(link: bool, store:
 
     monkeypatch.setattr(os, "rename", rename)
     monkeypatch.setattr(os, "replace", rename)
-    carry_out(RealDisk(store), plan_resync(store, "commitlog", datetime(2026, 1, 1)))
+    found = plan_resync(store, "commitlog", datetime(2026, 1, 1))
+    set_aside(RealDisk(store), store, found.moves, found.aside, note=print)
     assert names(mount) == {"aside-20260101-000000/files/00000000000000000000"}
     assert (mount / "lost+found").exists()
     assert plan_resync(store, "commitlog", datetime(2026, 1, 2)).moves == ()

@@ -14,9 +14,9 @@ from process.server import Finished
 from support.manual_pages import section
 from trmq import cli
 from trmq.broker.services.access.policy import Entry, Need, Policy
-from trmq.cli.definitions.user_file import User
-from trmq.cli.definitions.user_plan import plan, users_of
 from trmq.client.admin.access import by_broker_group
+from trmq.cluster_ops.definitions.user_file import User
+from trmq.cluster_ops.definitions.user_plan import plan, users_of
 
 pytestmark = pytest.mark.slow
 EXAMPLE = re.findall(r"```json\n(.*?)```", section("reference/definitions.md", "The file of users"), re.DOTALL)[0]

@@ -15,7 +15,7 @@ from trio.testing import MockClock
 from process.server import SMALL_STORE_ENV, Server, send_fields, trmq
 from simulated.failover.group import MODES, group, until
 from trmq.broker.serving.switching.forwarding import forwards
-from trmq.cli.definitions.at_start import StartFile
+from trmq.cluster_ops.definitions.at_start import StartFile
 
 SEND = 310
 SHOP = {"shop": {"policies": [{"resource": "Topic:orders", "actions": ["Get"]}]}}

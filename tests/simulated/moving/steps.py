@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 import trio
 
 from simulated.client.lab import running
+from trmq.cluster_ops.moving import DrainOptions, MoveContext, drain_groups
+from trmq.cluster_ops.survey.waiting import pending_timers
 from trmq.message import MessageQueue
-from trmq.moving import DrainOptions, MoveContext, drain_groups
-from trmq.survey.waiting import pending_timers
 from trmq_lab.reporter import Lines
 
 OLD = MessageQueue("orders", "a", 0)

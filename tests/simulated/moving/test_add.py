@@ -8,9 +8,9 @@ import trio
 import trmq
 from simulated.client.lab import running, take
 from trmq.client.admin.access import by_broker_group
+from trmq.cluster_ops.moving import DrainOptions, MoveContext, Ordered, add_group, drain_groups, undo_drain
+from trmq.cluster_ops.moving.settings import check_access
 from trmq.errors import ConfigError, ConnectionLost, SendFailed
-from trmq.moving import DrainOptions, MoveContext, Ordered, add_group, drain_groups, undo_drain
-from trmq.moving.settings import check_access
 from trmq.wire.codes import RequestCode
 from trmq.wire.limits import SEND_RATE
 from trmq.wire.retention import RESERVE_TIME, UNTIL_READ

@@ -7,11 +7,11 @@ from simulated.moving.steps import drain, two_groups
 from support.patching import replace_handler
 from trmq.broker.serving.handlers.admin.runtime_info import runtime_info
 from trmq.client.admin.tables import Connections
+from trmq.cluster_ops.moving import DrainOptions, MoveContext, Ordered
+from trmq.cluster_ops.moving.broker_group import BrokerGroup, has_withdrawn_topics
+from trmq.cluster_ops.moving.drain import Drain
 from trmq.errors import ConfigError
 from trmq.message import WRITE
-from trmq.moving import DrainOptions, MoveContext, Ordered
-from trmq.moving.broker_group import BrokerGroup, has_withdrawn_topics
-from trmq.moving.drain import Drain
 from trmq.remoting import Job
 from trmq_lab.reporter import Lines
 

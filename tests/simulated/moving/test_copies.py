@@ -10,9 +10,9 @@ from trmq.cli.tools.ha_cluster import forget_group
 from trmq.client.admin.dead_letters import DeadLetters, Outcome, Resent
 from trmq.client.send.sender import Sender
 from trmq.client.values.messages import Message
+from trmq.cluster_ops.moving import MoveContext, add_group, timers, undo_drain
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused
 from trmq.message import TIMER_DEL_UNIQKEY, TIMER_DELIVER_MS, UNIQ_KEY, encode_properties
-from trmq.moving import MoveContext, add_group, timers, undo_drain
 from trmq.wire.codes import RequestCode
 from trmq.wire.recall import MOVED_TIMERS, RecallHandle
 from trmq_lab.reporter import Lines

@@ -9,12 +9,12 @@ from simulated.client.lab import take
 from simulated.moving.steps import DAY_S, OLD, SLAVE_OF_B, drain, timer_keys, two_groups
 from trmq.cli.tools.ha_cluster import forget_group
 from trmq.client.admin.tables import BrokerTables
+from trmq.cluster_ops.moving import DrainOptions, MoveContext, Ordered, add_group, copies, drain_groups, timers, undo_drain
+from trmq.cluster_ops.moving.broker_group import BrokerGroup
+from trmq.cluster_ops.moving.lease import Lease
+from trmq.cluster_ops.survey.waiting import pending_timers
 from trmq.errors import ConfigError, SendFailed
 from trmq.message import BENCHMARK_TOPIC, TIMER_TOPIC, MessageQueue
-from trmq.moving import DrainOptions, MoveContext, Ordered, add_group, copies, drain_groups, timers, undo_drain
-from trmq.moving.broker_group import BrokerGroup
-from trmq.moving.lease import Lease
-from trmq.survey.waiting import pending_timers
 from trmq_lab.reporter import Lines
 
 

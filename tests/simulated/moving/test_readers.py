@@ -8,8 +8,8 @@ from simulated.client.lab import take
 from simulated.moving.steps import OLD, drain, two_groups
 from trmq.client.consume import consumer_info
 from trmq.client.values.process_queue import ProcessQueue
+from trmq.cluster_ops.moving import Ordered, readers
 from trmq.errors import ConfigError, CorruptRecord
-from trmq.moving import Ordered, readers
 from trmq.wire.command import encode_response
 from trmq.wire.retention import UNTIL_READ
 

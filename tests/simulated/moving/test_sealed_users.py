@@ -7,9 +7,9 @@ import trio
 
 from simulated.broker.secured import DENIED, ROOT, SECURED, member, signing
 from simulated.client.lab import pair
+from trmq.cluster_ops.moving import MoveContext, add_group
+from trmq.cluster_ops.moving.order import Ordered
 from trmq.errors import ConfigError, RemoteRefused
-from trmq.moving import MoveContext, add_group
-from trmq.moving.order import Ordered
 from trmq.wire.codes import RequestCode
 from trmq_lab.reporter import Lines
 

@@ -12,11 +12,11 @@ from simulated.client import static_rig
 from simulated.client.lab import ClusterRig, running, take
 from simulated.grpc_proxy import rig as grpc
 from trmq.client.client import STRATEGIES
+from trmq.cluster_ops.survey.groups import group_rows, group_view
 from trmq.errors import ConfigError, TrmqError
 from trmq.metrics.broker.lag import IN_FLIGHT, LAG, READY, STUCK
 from trmq.metrics.broker.source import lag_of
 from trmq.sim.world import World
-from trmq.survey.groups import group_rows, group_view
 
 LONG_ENOUGH_S = 90
 

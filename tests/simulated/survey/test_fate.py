@@ -14,9 +14,9 @@ from simulated.client.lab import running, take
 from simulated.failover.group import group
 from simulated.survey.situations import like_apache, undecided
 from trmq.cli.tools import message as commands
+from trmq.cluster_ops.survey.fate import fate_at, fate_of
 from trmq.errors import ConfigError, MessageIllegal
 from trmq.message import MessageQueue
-from trmq.survey.fate import fate_at, fate_of
 
 QUEUE = MessageQueue("T", "a", 0)
 

@@ -14,8 +14,8 @@ from simulated.client.lab import running
 from simulated.survey.situations import like_apache, undecided
 from trmq.broker.base import census
 from trmq.broker.serving.handlers.admin import waiting
+from trmq.cluster_ops.survey.waiting import open_transactions, pending_timers, waiting_counts
 from trmq.errors import ConfigError, RemoteRefused
-from trmq.survey.waiting import open_transactions, pending_timers, waiting_counts
 
 
 async def timers(mq: trmq.Client) -> dict[str, int]:

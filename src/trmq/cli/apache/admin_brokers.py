@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from trmq.client import Client
+from trmq.client.internals import Internals
 from trmq.errors import TrmqError
 
 from .admin_text import row
@@ -37,7 +38,7 @@ async def cluster_list(mq: Client, options: Options) -> None:
             # The broker may announce an address that only works outside the container. It still gets a row.
             warn(str(error))
             runtime = {}
-        figures = _figures(runtime, mq._instance.host.wall_ms())
+        figures = _figures(runtime, Internals(mq.admin).wall_ms())
         row(CLUSTER_ROW, broker.cluster, broker.broker_name, broker.broker_id, broker.address, *figures)
 
 

@@ -10,6 +10,7 @@ import msgspec
 from trmq.cli.base.common import when
 from trmq.client import Client
 from trmq.client.admin.tables import GROUP_CHANGE_S
+from trmq.client.internals import Internals
 from trmq.errors import ConfigError, TrmqError
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue
 from trmq.wire import fastjson
@@ -53,7 +54,7 @@ async def update(mq: Client, options: Options) -> None:
     }
     body = msgspec.json.encode({name: value for name, value in config.items() if value is not None})
     for address in await masters(mq, options):
-        await mq._instance.ask(address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body, timeout=GROUP_CHANGE_S)
+        await Internals(mq.admin).ask(address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body, timeout=GROUP_CHANGE_S)
         row("create subscription group to %s success.", address)
     parts = {name: _object(name, policy.get(name)) for name in ("exponentialRetryPolicy", "customizedRetryPolicy")}
     print(_object("subscriptionGroupConfig", config | {"groupRetryPolicy": _object("groupRetryPolicy", {"type": policy["type"]} | parts)}))
@@ -70,7 +71,7 @@ async def delete(mq: Client, options: Options) -> None:
     cluster = "" if "brokerAddr" in options else options["clusterName"]
     fields = {"groupName": group, "cleanOffset": java(options.is_true("removeOffset"))}
     for address in await masters(mq, options):
-        await mq._instance.ask(address, RequestCode.DELETE_SUBSCRIPTIONGROUP, fields, timeout=GROUP_CHANGE_S)
+        await Internals(mq.admin).ask(address, RequestCode.DELETE_SUBSCRIPTIONGROUP, fields, timeout=GROUP_CHANGE_S)
         row("delete subscription group [%s] from broker [%s]%s success.", group, address, cluster and f" in cluster [{cluster}]")
     if cluster:
         for prefix in RETRY_PREFIX, DLQ_PREFIX:
@@ -108,7 +109,7 @@ async def _stats(mq: Client, group: str, topic: str | None = None) -> tuple[dict
     """
     route = await mq.admin.route(topic or RETRY_PREFIX + group)
     fields = {"consumerGroup": group} | ({"topic": topic} if topic else {})
-    answers = await mq.admin._groups.ask(route.brokers, RequestCode.GET_CONSUME_STATS, fields)
+    answers = await Internals(mq.admin).broker_groups.ask(route.brokers, RequestCode.GET_CONSUME_STATS, fields)
     tables = [fastjson.loads(answer.body) for answer in answers.values()]
     return {queue: one for table in tables for queue, one in table["offsetTable"].items()}, sum(table["consumeTps"] for table in tables)
 
@@ -130,7 +131,7 @@ async def _all_groups(mq: Client) -> None:
         with suppress(TrmqError):
             queues, rate = await _stats(mq, group)
             figures = int(rate), _ahead("brokerOffset", *queues.values())
-            members = next((_members(told) for told in await mq.admin._connections(group) if told["connectionSet"]), members)
+            members = next((_members(told) for told in await Internals(mq.admin).connections(group) if told["connectionSet"]), members)
         row(layout, group, *members, *figures)
 
 

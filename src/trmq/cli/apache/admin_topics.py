@@ -10,6 +10,7 @@ import msgspec
 from trmq.cli.base.common import when
 from trmq.client import Client
 from trmq.client.admin.tables import TABLE_S, topic_fields
+from trmq.client.internals import Internals
 from trmq.errors import ConfigError, RemoteRefused, TrmqError
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue
 from trmq.wire import fastjson
@@ -34,7 +35,7 @@ async def update(mq: Client, options: Options) -> None:
     if config.order:
         await mq.admin.name_servers.require_right_to_change()
     for address in await masters(mq, options):
-        await mq._instance.ask(address, RequestCode.UPDATE_AND_CREATE_TOPIC, topic_fields(config, changes), timeout=TABLE_S)
+        await Internals(mq.admin).ask(address, RequestCode.UPDATE_AND_CREATE_TOPIC, topic_fields(config, changes), timeout=TABLE_S)
         if config.order and "brokerAddr" in options:
             await _set_order(mq, config, "broker", [(await mq.admin.broker_config(address))["brokerName"]])
         row("create topic to %s success.", address)
@@ -67,7 +68,7 @@ async def _set_order(mq: Client, config: TopicConfig, scope: str, groups: list[s
 async def remove(mq: Client, topic: str, cluster: str) -> None:
     """Delete a topic from the masters of a cluster, and then from all name servers. This prints nothing."""
     for master in await mq.admin.masters(cluster):
-        await mq._instance.ask(master.address, RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": topic}, timeout=TABLE_S)
+        await Internals(mq.admin).ask(master.address, RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": topic}, timeout=TABLE_S)
     await mq.admin.name_servers.ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, {"topic": topic, "clusterName": cluster})
 
 
@@ -93,7 +94,7 @@ async def names(mq: Client, options: Options) -> None:
         with suppress(TrmqError, LookupError):
             first = (await mq.admin.name_servers.route_data(topic)).broker_datas[0]
             cluster = first.cluster
-            answer = await mq._instance.ask(first.broker_addrs[0], RequestCode.QUERY_TOPIC_CONSUME_BY_WHO, {"topic": topic})
+            answer = await Internals(mq.admin).ask(first.broker_addrs[0], RequestCode.QUERY_TOPIC_CONSUME_BY_WHO, {"topic": topic})
             groups = fastjson.loads(answer.body).get("groupList")
         for group in groups or [""]:
             row("%-20.20s  %-64.64s  %-64.64s", cluster, topic, group)
@@ -108,7 +109,8 @@ async def status(mq: Client, options: Options) -> None:
     """`topicStatus`: print the offsets of each queue of a topic, and the time of its last message."""
     topic = options["topic"]
     layout = "%-32.32s  %-4s  %-20s  %-20s    %s"
-    answers = await mq.admin._groups.ask((await mq.admin.route(topic)).brokers, RequestCode.GET_TOPIC_STATS_INFO, {"topic": topic})
+    brokers = (await mq.admin.route(topic)).brokers
+    answers = await Internals(mq.admin).broker_groups.ask(brokers, RequestCode.GET_TOPIC_STATS_INFO, {"topic": topic})
     tables = [fastjson.loads(answer.body) for answer in answers.values()]
     row(layout, "#Broker Name", "#QID", "#Min Offset", "#Max Offset", "#Last Updated")
     for queue, stats in sorted({queue: stats for table in tables for queue, stats in table["offsetTable"].items()}.items()):

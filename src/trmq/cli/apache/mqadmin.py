@@ -15,6 +15,7 @@ import trio
 
 from trmq.cli.base.session import DEFAULT_NAMESRV, with_client
 from trmq.client import Client
+from trmq.client.internals import Internals
 from trmq.common.plain_text import inert
 from trmq.config.properties import read_properties
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, RouteNotFound, TrmqError
@@ -131,7 +132,7 @@ async def _await_servers(mq: Client, options: Options) -> None:
         while True:
             with suppress(ConnectionLost):
                 if "brokerAddr" in options:
-                    await mq._instance.remoting.connection(options["brokerAddr"])
+                    await Internals(mq.admin).remoting.connection(options["brokerAddr"])
                     return
                 clusters = {broker.cluster for broker in await mq.admin.cluster()}
                 if "clusterName" not in options or options["clusterName"] in clusters:

@@ -5,13 +5,11 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from trmq.common.store_layout import COMMIT_LOG, GROUPS
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
 
 from .common import DEFAULT_STORE, folder_of
-
-GROUPS = "groups"
-LINK = "commitlog"
 
 
 def store_of(config: BrokerConfig, number: int = 1) -> Path:
@@ -20,15 +18,15 @@ def store_of(config: BrokerConfig, number: int = 1) -> Path:
 
 
 def log_inside(config: BrokerConfig) -> Path | None:
-    """The commit log's folder relative to the store. None if it lies outside, and `LINK` leads to it."""
+    """The commit log's folder relative to the store. None if it lies outside, and `COMMIT_LOG` leads to it."""
     if not config.store_path_commit_log:
-        return Path(LINK)
+        return Path(COMMIT_LOG)
     store, log = (Path(os.path.normpath(folder)) for folder in (store_of(config), folder_of(Path(config.store_path_commit_log))))
     return log.relative_to(store) if store in log.parents else None
 
 
 def log_of(config: BrokerConfig, number: int = 1) -> Path:
-    return store_of(config, number) / (log_inside(config) or LINK)
+    return store_of(config, number) / (log_inside(config) or COMMIT_LOG)
 
 
 def stored_groups(config: BrokerConfig) -> list[int]:

@@ -14,6 +14,7 @@ from typing import TypeVar
 import trio
 
 from trmq.client import Client, connect
+from trmq.client.internals import Internals
 from trmq.common.plain_text import inert
 from trmq.config import BrokerConfig, load_tls
 from trmq.config.client_file import file_in_variable, load_client
@@ -101,9 +102,9 @@ def of_all_groups(
             try:
                 result = await work(mq)
             except RouteNotFound:  # the topic may be in a group that is down
-                await mq.admin._groups.check_complete(topic, cluster)
+                await Internals(mq.admin).broker_groups.check_complete(topic, cluster)
                 raise
-            await mq.admin._groups.check_complete(topic, cluster)
+            await Internals(mq.admin).broker_groups.check_complete(topic, cluster)
             return result
 
     return checked
@@ -141,7 +142,7 @@ def with_client(work: Callable[[Client], Awaitable[int | None]], namesrv: str | 
         async with stop_signals(lambda _: scope.cancel()) as received:
             with scope:
                 async with connect(addresses(namesrv), host=host, credentials=credentials) as client:
-                    client._instance.waits_for_name_server = False
+                    Internals(client.admin).fail_without_name_server()
                     code = await work(client)
         return EXIT_INTERRUPTED if received else code or 0
 

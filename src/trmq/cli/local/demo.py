@@ -17,8 +17,8 @@ from cyclopts import Parameter
 
 from trmq.cli.base.exit_codes import EXIT_INTERRUPTED, EXIT_VIOLATED
 from trmq.cli.base.session import stop_signals
-from trmq.cli.servers.nodes import plan
-from trmq.cli.servers.supervisor import Supervisor, choose_ports
+from trmq.cluster_ops.processes.nodes import plan
+from trmq.cluster_ops.processes.supervisor import Supervisor, choose_ports
 from trmq.config.shape import ClusterShape, Mode
 from trmq.errors import ConfigError
 

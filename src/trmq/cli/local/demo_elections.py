@@ -8,9 +8,9 @@ from typing import Any
 import attrs
 import trio
 
-from trmq.cli.servers.nodes import RELAY
-from trmq.cli.servers.supervisor import is_free
 from trmq.client import Client, Consumer, Producer
+from trmq.cluster_ops.processes.nodes import RELAY
+from trmq.cluster_ops.processes.supervisor import is_free
 from trmq.errors import TrmqError
 from trmq.real_host import RealHost
 from trmq.relay.ports import FIRST_MASTER, GROUP_PORTS

@@ -14,8 +14,8 @@ from typing import Any
 import attrs
 import trio
 
-from trmq.cli.servers.supervisor import Supervisor
 from trmq.client import Client, Consumer, FromWhere, Producer, connect
+from trmq.cluster_ops.processes.supervisor import Supervisor
 from trmq.errors import SendFailed, TrmqError
 from trmq.real_host import RealHost
 from trmq.runtime.signals import Broadcast

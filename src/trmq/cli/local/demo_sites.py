@@ -8,8 +8,8 @@ from typing import Any
 import attrs
 import trio
 
-from trmq.cli.servers.supervisor import own_command
 from trmq.client import Client, Consumer, Producer
+from trmq.cluster_ops.processes.supervisor import own_command
 from trmq.real_host.children import out_of_reach_of_ctrl_c
 from trmq.replica.standing.committed_marks import SAVE_S
 from trmq.wire.bodies.sites import SiteState

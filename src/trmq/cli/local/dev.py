@@ -20,11 +20,11 @@ from trmq.cli.base.exit_codes import EXIT_INTERRUPTED, EXIT_USAGE
 from trmq.cli.base.options import Settings, Switch
 from trmq.cli.base.session import stop_signals
 from trmq.cli.servers.console_process import console_node
-from trmq.cli.servers.nodes import RELAY, NodePlan, plan
 from trmq.cli.servers.own_console import checked_console
 from trmq.cli.servers.server_options import parse_options
-from trmq.cli.servers.supervisor import NodeProcess, Supervisor, choose_ports, take_folder
 from trmq.client import Client, connect
+from trmq.cluster_ops.processes.nodes import RELAY, NodePlan, plan
+from trmq.cluster_ops.processes.supervisor import NodeProcess, Supervisor, choose_ports, take_folder
 from trmq.config import load_broker
 from trmq.config.shape import ClusterShape, Mode, usual_slaves
 from trmq.errors import ConfigError, TrmqError

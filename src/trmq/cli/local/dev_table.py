@@ -9,8 +9,8 @@ import attrs
 import trio
 
 from trmq.cli.base.common import amount
-from trmq.cli.servers.supervisor import NodeProcess, Supervisor
 from trmq.client import Client
+from trmq.cluster_ops.processes.supervisor import NodeProcess, Supervisor
 from trmq.errors import TrmqError
 
 SAMPLE_S = 0.5

@@ -12,14 +12,13 @@ from cyclopts import Parameter
 
 from trmq.cli.base.options import Switch
 from trmq.cli.servers.group_keys import refuse_port_conflicts
+from trmq.cluster_ops.new_cluster.folders import APPLICATIONS, AUTHORITY, CONF, OPERATOR, NewCluster, folder_name, write_new
+from trmq.cluster_ops.new_cluster.ports import ports_to_open
 from trmq.common.installation import needs_extra
 from trmq.config import BrokerConfig, load_broker
 from trmq.config.fields import is_loopback, parse_hosts
 from trmq.config.machine import GROUPS_MAX
 from trmq.errors import ConfigError
-
-from .folders import APPLICATIONS, AUTHORITY, CONF, OPERATOR, NewCluster, folder_name, write_new
-from .ports import ports_to_open
 
 FOLDER = Path("trmq-cluster")
 MACHINE_COUNTS = (3, 5, 7)

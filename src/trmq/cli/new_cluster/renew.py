@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from zlib import crc32
 
+from trmq.cluster_ops.new_cluster.folders import AUTHORITY, CA_CERTIFICATE, CA_KEY, CERTIFICATE, CONF, KEY, write_file
 from trmq.config.client_file import load_client
 from trmq.errors import ConfigError
 
-from .folders import AUTHORITY, CA_CERTIFICATE, CA_KEY, CERTIFICATE, CONF, KEY, write_file
 from .init import FOLDER, ExtraNames, check_cryptography, checked_hosts
 
 

@@ -11,14 +11,15 @@ from typing import Any
 import attrs
 
 from trmq.cli.base.common import folder_of, text_of
-from trmq.cli.base.group_stores import LINK, log_inside, log_of, store_of
-from trmq.cli.base.store_folder import log_files, refuse_unrestored
+from trmq.cli.base.group_stores import log_inside, log_of, store_of
 from trmq.cli.start.mistakes import with_certificate_checked
+from trmq.common.store_layout import ABORT, CHECKPOINT, COMMIT_LOG, QUEUES, TOPICS
 from trmq.config import BrokerConfig, Loaded, load_broker
 from trmq.config.load import ALIASES, attributes
 from trmq.errors import ConfigError
 from trmq.grpc import check_installed
 from trmq.real_host import claim_folder
+from trmq.store_ops.store_folder import log_files, refuse_unrestored
 
 from .small_files import with_small_files
 
@@ -62,7 +63,7 @@ def serve_settings(options: Namespace) -> Loaded[BrokerConfig]:
 
 def _is_store(folder: Path) -> bool:
     """Whether the folder holds a broker's store. A store without messages has no log yet, but it has topics."""
-    return bool(log_files(folder / LINK)) or os.path.isfile(folder / "config/topics.json")
+    return bool(log_files(folder / COMMIT_LOG)) or os.path.isfile(folder / TOPICS)
 
 
 def _with_old_sizes(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
@@ -92,8 +93,8 @@ def _with_old_sizes(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
 def _files_of(config: BrokerConfig, size_key: str) -> list[Path]:
     """The store's files whose size this key sets: the segments of the log, or the files of one consume queue."""
     if size_key == "mappedFileSizeCommitLog":
-        return log_files(folder_of(Path(config.store_path_commit_log or store_of(config) / LINK)))
-    return next(filter(None, map(log_files, store_of(config).glob("consumequeue/*/*"))), [])
+        return log_files(folder_of(Path(config.store_path_commit_log or store_of(config) / COMMIT_LOG)))
+    return next(filter(None, map(log_files, store_of(config).glob(f"{QUEUES}/*/*"))), [])
 
 
 def log_elsewhere(config: BrokerConfig) -> Path | None:
@@ -107,7 +108,7 @@ def log_elsewhere(config: BrokerConfig) -> Path | None:
         return None
     if store.resolve().is_relative_to(log.resolve()):
         raise ConfigError(f"storePathCommitLog={log} contains the store {store}: give the commit log a folder of its own")
-    if (link := store / LINK).resolve() == log.resolve():
+    if (link := store / COMMIT_LOG).resolve() == log.resolve():
         return log
     if log_files(link):
         remedy = "remove the key, or move the log with `trmq store backup` and `trmq store restore --commit-log`"
@@ -121,7 +122,7 @@ def log_elsewhere(config: BrokerConfig) -> Path | None:
 
 def _was_opened(store: Path) -> bool:
     """Whether a broker runs in this folder, or has done so."""
-    return (store / "abort").is_file() or (store / "checkpoint").is_file()
+    return (store / ABORT).is_file() or (store / CHECKPOINT).is_file()
 
 
 def with_linked_log(config: BrokerConfig) -> BrokerConfig:
@@ -133,7 +134,7 @@ def with_linked_log(config: BrokerConfig) -> BrokerConfig:
     if (log := log_elsewhere(config)) is None:
         inside = config.store_path_commit_log and str(log_of(config))
         return attrs.evolve(config, store_path_root_dir=str(store), store_path_commit_log=inside)
-    link = store / LINK
+    link = store / COMMIT_LOG
     try:
         log.mkdir(parents=True, exist_ok=True)
         if not claim_folder(log):

@@ -8,14 +8,13 @@ from pathlib import Path
 
 import trio
 
+from trmq.cluster_ops.processes.nodes import NodePlan
+from trmq.cluster_ops.processes.supervisor import NodeProcess, Supervisor, relay_log
 from trmq.config import BrokerConfig
 from trmq.config.fields import in_java
 from trmq.config.load import attributes
 from trmq.real_host import environment_credentials
 from trmq.real_host.environment import ACCESS_KEY, SECRET_KEY
-
-from .nodes import NodePlan
-from .supervisor import NodeProcess, Supervisor, relay_log
 
 logger = logging.getLogger("trmq.cli")
 

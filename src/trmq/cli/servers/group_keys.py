@@ -9,13 +9,12 @@ from collections.abc import Iterator
 
 from trmq.cli.base.group_stores import log_of, store_of
 from trmq.cli.start.peers import Port, Surroundings
+from trmq.cluster_ops.processes.nodes import PORT_STEP
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
 from trmq.host import Address, address_text
 from trmq.raft.group import parse_peers
 from trmq.remoting import parse_address
-
-from .nodes import PORT_STEP
 
 VIP_PORT_STEP = 2
 """Apache's clients may also connect this far below a broker's listenPort, at its VIP port."""

@@ -8,9 +8,8 @@ import signal
 import trio
 
 from trmq.cli.base.exit_codes import EXIT_FAILED, fail
-
-from .nodes import MACHINE_PROXY
-from .supervisor import NodeProcess, relay_log
+from trmq.cluster_ops.processes.nodes import MACHINE_PROXY
+from trmq.cluster_ops.processes.supervisor import NodeProcess, relay_log
 
 logger = logging.getLogger("trmq.cli")
 

@@ -8,7 +8,7 @@ from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
 
 if TYPE_CHECKING:
-    from trmq.cli.definitions.at_start import StartFile
+    from trmq.cluster_ops.definitions.at_start import StartFile
 
 
 def own_definitions(config: BrokerConfig) -> StartFile | None:
@@ -17,6 +17,6 @@ def own_definitions(config: BrokerConfig) -> StartFile | None:
         return None
     if "-" in (config.definitions_file, config.definitions_passwords_file):
         raise ConfigError("a server does not read definitions or passwords from standard input: save them as a file")
-    from trmq.cli.definitions.at_start import StartFile
+    from trmq.cluster_ops.definitions.at_start import StartFile
 
     return StartFile(config)

@@ -7,6 +7,7 @@ from pathlib import Path
 import attrs
 import trio
 
+from trmq.common.store_layout import NAMESRV
 from trmq.config import BrokerConfig, Loaded, load_namesrv
 from trmq.errors import ConfigError
 from trmq.host import Address, address_text
@@ -73,7 +74,7 @@ async def _run_name_server(server: NameServer, port_setting: str, *, task_status
 
 def _name_server(config: BrokerConfig, folder: Path, namesrv_port: int) -> NameServer:
     """A name server with the address, the TLS keys and the configured users of the broker."""
-    host = RealHost(folder / "namesrv")
+    host = RealHost(folder / NAMESRV)
     bind = config.resolved(host.name, host.local_ip()).bind_address
     # One of several name servers may be cut off while a topic is deleted. With this key, the broker's next registration deletes it there.
     catching_up = {"deleteTopicWithBrokerRegistration": True} if config.is_machine else {}

@@ -14,6 +14,8 @@ from pathlib import Path
 import trio
 
 from trmq.client.core.master_check import MasterCheck
+from trmq.cluster_ops.processes.nodes import NodePlan
+from trmq.cluster_ops.processes.supervisor import BOOTED, STOP_GRACE_S, NodeProcess, Supervisor, first_of
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
 from trmq.real_host import RealHost, raise_file_limit, usable_cores
@@ -22,10 +24,8 @@ from trmq.tls import server_host
 
 from .garbage import settle_memory
 from .monitoring import Monitoring
-from .nodes import NodePlan
 from .outcome import Outcome
 from .running import run_until_signal
-from .supervisor import BOOTED, STOP_GRACE_S, NodeProcess, Supervisor, first_of
 from .worker_reports import REPORT, Watchdog, WorkersSource
 
 WORKERS_MAX = 64

@@ -44,7 +44,7 @@ from .server_options import WITH_NAMESRV
 from .siblings import Siblings, takes_changes
 
 if TYPE_CHECKING:
-    from trmq.cli.definitions.at_start import StartFile
+    from trmq.cluster_ops.definitions.at_start import StartFile
     from trmq.grpc.proxy import Proxy
     from trmq.relay import Relay
 

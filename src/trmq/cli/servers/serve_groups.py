@@ -17,8 +17,11 @@ from functools import partial
 import attrs
 import trio
 
-from trmq.cli.base.group_stores import GROUPS, log_inside, log_of, refuse_to_hide_groups, store_of, stored_groups
+from trmq.cli.base.group_stores import log_inside, log_of, refuse_to_hide_groups, store_of, stored_groups
 from trmq.cli.start.peers import check_surroundings
+from trmq.cluster_ops.processes.nodes import MACHINE_PROXY, PROXY_METRICS_STEP, NodePlan
+from trmq.cluster_ops.processes.supervisor import BOOTED, STOP_GRACE_S, NodeProcess, Supervisor, first_of
+from trmq.common.store_layout import GROUPS
 from trmq.config import BrokerConfig, Loaded
 from trmq.config.machine import GROUPS_MAX
 from trmq.errors import ConfigError
@@ -28,7 +31,6 @@ from trmq.remoting import server_budget
 
 from .garbage import settle_memory
 from .group_keys import group_keys, name_of, ports_of, refuse_port_conflicts, surroundings
-from .nodes import MACHINE_PROXY, PROXY_METRICS_STEP, NodePlan
 from .outcome import Outcome
 from .own_console import OwnConsole, own_console, run_console
 from .own_definitions import own_definitions
@@ -38,7 +40,6 @@ from .running import report_keys, run_until_signal
 from .server_options import WITH_NAMESRV, WITHOUT_NAMESRV
 from .siblings import CREATED
 from .spread import spread_settings
-from .supervisor import BOOTED, STOP_GRACE_S, NodeProcess, Supervisor, first_of
 from .worker_reports import REPORT, Watchdog
 
 logger = logging.getLogger("trmq.cli")

@@ -13,12 +13,13 @@ from typing import Any, NamedTuple
 import attrs
 
 from trmq.cli.base.common import folder_of
-from trmq.cli.base.group_stores import LINK, store_of
-from trmq.cli.base.store_folder import log_files
+from trmq.cli.base.group_stores import store_of
+from trmq.common.store_layout import COMMIT_LOG
 from trmq.config import BrokerConfig, Loaded
 from trmq.config.load import attributes
 from trmq.config.shape import SMALL
 from trmq.real_host.space import has_sparse_files
+from trmq.store_ops.store_folder import log_files
 
 
 class FileKind(NamedTuple):
@@ -38,7 +39,7 @@ TIMER_LOG_BYTES = 4 << 20
 SLOTS = 100_000
 ENTRIES = 4 * SLOTS
 KINDS = (
-    FileKind(f"{LINK}/*", SEGMENT_BYTES, {"mappedFileSizeCommitLog": SEGMENT_BYTES}),
+    FileKind(f"{COMMIT_LOG}/*", SEGMENT_BYTES, {"mappedFileSizeCommitLog": SEGMENT_BYTES}),
     FileKind("consumequeue/*/*/*", QUEUE_BYTES, {"mappedFileSizeConsumeQueue": QUEUE_BYTES}),
     # An index file has a header of 40 bytes, 4 bytes for each slot, and 20 for each entry.
     FileKind("index/*", 40 + 4 * SLOTS + 20 * ENTRIES, {"maxHashSlotNum": SLOTS, "maxIndexNum": ENTRIES}),
@@ -56,7 +57,7 @@ def with_small_files(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
     store = store_of(config)
     if has_sparse_files(store):
         return loaded
-    segments = log_files(folder_of(Path(config.store_path_commit_log or store / LINK)))
+    segments = log_files(folder_of(Path(config.store_path_commit_log or store / COMMIT_LOG)))
     asks_for_large_segments = loaded.origins["mappedFileSizeCommitLog"] != "default" and config.mapped_file_size_commit_log > SEGMENT_BYTES
     if asks_for_large_segments or _any_larger(segments, SEGMENT_BYTES):
         return loaded

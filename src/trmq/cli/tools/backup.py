@@ -1,4 +1,4 @@
-"""`trmq store backup` and `trmq store restore`. They import `cli/backup/` late, because it needs much of the broker."""
+"""`trmq store backup` and `trmq store restore`. They import `trmq.store_ops.backup` late, because it needs much of the log's code."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING
 
 from trmq.cli.base.common import amount, folder_of, when
 from trmq.cli.base.exit_codes import EXIT_INTERRUPTED, fail
-from trmq.cli.base.group_stores import LINK
 from trmq.cli.base.progress import Meter, progress_line
-from trmq.cli.base.store_folder import must_be_store
+from trmq.common.store_layout import COMMIT_LOG
 from trmq.errors import DiskFull, TooManyFiles
 from trmq.real_host.os_errors import FULL
+from trmq.store_ops.store_folder import must_be_store
 
 if TYPE_CHECKING:
-    from trmq.cli.backup.manifest import Manifest
+    from trmq.store_ops.backup.manifest import Manifest
 
 
-def backup_store(store: Path, target: Path, /, *, commit_log: str = LINK) -> int:
+def backup_store(store: Path, target: Path, /, *, commit_log: str = COMMIT_LOG) -> int:
     """Copy a store to a new folder, also while its broker runs. The backup has all that the store had when the command began.
 
     Example: trmq store backup ./store /backups/monday
@@ -34,13 +34,13 @@ def backup_store(store: Path, target: Path, /, *, commit_log: str = LINK) -> int
     commit_log
         storePathCommitLog, if the store has no folder or link `commitlog`. A relative path begins in the store.
     """
-    from trmq.cli.backup.taking import take_backup
+    from trmq.store_ops.backup.taking import take_backup
 
     must_be_store(folder_of(store), commit_log)
     return _run("backup", take_backup, store, target, commit_log)
 
 
-def restore_store(backup: Path, store: Path, /, *, commit_log: str = LINK) -> int:
+def restore_store(backup: Path, store: Path, /, *, commit_log: str = COMMIT_LOG) -> int:
     """Verify a backup, and make a new store of it. Start one broker on that store, and the rest of its group with empty stores.
 
     Example: trmq store restore /backups/monday ./store
@@ -54,7 +54,7 @@ def restore_store(backup: Path, store: Path, /, *, commit_log: str = LINK) -> in
     commit_log
         The new broker's storePathCommitLog, if it has that key. A relative path begins in the store.
     """
-    from trmq.cli.backup.restoring import restore_backup
+    from trmq.store_ops.backup.restoring import restore_backup
 
     return _run("restore", restore_backup, backup, store, commit_log)
 

@@ -12,9 +12,9 @@ from trmq.cli.new_cluster.init import init_cluster as init_cluster
 from trmq.cli.new_cluster.renew import renew_cluster as renew_cluster
 from trmq.client import Client
 from trmq.client.core.broker_health import UNREACHABLE_HINT
+from trmq.cluster_ops.moving.broker_group import has_withdrawn_topics
+from trmq.cluster_ops.survey.reports import is_draining, is_read_only, is_write_perm_wiped, traffic
 from trmq.errors import RemoteRefused, TrmqError
-from trmq.moving.broker_group import has_withdrawn_topics
-from trmq.survey.reports import is_draining, is_read_only, is_write_perm_wiped, traffic
 
 from .cluster_definitions import apply_cluster as apply_cluster
 from .cluster_definitions import diff_cluster as diff_cluster

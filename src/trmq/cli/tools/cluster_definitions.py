@@ -26,13 +26,17 @@ def export_cluster(*, broker: BrokerGroup = None, cluster: str | None = None, na
 
     Example: trmq cluster export > definitions.json
     """
-    from trmq.cli.definitions.export import exported
-    from trmq.cli.definitions.masters import read_masters
+    from trmq.cluster_ops.definitions.export import exported
+    from trmq.cluster_ops.definitions.masters import read_masters
 
     async def work(mq: Client) -> None:
-        print(await exported(await read_masters(mq, cluster, broker)))
+        print(await exported(await read_masters(mq, cluster, broker), note=_print_note))
 
     return with_client(work, namesrv)
+
+
+def _print_note(note: str) -> None:
+    print(inert(note), file=sys.stderr)
 
 
 def diff_cluster(
@@ -91,12 +95,13 @@ def _run(
     namesrv: str | None,
 ) -> int:
     """Compare the file with the masters, and make the changes. With `dry_run`, only print them. Returns the exit code."""
-    from trmq.cli.definitions.file import read_definitions
-    from trmq.cli.definitions.masters import read_masters
-    from trmq.cli.definitions.plan import Plan
-    from trmq.cli.definitions.queue_sums import divided
-    from trmq.cli.definitions.user_file import read_passwords
-    from trmq.cli.definitions.user_plan import run_steps
+    from trmq.cluster_ops.definitions.file import read_definitions
+    from trmq.cluster_ops.definitions.masters import read_masters
+    from trmq.cluster_ops.definitions.plan import Plan
+    from trmq.cluster_ops.definitions.queue_sums import divided
+    from trmq.cluster_ops.definitions.user_file import read_passwords
+
+    from .planned_steps import run_steps
 
     if delete and broker is not None:
         raise ConfigError("--delete removes topics from all broker groups, because name servers forget them whole: leave --broker out")
@@ -118,7 +123,7 @@ def _run(
         else:
             plan.note_further()
         for note in plan.notes:
-            print(inert(note), file=sys.stderr)
+            _print_note(note)
         await run_steps(plan.steps, dry_run=dry_run)
         return EXIT_DIFFERENT if dry_run and plan.steps else 0
 

@@ -1,4 +1,4 @@
-"""`trmq cluster add` and `trmq cluster drain`: their options and their progress display. The package `trmq.moving` does the work."""
+"""`trmq cluster add` and `trmq cluster drain`: their options and their progress display. `trmq.cluster_ops.moving` does the work."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from trmq.cli.base.options import NameServer
 from trmq.cli.base.progress import progress_line
 from trmq.cli.base.session import with_client
 from trmq.client import Client
+from trmq.cluster_ops.moving import DrainOptions, MoveContext, Ordered, add_group, drain_groups, undo_drain
+from trmq.cluster_ops.moving.drain import MOVE_AFTER_S
+from trmq.cluster_ops.moving.session import ROUTES_S
 from trmq.common.plain_text import inert
 from trmq.errors import ConfigError
-from trmq.moving import DrainOptions, MoveContext, Ordered, add_group, drain_groups, undo_drain
-from trmq.moving.drain import MOVE_AFTER_S
-from trmq.moving.session import ROUTES_S
 
 BAR = 20
 """The width of the progress bar, in characters."""

@@ -12,9 +12,10 @@ from trmq.cli.base.options import NameServer
 from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.client.admin import BrokerInfo
+from trmq.client.internals import Internals
+from trmq.cluster_ops.survey.reports import members_of
 from trmq.config.updates import ADDRESS_KEYS
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
-from trmq.survey.reports import members_of
 
 
 def set_config(*settings: str, broker: Annotated[str | None, Parameter(name=["--broker", "-b"])] = None, namesrv: NameServer = None) -> int:
@@ -84,7 +85,7 @@ async def _groups_with_masters(mq: Client, broker: str | None) -> dict[str, list
     Raises `ConnectionLost` if a group has no master, so that no group keeps the old values while the others change.
     """
     async with mq.admin.name_servers.one_roster():
-        down = [name for name, members in (await mq.admin._groups.to_change()).items() if not members]
+        down = [name for name, members in (await Internals(mq.admin).broker_groups.to_change()).items() if not members]
         groups: dict[str, list[BrokerInfo]] = {name: [] for name in down if broker in (None, name)}
         # If the named group is down, `members_of` would call it unknown. The error below says that it has no master.
         for info in [] if broker in groups else await members_of(mq, broker):

@@ -18,6 +18,7 @@ from trmq.cli.base.output import Output, show, show_one
 from trmq.cli.base.session import unless_denied, with_client
 from trmq.client import Client
 from trmq.client.admin.dead_letters import DeadLetter, DeadLetters, Outcome
+from trmq.client.internals import Internals
 from trmq.common.plain_text import printable
 from trmq.config.fields import LONG_MAX
 from trmq.errors import ConfigError, ConnectionLost, CorruptRecord
@@ -63,7 +64,7 @@ def _each(group: str, which: Which | None, namesrv: str | None, visit: Visit) ->
         # A broker group that is down may have further dead letters. That matters unless all the ids that were asked for are found.
         if missing or not chosen.id:
             try:
-                await mq.admin._groups.check_complete(DLQ_PREFIX + group)
+                await Internals(mq.admin).broker_groups.check_complete(DLQ_PREFIX + group)
             # The command still shows the dead letters of the other broker groups.
             except ConnectionLost as error:
                 return explain(error)

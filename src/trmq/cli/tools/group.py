@@ -13,10 +13,11 @@ from trmq.cli.base.options import Change, Format, NameServer
 from trmq.cli.base.output import Output, as_json, show
 from trmq.cli.base.session import of_all_groups, unless_denied, with_client
 from trmq.client import Client
+from trmq.client.internals import Internals
+from trmq.cluster_ops.survey.causes import duration
+from trmq.cluster_ops.survey.groups import group_rows, group_view
 from trmq.common.plain_text import inert
 from trmq.errors import ConfigError
-from trmq.survey.causes import duration
-from trmq.survey.groups import group_rows, group_view
 
 from .limits import limit_group as limit_group
 from .limits import pause_group as pause_group
@@ -86,7 +87,7 @@ def create_group(
         settings |= {"consumeMessageOrderly": in_order, "attributes": {"+lite.bind.topic": lite_topics_of} if lite_topics_of else None}
         given = {name: value for name, value in settings.items() if value is not None}
         # The command must fail while a master is down. `create_group` alone may only warn then, so that applications can start.
-        await mq.admin._every_master(cluster)
+        await Internals(mq.admin).every_master(cluster)
         await mq.admin.create_group(group, cluster=cluster, retry_delays=delays, **given)
 
     return with_client(work, namesrv)
@@ -172,7 +173,7 @@ def reset_group(group: str, topic: str, to: str, *, yes: bool = False, namesrv: 
         if await mq.admin.group(group) is None:
             return fail(f"group {group} does not exist")
         if topic not in await mq.admin.topics():
-            await mq.admin._check_absent(topic)
+            await Internals(mq.admin).check_absent(topic)
             return fail(f"topic {topic} does not exist")
         if not yes:
             raise ConfigError(f"resetting {group} on {topic} skips or repeats messages; add --yes to do it")

@@ -19,12 +19,13 @@ from trmq.cli.base.output import Output, show
 from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.client.admin.elections import controller_addresses
+from trmq.client.internals import Internals
+from trmq.cluster_ops.survey.cluster import now_ms, survey
+from trmq.cluster_ops.survey.elections import describe_controller
+from trmq.cluster_ops.survey.reports import ask_all, members_of
+from trmq.cluster_ops.survey.verdict import verdict
 from trmq.config.fields import peer_entries
 from trmq.errors import ConfigError, ConnectionLost, RequestTimeout
-from trmq.survey.cluster import now_ms, survey
-from trmq.survey.elections import describe_controller
-from trmq.survey.reports import ask_all, members_of
-from trmq.survey.verdict import verdict
 
 from .ha_cluster import retire_ha as retire_ha
 from .ha_elections import show_controllers
@@ -228,7 +229,7 @@ async def _own_address(mq: Client, address: str) -> str:
 
     An operator may name a port of the proxy, which leads to another broker after the command.
     """
-    return await mq.admin._instance.proxied.own_address(address)
+    return await Internals(mq.admin).proxied.own_address(address)
 
 
 async def change_role(mq: Client, address: str, role: str, broker_id: int) -> int:

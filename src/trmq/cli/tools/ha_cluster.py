@@ -8,9 +8,10 @@ from trmq.cli.base.options import NameServer
 from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.client.core.roster import Roster
+from trmq.client.internals import Internals
+from trmq.cluster_ops.moving.marks import has_mark, remove_mark
+from trmq.cluster_ops.survey.cluster import name_server_problems
 from trmq.errors import ConfigError
-from trmq.moving.marks import has_mark, remove_mark
-from trmq.survey.cluster import name_server_problems
 
 
 def retire_ha(broker: str, /, *, force: bool = False, namesrv: NameServer = None) -> int:
@@ -51,14 +52,14 @@ async def forget_group(mq: Client, name: str, *, force: bool = False) -> None:
             f"{name} has standbys or replaced brokers, which could serve an old log: "
             "use `trmq ha switch`, or add --force if the newest stores are gone for good"
         )
-    has_unfinished = False if force or await has_mark(mq.admin._instance, name) else roster.has_unfinished(name)
+    has_unfinished = False if force or await has_mark(Internals(mq.admin), name) else roster.has_unfinished(name)
     if has_unfinished:
         raise ConfigError(
             f"{name} was not drained, and still has unread messages, dead letters, timers or open transactions: "
             f"start it and run `trmq cluster drain {name}`, or give them up with --force"
         )
     await mq.admin.name_servers.forget(known[name])
-    await remove_mark(mq.admin._instance, name)
+    await remove_mark(Internals(mq.admin), name)
     if has_unfinished is None:
         remedy = f"keep its store, and to get them, start it again and run `trmq cluster drain {name}`"
         print(f"warning: it is unknown whether {name} still holds unfinished messages: {remedy}", file=sys.stderr)

@@ -18,6 +18,7 @@ from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.client.admin.site_plan import SwitchPlan, voter_ids
 from trmq.client.core.parallel import ask_each
+from trmq.client.internals import Internals
 from trmq.common.plain_text import inert
 from trmq.errors import ConfigError, TrmqError
 
@@ -87,7 +88,7 @@ def switch_ha(
 
 async def plan_groups(mq: Client, broker: str | None, voters: list[str], *, force: bool) -> dict[str, SwitchPlan]:
     """Check each group, and print its plan. Raises `ConfigError` unless all can switch."""
-    steps = mq.admin.sites._steps
+    steps = Internals(mq.admin).switch_steps
     if not (surveys := await steps.survey(broker)):
         raise ConfigError("no broker is registered at the name server: start one, or check -n")
     plans, failures = await ask_each(surveys, lambda name: steps.plan(surveys[name], voters, force=force))
@@ -103,7 +104,7 @@ async def switch_confirmed(mq: Client, shown: Mapping[str, SwitchPlan]) -> int:
 
     The operator may have thought for a long time. Raises `ConfigError`, before any change, if a group may now lose more than was shown.
     """
-    steps = mq.admin.sites._steps
+    steps = Internals(mq.admin).switch_steps
 
     async def plan_again(name: str) -> SwitchPlan:
         before = shown[name]
@@ -120,7 +121,7 @@ async def switch_confirmed(mq: Client, shown: Mapping[str, SwitchPlan]) -> int:
 async def switch_groups(mq: Client, plans: Mapping[str, SwitchPlan]) -> int:
     """Switch all groups at once. The failure of one does not stop the others. Returns the exit code."""
     try:
-        _, failures = await ask_each(plans, lambda name: mq.admin.sites._steps.carry_out(plans[name], partial(_say, name)))
+        _, failures = await ask_each(plans, lambda name: Internals(mq.admin).switch_steps.carry_out(plans[name], partial(_say, name)))
     except* trio.Cancelled:
         _warn("the brokers go on with each switch that has begun: repeat the command to see its end")
         raise

@@ -10,12 +10,12 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from trmq.cli.base.options import NameServer
-from trmq.cli.base.retention_time import SECONDS
 from trmq.cli.base.session import with_client
 from trmq.client import Client
+from trmq.cluster_ops.survey.changes import topic_settings
+from trmq.cluster_ops.survey.retention_time import SECONDS
 from trmq.common.plain_text import count_of, inert
 from trmq.errors import ConfigError, TrmqError
-from trmq.survey.changes import topic_settings
 from trmq.wire.limits import RATES
 
 

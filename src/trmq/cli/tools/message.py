@@ -14,12 +14,13 @@ from trmq.cli.base.output import Output, show, show_one
 from trmq.cli.base.session import of_all_groups, with_client
 from trmq.client import Client
 from trmq.client.admin.offset_query import MessageExpired
+from trmq.client.internals import Internals
 from trmq.client.values.messages import Received
+from trmq.cluster_ops.survey.fate import fate_at, fate_of
+from trmq.cluster_ops.survey.waiting import open_transactions, pending_timers
 from trmq.common.plain_text import inert, printable
 from trmq.errors import ConfigError, MessageIllegal, RouteNotFound
 from trmq.message import HALF_TOPIC, TRACE_TOPIC, MessageQueue
-from trmq.survey.fate import fate_at, fate_of
-from trmq.survey.waiting import open_transactions, pending_timers
 from trmq.wire.waiting import WAITING_TOPICS
 
 
@@ -207,7 +208,7 @@ def query_message(
             )
         except RouteNotFound:
             # The topic may be in a broker group that is down. Then this raises, instead of saying that the topic does not exist.
-            await mq.admin._groups.check_complete(topic)
+            await Internals(mq.admin).broker_groups.check_complete(topic)
             return fail(f"topic {topic} does not exist", EXIT_FAILED)
         if output is not Output.table:
             show([fields(message, bodies, output) for message in found], output)

@@ -9,16 +9,16 @@ from typing import Any
 
 from trmq.cli.base.common import folder_of, when
 from trmq.cli.base.exit_codes import EXIT_DAMAGED
-from trmq.cli.base.group_stores import GROUPS
 from trmq.cli.base.options import Format
 from trmq.cli.base.output import Output, show, show_one
 from trmq.cli.base.progress import progress_line, share
-from trmq.cli.base.store_folder import must_be_store
 from trmq.common.plain_text import count_of
+from trmq.common.store_layout import COMMIT_LOG, GROUPS
 from trmq.errors import ConfigError
 from trmq.log.check.check import check_store as verify
 from trmq.log.check.report import CheckReport, Finding
 from trmq.real_host import RealDisk
+from trmq.store_ops.store_folder import must_be_store
 
 from .backup import backup_store as backup_store
 from .backup import restore_store as restore_store
@@ -32,7 +32,7 @@ KEYS_MAX = 100_000
 def check_store(
     dir: Path,
     *,
-    commit_log: str = "commitlog",
+    commit_log: str = COMMIT_LOG,
     slots: int | None = None,
     entries: int | None = None,
     keys: int = KEYS_MAX,

@@ -14,9 +14,10 @@ from trmq.cli.base.output import Output, show, show_one
 from trmq.cli.base.session import of_all_groups, with_client
 from trmq.client import Client
 from trmq.client.admin.admin import NEW_TOPIC_QUEUES
+from trmq.client.internals import Internals
+from trmq.cluster_ops.survey.topics import queue_row, topic_row, topic_rows
 from trmq.common.plain_text import amount, inert
 from trmq.errors import ConfigError, RouteNotFound
-from trmq.survey.topics import queue_row, topic_row, topic_rows
 
 from .limits import limit_topic as limit_topic
 from .limits import send_limit_for_people
@@ -154,7 +155,7 @@ def create_topic(
             for address in addresses:
                 await create(broker=address)
         else:
-            addresses = [broker] if broker else list((await mq.admin._every_master(cluster)).values())
+            addresses = [broker] if broker else list((await Internals(mq.admin).every_master(cluster)).values())
             await create(cluster=cluster, broker=broker)
         if before and queues is None:
             print(f"topic {topic} is set, and keeps its queues")
@@ -207,7 +208,7 @@ def purge_topic(topic: str, *, yes: bool = False, cluster: str | None = None, na
 
     async def work(mq: Client) -> int | None:
         if topic not in await mq.admin.topics():
-            await mq.admin._check_absent(topic, cluster)
+            await Internals(mq.admin).check_absent(topic, cluster)
             return fail(f"topic {topic} does not exist")
         if not yes:
             raise ConfigError(f"purging topic {topic} loses its messages; add --yes to do it")
@@ -223,7 +224,7 @@ def delete_topic(topic: str, *, yes: bool = False, cluster: str | None = None, n
 
     async def work(mq: Client) -> int | None:
         try:
-            await mq.admin._route_to_change(topic, cluster)  # it asks all name servers: one may have missed an earlier deletion
+            await Internals(mq.admin).route_to_change(topic, cluster)  # it asks all name servers: one may have missed an earlier deletion
         except RouteNotFound:
             return fail(f"topic {topic} does not exist")
         if not yes:

@@ -8,12 +8,12 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from trmq.cli.base.retention_time import SECONDS, reserved_hours, time_text
 from trmq.client import Client
-from trmq.client.admin.retention import count_before
+from trmq.client.internals import Internals
+from trmq.cluster_ops.survey.changes import masters_of
+from trmq.cluster_ops.survey.retention_time import SECONDS, reserved_hours, time_text
 from trmq.common.plain_text import amount, inert
 from trmq.errors import ConfigError, RemoteRefused
-from trmq.survey.changes import masters_of
 from trmq.wire.retention import BROKERS_TIME, GROUP_SEPARATOR, HOUR_MS, RESERVE_TIME, UNTIL_READ, RetentionRule, check_retention
 
 
@@ -41,7 +41,7 @@ async def masters_with(mq: Client, topic: str, cluster: str | None) -> list[str]
 
 async def _attributes(mq: Client, topic: str, addresses: Sequence[str]) -> dict[str, Mapping[str, str]]:
     """The topic's attributes at each of these masters, by address. They are empty where the topic does not exist."""
-    configs = {address: await mq.admin._topic_config(address, topic) for address in addresses}
+    configs = {address: await Internals(mq.admin).topic_config(address, topic) for address in addresses}
     return {address: {} if config is None else config.attributes for address, config in configs.items()}
 
 
@@ -55,9 +55,11 @@ async def refuse_to_hide(mq: Client, topic: str, wanted: Mapping[str, str], addr
             stricter.append((new.hours_or(brokers_hours), new))
     if not stricter:
         return
-    instance = mq.admin._instance
+    internals = Internals(mq.admin)
     hours, new = min(stricter, key=lambda one: one[0])
-    if messages := await count_before(instance, await mq.admin.topic_stats(topic), instance.host.wall_ms() - round(hours * HOUR_MS)):
+    queues = await mq.admin.topic_stats(topic)
+    before_ms = internals.wall_ms() - round(hours * HOUR_MS)
+    if messages := await internals.count_before(queues, before_ms):
         once = ", once they are read" if new.groups else ""
         effect = f"lets the broker delete them{once}" if new.hours is None else f"hides them for ever{once}, and frees no disk"
         raise ConfigError(

@@ -14,6 +14,7 @@ from trmq.cli.base.output import Output, show
 from trmq.cli.base.session import of_all_groups, with_client
 from trmq.client import Client
 from trmq.client.admin.access import by_broker_group
+from trmq.client.internals import configured_users
 from trmq.errors import ConfigError
 
 from .limits import limit_user as limit_user
@@ -160,8 +161,8 @@ def export_user(*, broker: BrokerGroup = None, cluster: str | None = None, names
 
     Example: trmq user export > users.json
     """
-    from trmq.cli.definitions.user_file import encode_users  # imported late: these need much of the broker
-    from trmq.cli.definitions.user_plan import merged, users_of
+    from trmq.cluster_ops.definitions.user_file import encode_users  # imported late: these need much of the broker
+    from trmq.cluster_ops.definitions.user_plan import merged, users_of
 
     async def work(mq: Client) -> None:
         groups = await by_broker_group(mq.admin.access, cluster, broker)
@@ -195,8 +196,10 @@ def apply_user(
     dry_run
         Print the changes, and make none.
     """
-    from trmq.cli.definitions.user_file import read_passwords, read_users
-    from trmq.cli.definitions.user_plan import Step, plan, run_steps, users_of
+    from trmq.cluster_ops.definitions.user_file import read_passwords, read_users
+    from trmq.cluster_ops.definitions.user_plan import Step, plan, users_of
+
+    from .planned_steps import run_steps
 
     wanted = read_users(file)
     secrets = read_passwords(passwords) if passwords else {}
@@ -204,7 +207,7 @@ def apply_user(
     async def work(mq: Client) -> None:
         steps: list[Step] = []
         for group, access in (await by_broker_group(mq.admin.access, cluster, broker)).items():
-            steps += plan(access, group, await users_of(access), wanted, secrets, await access._configured_users())
+            steps += plan(access, group, await users_of(access), wanted, secrets, await configured_users(access))
         await run_steps(steps, dry_run=dry_run)
 
     return with_client(work, namesrv)

@@ -602,7 +602,7 @@ class Admin:
         return sorted(found, key=lambda progress: progress.queue)
 
     async def _group_states(self, brokers: Collection[BrokerInfo] = ()) -> dict[str, GroupStates]:
-        """Return a `GroupStates` for each broker group, to ask it about consumer groups. `trmq.survey.groups` joins the answers."""
+        """Return a `GroupStates` for each broker group, to ask it about consumer groups. The survey joins the answers."""
         return {name: GroupStates(self._groups, name, members) for name, members in (await self._broker_groups(brokers=brokers)).items()}
 
     async def dead_letters(self, group: str, *, brokers: Collection[BrokerInfo] = ()) -> int:

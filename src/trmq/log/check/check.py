@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from trmq.common.record import CRC_MASK, FIXED_SIZE, HEAD_V4, HEADS, MAGIC_BLANK, MAGIC_V1, MAGIC_V2
 from trmq.common.remedies import NEW_COPY, forget_table
+from trmq.common.store_layout import ABORT, BAK, CHECKPOINT, COMMIT_LOG, CONFIG, TOPICS
 from trmq.host import Disk, File
 from trmq.log.check.check_checksums import ChecksumCheck
 from trmq.log.check.check_index import IndexCheck
@@ -52,7 +53,7 @@ class Seen(NamedTuple):
 def check_store(
     disk: Disk,
     *,
-    commit_log: str = "commitlog",
+    commit_log: str = COMMIT_LOG,
     progress: Progress | None = None,
     index_layout: tuple[int, int] | None = None,
     keys_max: int = 100_000,
@@ -64,9 +65,9 @@ def check_store(
     """
     report = CheckReport()
     facts = report.facts
-    facts["clean"] = not disk.exists("abort")
-    if disk.exists("abort"):
-        report.add("info", "not-stopped", "abort", None, "the store was not stopped cleanly, or a broker is running on it")
+    facts["clean"] = not disk.exists(ABORT)
+    if disk.exists(ABORT):
+        report.add("info", "not-stopped", ABORT, None, "the store was not stopped cleanly, or a broker is running on it")
     log = LogCheck(disk, commit_log, report, progress)
     topics = check_config(disk, report)
     queues = QueueCheck(disk, report, topics, clean=facts["clean"], min_phy=log.min_phy)
@@ -304,14 +305,14 @@ class LogCheck:
 
 def check_checkpoint(disk: Disk, report: CheckReport, last_ms: int) -> None:
     """Check that no time in Apache's `checkpoint` is later than the last record's."""
-    if not disk.exists("checkpoint"):
+    if not disk.exists(CHECKPOINT):
         if last_ms:
-            report.add("warning", "checkpoint", "checkpoint", None, "missing", "the next start parses the whole log")
+            report.add("warning", "checkpoint", CHECKPOINT, None, "missing", "the next start parses the whole log")
         return
-    raw = bytes(disk.open_read("checkpoint").read_at(0, 40))
+    raw = bytes(disk.open_read(CHECKPOINT).read_at(0, 40))
     if len(raw) < 40:
         problem = f"has {len(raw)} bytes, 4096 are expected"
-        report.add("warning", "checkpoint", "checkpoint", None, problem, "the next start parses the whole log")
+        report.add("warning", "checkpoint", CHECKPOINT, None, problem, "the next start parses the whole log")
         return
     log_ms, queues_ms, index_ms, _, _ = struct.unpack(">qqqqq", raw)
     report.facts["checkpoint"] = {"log_ms": log_ms, "queues_ms": queues_ms, "index_ms": index_ms}
@@ -320,7 +321,7 @@ def check_checkpoint(disk: Disk, report: CheckReport, last_ms: int) -> None:
             report.add(
                 "warning",
                 "checkpoint",
-                "checkpoint",
+                CHECKPOINT,
                 None,
                 f"its {name} time {ms} is later than the last record's {last_ms}",
                 "records that were once durable may be missing",
@@ -333,19 +334,19 @@ def check_config(disk: Disk, report: CheckReport) -> set[str] | None:
     Returns the topics of `topics.json`, or None if that file is missing or unreadable.
     """
     topics = None
-    for name in disk.names("config"):
+    for name in disk.names(CONFIG):
         if not name.endswith(".json"):
             continue
-        path = f"config/{name}"
+        path = f"{CONFIG}/{name}"
         data = _json(disk, path)
         if data is None:
-            backup = _json(disk, path + ".bak")
+            backup = _json(disk, path + BAK)
             if backup is None:
                 report.add("error", "config", path, None, "is not readable as JSON, and there is no readable .bak", forget_table(path))
             else:
                 report.add("warning", "config", path, None, "is not readable as JSON", f"{name}.bak is readable and will be used")
             data = backup
-        if name == "topics.json" and isinstance(data, dict) and isinstance(data.get("topicConfigTable"), dict):
+        if path == TOPICS and isinstance(data, dict) and isinstance(data.get("topicConfigTable"), dict):
             topics = set(data["topicConfigTable"])
     return topics
 

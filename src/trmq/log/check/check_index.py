@@ -8,6 +8,7 @@ from __future__ import annotations
 from itertools import count
 from operator import ge
 
+from trmq.common.store_layout import KEY_INDEX
 from trmq.host import Disk
 from trmq.log.base.dispatch import UNINDEXED
 from trmq.log.base.index_files import CorruptIndex, ReadOnlyFiles, slots_from_disk
@@ -40,9 +41,9 @@ class IndexCheck:
         self._checked = self._records = 0
         self._behind = -1
         """The log offset of the first record with a UNIQ_KEY beyond the end of the index. -1 if there is none."""
-        for name in disk.names("index"):
+        for name in disk.names(KEY_INDEX):
             if len(name) == 17 and name.isdecimal():
-                self._load(disk, f"index/{name}", layout)
+                self._load(disk, f"{KEY_INDEX}/{name}", layout)
 
     def _load(self, disk: Disk, path: str, layout: tuple[int, int] | None) -> None:
         """Read the header of one index file, and keep the file if it has entries. A file that cannot be used is reported."""
@@ -135,7 +136,7 @@ class IndexCheck:
             else:
                 self._report.add("info", "index-behind", self._files[-1].path, None, problem, "the next start indexes them")
         if not self._files and self._records:
-            self._report.add("info", "no-index", "index", None, "there is no key index")
+            self._report.add("info", "no-index", KEY_INDEX, None, "there is no key index")
         bounded = self._keys_left <= 0 or self._steps_left <= 0
         self._report.facts.update(index_files=len(self._files), index_entries=entries, keys_checked=self._checked, keys_sampled=bounded)
         self._cache.close()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from trmq.common.inner_batch import inner_count
 from trmq.common.remedies import NEW_COPY
+from trmq.common.store_layout import QUEUES
 from trmq.errors import StoreMismatch
 from trmq.host import Disk
 from trmq.log.base.deleted_topics import PATH as DELETED_PATH
@@ -119,7 +120,7 @@ class QueueCheck:
         self._handles = ReadOnlyFiles(disk, _OPEN_MAX)
         self._codes: dict[bytes, int] = {}  # a cache of the hash of each tag
         self._units = 0
-        self._folders = TopicFolders(self._disk, "consumequeue")
+        self._folders = TopicFolders(self._disk, QUEUES)
         self._folders.load()
 
     def record(

@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from process.groups import serving
 from process.server import Finished, Server, trmq
 from trmq import cli
-from trmq.cli.backup.manifest import encode_manifest, read_manifest
 from trmq.cli.base.progress import Meter
 from trmq.real_host import RealDisk
+from trmq.store_ops.backup.manifest import encode_manifest, read_manifest
 from trmq.sync import connect
 
 pytestmark = pytest.mark.slow

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from trmq.cli.backup.store_view import StoreView
 from trmq.log.base import deleted_topics
+from trmq.store_ops.backup.store_view import StoreView
 
 
 @pytest.mark.parametrize(("name", "again"), [("<A", False), ("!A", False), ("A", True)])

@@ -11,15 +11,15 @@ import pytest
 import trio
 
 from simulated.log.store_world import SMALL, Machine, everything, put, serving
-from trmq.cli.backup.live_copy import LiveCopy
-from trmq.cli.backup.restoring import restore_backup
-from trmq.cli.backup.taking import take_backup
 from trmq.cli.base.progress import Meter
 from trmq.errors import LogError
 from trmq.log.base import deleted_topics
 from trmq.log.check.check import check_store
 from trmq.real_host import RealDisk
 from trmq.real_host.writes import WriteScheduler
+from trmq.store_ops.backup.live_copy import LiveCopy
+from trmq.store_ops.backup.restoring import restore_backup
+from trmq.store_ops.backup.taking import take_backup
 
 pytestmark = pytest.mark.slow
 OFFSETS = "config/consumerOffset.json"

@@ -12,9 +12,9 @@ from trmq.cli.base.common import ago, amount
 from trmq.cli.local.delivery_account import Account, summary
 from trmq.cli.local.dev import default_folder
 from trmq.cli.local.dev_table import BrokerStatus, event_line, problems_of, row_of, rows_of, state_of
-from trmq.cli.servers.nodes import plan, wanted_ports
 from trmq.cli.servers.server_options import parse_options
-from trmq.cli.servers.supervisor import NodeProcess, Supervisor, how_it_ended
+from trmq.cluster_ops.processes.nodes import plan, wanted_ports
+from trmq.cluster_ops.processes.supervisor import NodeProcess, Supervisor, how_it_ended
 from trmq.config.shape import SMALL, ClusterShape
 from trmq.errors import ConfigError
 

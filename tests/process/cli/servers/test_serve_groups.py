@@ -21,7 +21,7 @@ from support.waiting import PROMPTLY_S, wait_until
 from trmq.cli.servers.running import grpc_line
 from trmq.cli.servers.serve_groups import group_count, plan_groups
 from trmq.cli.servers.server_options import parse_options
-from trmq.cli.servers.supervisor import Supervisor
+from trmq.cluster_ops.processes.supervisor import Supervisor
 from trmq.config import BrokerConfig, load_broker
 from trmq.real_host import usable_cores
 
@@ -247,7 +247,7 @@ def test_a_mistake_gets_one_sentence_and_starts_nothing(tmp_path: Path, line: st
     assert (done.code, words in done.sentence, (tmp_path / "store").exists()) == (2, True, False), done.err
 
 
-@pytest.mark.parametrize(("module", "spared"), [("serve", "trmq.cli.servers.supervisor"), ("serve_groups", "trmq.broker")])
+@pytest.mark.parametrize(("module", "spared"), [("serve", "trmq.cluster_ops.processes.supervisor"), ("serve_groups", "trmq.broker")])
 def test_a_process_imports_only_its_own_part_and_no_extra(module: str, spared: str) -> None:
     program = f"import sys, trmq.cli.servers.{module}; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], env=CLEAN_ENV, capture_output=True, text=True, check=True)

@@ -1,0 +1,23 @@
+"""Runs and prints the planned changes of `trmq cluster apply` and `trmq user apply`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+
+from trmq.cluster_ops.definitions.user_plan import Step
+from trmq.common.plain_text import count_of, inert
+
+
+async def run_steps(steps: Sequence[Step], *, dry_run: bool) -> None:
+    """Run the steps in order, and then print those that were done, also after an error. With `dry_run`, only print them all."""
+    done = len(steps) if dry_run else 0
+    try:
+        for step in steps[done:]:
+            await step.run()
+            done += 1
+    finally:
+        # Printing comes last, because a closed output must not stop the changes half way.
+        for step in steps[:done]:
+            print(inert(step.text).encode(sys.stdout.encoding, "backslashreplace").decode(sys.stdout.encoding))
+    print(f"{count_of(done, 'change')} {'would be made' if dry_run else 'made'}")

@@ -1,0 +1,24 @@
+"""The ports of a machine, by who connects to them."""
+
+from __future__ import annotations
+
+from trmq.cluster_ops.processes.nodes import PORT_STEP, PROXY_METRICS_STEP
+from trmq.config import BrokerConfig
+from trmq.config.machine import VOTE_PORT_STEP
+from trmq.relay.ports import port_step
+
+
+def ports_to_open(config: BrokerConfig) -> dict[str, str]:
+    """For the file that `trmq cluster init` writes. The brokers' VIP ports are left out: no current client uses them by default."""
+    steps = [PORT_STEP * at for at in range(config.broker_groups)]
+    names = config.machine_namesrv_port
+    first = config.listen_port
+    metrics = config.metrics_prom_exporter_port
+    proxy = f"{config.remoting_listen_port}-{config.remoting_listen_port + port_step(len(steps) - 1, len(config.machine_hosts))}"
+    ports: dict[str, list[object]] = {
+        "the other machines": [names, proxy, f"{first}-{first + steps[-1] + VOTE_PORT_STEP}"],
+        "applications and operators": [names, *(first + step for step in steps)],
+        "clients of the machines' proxies": [config.grpc_server_port, proxy],
+        "Prometheus": [*sorted([metrics + PROXY_METRICS_STEP, *(metrics + step for step in steps)])],
+    }
+    return {who: ", ".join(map(str, ranges)) for who, ranges in ports.items()}

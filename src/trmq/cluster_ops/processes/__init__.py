@@ -1,0 +1,1 @@
+"""Runs the servers of one machine as child processes: `nodes.py` plans them, and `supervisor.py` starts, restarts and stops them."""

@@ -1,0 +1,86 @@
+"""`manifest.json`: the files of a backup, with their checksums. The files themselves are in `files/`."""
+
+from __future__ import annotations
+
+import hashlib
+from pathlib import Path, PurePath
+
+import msgspec
+
+from trmq.errors import ConfigError, CorruptRecord
+from trmq.store_ops.store_folder import MANIFEST
+
+from .parts import TOPS
+
+FILES = "files"
+UNFINISHED = "unfinished-backup"
+"""The marker file that lies in a backup's folder while the backup is being written."""
+FORMAT = 1
+
+
+class Content(msgspec.Struct, frozen=True):
+    """The manifest's entry for one file.
+
+    The file has `size` bytes in the store. The backup has the first `length`, and the rest is zero. `used` is `length` without the holes.
+    `sha256` covers the first `length` bytes, with the holes as zeros.
+    """
+
+    size: int
+    length: int
+    used: int
+    sha256: str
+
+
+class Manifest(msgspec.Struct, frozen=True, rename="camel"):
+    """The description of a backup: when it began, in ms since 1970, and each file by its path in the store."""
+
+    began_ms: int
+    files: dict[str, Content]
+
+    @property
+    def used(self) -> int:
+        return sum(file.used for file in self.files.values())
+
+
+class _Envelope(msgspec.Struct):
+    """The outer object of `manifest.json`. `backup` is the encoded `Manifest`, and `sha256` is the checksum of exactly those bytes."""
+
+    format: int
+    sha256: str
+    backup: msgspec.Raw
+
+
+def encode_manifest(manifest: Manifest) -> bytes:
+    text = msgspec.json.encode(manifest)
+    return msgspec.json.encode(_Envelope(FORMAT, hashlib.sha256(text).hexdigest(), msgspec.Raw(text))) + b"\n"
+
+
+def damaged(backup: Path, problem: str) -> CorruptRecord:
+    return CorruptRecord(f"the backup {backup} is damaged, because {problem}: use another backup")
+
+
+def read_manifest(backup: Path) -> Manifest:
+    """Read and verify a backup's manifest. This does not check the files that it lists.
+
+    Raises `ConfigError` if the folder is no backup, and `CorruptRecord` if it is unfinished or damaged.
+    """
+    if (backup / UNFINISHED).exists():
+        raise CorruptRecord(f"the backup {backup} is not finished: use another backup, or run `trmq store backup` again")
+    if not (backup / MANIFEST).is_file():
+        if (backup / FILES).is_dir():
+            raise damaged(backup, f"{MANIFEST} is missing")
+        raise ConfigError(f"{backup} has no {MANIFEST}: give a folder that `trmq store backup` has written, and then the new store")
+    try:
+        envelope = msgspec.json.decode((backup / MANIFEST).read_bytes(), type=_Envelope)
+        if envelope.format != FORMAT:
+            raise ConfigError(f"the backup {backup} has format {envelope.format}: restore it with the release of trmq that wrote it")
+        if hashlib.sha256(envelope.backup).hexdigest() != envelope.sha256:
+            raise damaged(backup, f"{MANIFEST} does not match its checksum")
+        manifest = msgspec.json.decode(envelope.backup, type=Manifest)
+    except ValueError as error:
+        raise damaged(backup, f"{MANIFEST} cannot be read ({error})") from None
+    # A restore writes to these paths, so none may lead out of the store.
+    for path in manifest.files:
+        if path.partition("/")[0] not in TOPS or ".." in PurePath(path).parts:
+            raise damaged(backup, f"{path} is no file of a store")
+    return manifest

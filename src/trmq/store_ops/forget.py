@@ -1,0 +1,84 @@
+"""Plans and does the work of `trmq store forget`: sets single parts of a stopped broker's store aside.
+
+It takes no part that may have the only copy of a log's records.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from datetime import datetime
+from pathlib import Path
+
+import msgspec
+import trio
+
+from trmq.common.store_layout import ASIDE_PREFIX, MIXED_FOLDERS, PARTS, SPARE_ENDINGS
+from trmq.config import updates
+from trmq.errors import ConfigError
+from trmq.log.base.config_file import load_json_text, persist
+from trmq.real_host import RealDisk
+
+from .aside import set_aside
+
+ROLE = "role"
+"""The only part that is no file. It stands for `ROLE_KEYS` among the settings that admin commands have saved."""
+ROLE_KEYS = ("brokerRole", "brokerId")
+EFFECTS = {ROLE: "the role from `trmq ha promote` or `demote` ends, and the configuration decides"}
+"""The parts that have a consequence of their own, which the operator is shown. For other tables, that is `OF_A_TABLE`."""
+EFFECTS |= {part.path: part.if_forgotten for part in PARTS if part.if_forgotten}
+OF_A_TABLE = "the broker starts with the table's .bak if that stays, or else without the table; a slave copies its master's"
+TABLE_ENDINGS = (".json", ".json.bak", "timercheck")
+
+
+def effect_of(part: str) -> str:
+    """The sentence that says what follows if this part is set aside. Raises `ConfigError` for a part that a broker cannot do without."""
+    if part in EFFECTS:
+        return EFFECTS[part]
+    if part.rpartition("/")[0] in MIXED_FOLDERS and part.endswith(TABLE_ENDINGS):
+        return OF_A_TABLE
+    known = ", ".join(name for name in EFFECTS if not name.endswith(".json"))
+    raise ConfigError(f"name the parts to forget: {known}, or a JSON file in config/ or trmq/; `trmq store resync` sets the log aside")
+
+
+class ForgetPlan:
+    """What a store has of the named parts. The caller has checked them with `effect_of`, and holds the store's lock."""
+
+    def __init__(self, disk: RealDisk, store: Path, parts: Iterable[str]) -> None:
+        self._disk = disk
+        self._store = store
+        self._settings: updates.Updates = {}
+        """The settings that admin commands have saved. They are read only for the part `ROLE`."""
+        self._files: dict[str, list[str]] = {}
+        """The existing files of each other part."""
+        for part in parts:
+            if part == ROLE:
+                self._settings = updates.read_updates(load_json_text(disk, updates.PATH))
+            else:
+                self._files[part] = _files(store, part)
+
+    def has(self, part: str) -> bool:
+        """Whether the store has anything to forget of this part."""
+        if part == ROLE:
+            return any(key in self._settings for key in ROLE_KEYS)
+        return bool(self._files[part])
+
+    def carry_out(self, now: datetime, *, note: Callable[[str], None]) -> Path:
+        """Forget the parts, and return the folder for their files. It exists only if a file has moved there. `note`: see `set_aside`."""
+        if self.has(ROLE):
+            kept = {key: one for key, one in self._settings.items() if key not in ROLE_KEYS}
+            trio.run(persist, self._disk, updates.PATH, msgspec.json.encode(kept))
+        aside = f"{ASIDE_PREFIX}{now:%Y%m%d-%H%M%S-%f}"
+        # A file comes twice if the operator has named both a part and its spare file.
+        moves = dict.fromkeys(name for names in self._files.values() for name in names)
+        set_aside(self._disk, self._store, moves, aside, note=note)
+        return self._store / aside
+
+
+def _files(store: Path, part: str) -> list[str]:
+    """The existing files to move for a part, in the order of their moves.
+
+    A part of `EFFECTS` comes after its spare files, so an interrupted run brings no older state back. A table's `.bak` stays unless it is
+    named too.
+    """
+    spares = [part + ending for ending in SPARE_ENDINGS if part in EFFECTS]
+    return [name for name in (*spares, part) if (store / name).exists()]
