@@ -62,10 +62,11 @@ def _moves_before_the_log(store: Path) -> Iterator[str]:
         if part.path in MIXED_FOLDERS and (store / part.path).is_dir():
             for entry in sorted((store / part.path).iterdir()):
                 path = f"{part.path}/{entry.name}"
-                if (part_of(path) or part).resync is Resync.MOVES or path.endswith(".bak"):
+                if (part_of(path) or part).resync is Resync.MOVES:
                     yield path
-        elif (store / part.path).exists():
-            yield part.path
+        else:
+            # The spare file moves first. If it stayed, the next start would take the old id or the old epochs from it.
+            yield from (path for path in reversed(part.paths) if (store / path).exists())
 
 
 def on_disk(path: Path) -> int:

@@ -60,6 +60,23 @@ def test_everything_but_the_configuration_moves_and_nothing_is_lost(store: Path)
     assert trmq("store", "resync", store, "--yes").out.endswith("copies everything anyway\n")
 
 
+@pytest.mark.parametrize("spare", ["epochFileCheckpoint.bak", "brokerIdentity-temp"])
+def test_no_spare_file_brings_the_old_epochs_or_the_old_id_back(store: Path, spare: str) -> None:
+    """Apache's broker writes the first, and a kill after the claim of an id leaves the second."""
+    path = spare.removesuffix(".bak").removesuffix("-temp")
+    for name in (path, spare):
+        (store / name).write_text(name)
+    moves = plan_resync(store, "commitlog", datetime(2026, 1, 1)).moves
+    assert moves.index(spare) < moves.index(path)
+
+
+@pytest.mark.parametrize("name", ["topic-changes", "offset-changes", "updated-config", "role"])
+def test_the_bak_of_a_file_that_stays_stays_too(store: Path, name: str) -> None:
+    """After a kill between the two renames of an update, the .bak is the only copy."""
+    (store / "trmq" / f"{name}.json.bak").write_text("{}")
+    assert f"trmq/{name}.json.bak" not in plan_resync(store, "commitlog", datetime(2026, 1, 1)).moves
+
+
 def test_an_interrupted_resync_is_completed_by_the_next(store: Path) -> None:
     """The commit log moves last, so an interrupted resync still shows that it is needed."""
     found = plan_resync(store, "commitlog", datetime(2026, 1, 1))
