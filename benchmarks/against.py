@@ -11,8 +11,8 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from compare import add_only, run
-from turns import add_options
+from shared.single_loads import add_only, run
+from shared.turns import add_options
 
 
 def main() -> None:

@@ -2,7 +2,7 @@
 
     python benchmarks/clients.py [--rounds 3] [--only trio,aio] [--loads start,one,many,serve,consume] [--broker trmq]
 
-The broker runs in one process with Apache's proxy, which the gRPC client needs. Each load is a new process (`client_loads.py`) with
+The broker runs in one process with Apache's proxy, which the gRPC client needs. Each load is a new process (`shared/client_loads.py`) with
 bodies of 1 KiB. One round is not counted: it warms up the broker. The table shows medians. Needs Linux, a JDK and Maven, and installs
 the official clients into `.cache/`.
 """
@@ -23,10 +23,10 @@ from pathlib import Path
 ROOT = Path(__file__).parent.parent
 sys.path[:0] = [str(ROOT / "benchmarks"), str(ROOT / "tests"), str(ROOT / "src")]
 
-import client_loads  # noqa: E402
 import trio  # noqa: E402
-from ordinary import ORDINARY  # noqa: E402
-from pairs import JVM_APACHE, SETTINGS, listens  # noqa: E402
+from shared import client_loads  # noqa: E402
+from shared.ordinary import ORDINARY  # noqa: E402
+from shared.pairs import JVM_APACHE, SETTINGS, listens  # noqa: E402
 
 import trmq  # noqa: E402
 from interop import jvm  # noqa: E402
@@ -99,8 +99,9 @@ async def create_group(name_server: str, group: str) -> None:
 
 def measure(client: str, load: str, address: str, group: str, home: Path) -> dict[str, float]:
     topic = "backlog" if load in ("serve", "consume") else "sent"
-    command = [sys.executable, client_loads.__file__, client, load, address, topic, str(COUNTS[load])]
-    environment = dict(os.environ, PYTHONPATH=str(library_of(client)), HOME=str(home), BENCH_GROUP=group)
+    command = [sys.executable, "-P", "-m", client_loads.__name__, client, load, address, topic, str(COUNTS[load])]
+    paths = os.pathsep.join([str(ROOT / "benchmarks"), str(library_of(client))])
+    environment = dict(os.environ, PYTHONPATH=paths, HOME=str(home), BENCH_GROUP=group)
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
     began = time.time()
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=90)

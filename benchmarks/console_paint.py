@@ -19,8 +19,8 @@ from functools import partial
 from select import select
 from statistics import median
 
-from pairs import OK, Connection, create_topic, send
-from sides import Kind, prepared
+from shared.pairs import OK, Connection, create_topic, send
+from shared.sides import Kind, prepared
 
 from host.console.rig import chromium, console_of
 

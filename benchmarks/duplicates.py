@@ -23,8 +23,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-import flat
-from ordinary import ORDINARY
+from shared import pipelined
+from shared.ordinary import ORDINARY
 
 from process.rig.cluster import Cluster
 from process.rig.probes import call
@@ -37,7 +37,7 @@ BATCH, WRITES_A_TURN, COUNTED_TURNS = 5000, 4, 8
 class Side:
     """One broker. It gets its store and its `pipe` later."""
 
-    pipe: flat.Pipe
+    pipe: pipelined.Pipe
 
     def __init__(self, stack: ExitStack, folder: Path, keys: int) -> None:
         self.cluster = Cluster("trmq", folder, duplicateWindowKeys=keys, duplicateWindowMs=3_600_000, serverChannelMaxIdleTimeSeconds=3600)
@@ -63,12 +63,12 @@ class Side:
 
     def fill(self, count: int) -> None:
         self.cluster.start()
-        flat.create(self.cluster.port, "one", 4)
-        pipe = flat.Pipe(self.cluster.port)
+        pipelined.create(self.cluster.port, "one", 4)
+        pipe = pipelined.Pipe(self.cluster.port)
         fields = {"a": "p", "b": "one", "c": "TBW102", "d": "4", "e": "0", "f": "0", "g": "0", "h": "0", "m": "true"}
         for first in range(0, count, BATCH):
             body = encode_batch((0, b"x" * 100, ORDINARY.encoded().encode()) for _ in range(first, min(count, first + BATCH)))
-            pipe.socket.sendall(flat.request(RequestCode.SEND_BATCH_MESSAGE.value, fields, first, body))
+            pipe.socket.sendall(pipelined.request(RequestCode.SEND_BATCH_MESSAGE.value, fields, first, body))
             pipe.answers()
         self.cluster.broker.stop(600)
 
@@ -80,29 +80,29 @@ class Side:
         broker = self.cluster.broker
         broker.start()
         broker.wait_until(broker.answers, "the broker answers", seconds=600, pause=0.2)
-        self.pipe = flat.Pipe(self.cluster.port)
+        self.pipe = pipelined.Pipe(self.cluster.port)
         return self.cpu_s()
 
     def turn(self) -> float:
         """Returns the µs of CPU per message."""
         before = self.cpu_s()
         for _ in range(WRITES_A_TURN):
-            self.pipe.send(flat.IN_FLIGHT, "one", 4)
-        return (self.cpu_s() - before) / (WRITES_A_TURN * flat.IN_FLIGHT) * 1e6
+            self.pipe.send(pipelined.IN_FLIGHT, "one", 4)
+        return (self.cpu_s() - before) / (WRITES_A_TURN * pipelined.IN_FLIGHT) * 1e6
 
     def instructions(self, keys: int) -> float:
         """The instructions per message, after `keys` messages."""
         broker, counts = self.cluster.broker, self.cluster.folder / "counts"
         broker.command[:0] = ["valgrind", "--tool=callgrind", "--instr-atstart=no", f"--callgrind-out-file={counts}"]
         self.start()
-        flat.create(self.cluster.port, "one", 4)
+        pipelined.create(self.cluster.port, "one", 4)
         self.pipe.send(keys, "one", 4)
         self._tell_valgrind("instrumentation", "on")
         for _ in range(COUNTED_TURNS):
             self.turn()
         self._tell_valgrind("instrumentation", "off")
         broker.stop(600)
-        return int(counts.read_text().rpartition("totals:")[2]) / (COUNTED_TURNS * WRITES_A_TURN * flat.IN_FLIGHT)
+        return int(counts.read_text().rpartition("totals:")[2]) / (COUNTED_TURNS * WRITES_A_TURN * pipelined.IN_FLIGHT)
 
     def _tell_valgrind(self, *words: str) -> None:
         subprocess.run(["vgdb", f"--pid={self._proc.name}", *words], check=True, capture_output=True)

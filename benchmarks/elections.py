@@ -3,9 +3,10 @@
     python benchmarks/elections.py [--modes vote,controller] [--kinds trmq,apache] [--threads 1,64] [--rounds 2] [--secs 3]
     python benchmarks/elections.py --profile [--lines 30]
 
-Apache's vote is DLedger. Each system has its own controller, with allAckInSyncStateSet=true. The method is that of `turns.py`, and the CPU
-time is that of all three brokers. `--profile` prints the functions of trmq's master and of one slave under that load instead. The profiler
-about doubles the time of small functions: read shares and calls, not microseconds. `python -m interop.rounds` measures the failover.
+Apache's vote is DLedger. Each system has its own controller, with allAckInSyncStateSet=true. The method is that of `shared/turns.py`, and
+the CPU time is that of all three brokers. `--profile` prints the functions of trmq's master and of one slave under that load instead. The
+profiler about doubles the time of small functions: read shares and calls, not microseconds. `python -m interop.rounds` measures the
+failover.
 """
 
 from __future__ import annotations
@@ -16,9 +17,9 @@ import pstats
 import signal
 import subprocess
 
-from ordinary import shape_of
-from sides import ELECTED, Kind, generator, prepared
-from turns import Line, Turns, add_options, kinds_of, report
+from shared.ordinary import shape_of
+from shared.sides import ELECTED, Kind, generator, prepared
+from shared.turns import Line, Turns, add_options, kinds_of, report
 
 from process.rig.nodes import Broker
 from process.rig.probes import RUNTIME_INFO, call

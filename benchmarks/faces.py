@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 import trio
-from ordinary import ORDINARY
+from shared.ordinary import ORDINARY
 
 import trmq
 import trmq.aio

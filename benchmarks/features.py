@@ -2,16 +2,16 @@
 
     python benchmarks/features.py [--only pop,timers] [--pairs 20] [--scale 1] [--markdown FILE] [--json FILE]
 
-`turns.py` describes the method. A window handles a fixed count of messages, and fails unless it finds that count. `Features.java` says
-where each begins and ends. Needs a JDK and Maven.
+`shared/turns.py` describes the method. A window handles a fixed count of messages, and fails unless it finds that count.
+`shared/Features.java` says where each begins and ends. Needs a JDK and Maven.
 """
 
 from __future__ import annotations
 
 import argparse
 
-from compare import SQL
-from turns import Line, Turns, add_options, kinds_of, report
+from shared.single_loads import SQL
+from shared.turns import Line, Turns, add_options, kinds_of, report
 
 LINES = [
     SQL,

@@ -2,92 +2,32 @@
 
     python benchmarks/flat.py [--messages 2000000] [--kind trmq|pure|FOLDER] [--markdown FILE]
 
-Each state has its own broker. They take turns, and the others are stopped meanwhile. The load is a raw pipelined sender in this file (no
-Java needed): 256 requests in flight on one connection. The requests of a turn are built before it, so the sender does not slow the broker.
-Prints the broker's CPU time per message in each state, and its ratio to the plain state with twice the standard error.
+Each state has its own broker. They take turns, and the others are stopped meanwhile. The load is a raw pipelined sender, which needs no
+Java: 256 requests in flight on one connection. The requests of a turn are built before it, so the sender does not slow the broker. Prints
+the broker's CPU time per message in each state, and its ratio to the plain state with twice the standard error.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import socket
-import struct
 import sys
 import time
-from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from ordinary import ORDINARY, Shape, add_shape_options, shape_of
-from pairs import BATCH, OK, SEND, Connection, messages_in, part, send_fields
-from sides import Kind, prepared, touch_memory
-from turns import cells, machine
+from shared.ordinary import add_shape_options, shape_of
+from shared.pairs import BATCH, OK, Connection, messages_in, part, send_fields
+from shared.pipelined import Pipe, create, request
+from shared.sides import Kind, prepared, touch_memory
+from shared.turns import cells, machine
 
-from process.rig.probes import call
 from support.waiting import wait_until
 
-IN_FLIGHT = 256
 FEW, TURN = 200_000, 40_000
 """The messages in a small store, and those of a turn."""
 LONG_TURN = 240_000
 """The messages of a turn that compares numbers of queues. A broker writes all queues to their files once in this many, at the latest."""
-
-
-def request(code: int, fields: dict[str, str], opaque: int, body: bytes = b"") -> bytes:
-    head = {"code": code, "language": "JAVA", "version": 493, "opaque": opaque, "flag": 0, "extFields": fields}
-    header = json.dumps(head, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "backslashreplace")
-    return struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body
-
-
-def send_request(topic: str, queue: int, opaque: int, shape: Shape = ORDINARY) -> bytes:
-    return request(SEND, send_fields(topic, queue, shape.encoded()), opaque, (b"%d" % opaque).ljust(shape.body, b"x"))
-
-
-class Pipe:
-    """One connection with many requests in flight; counts answers by their frames."""
-
-    def __init__(self, port: int, shape: Shape = ORDINARY) -> None:
-        self.shape = shape
-        self.socket = socket.create_connection(("127.0.0.1", port))
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.buffer = b""
-        self.opaque = 0
-
-    def answers(self) -> int:
-        """Block until at least one answer is complete. Returns the number of complete answers."""
-        count = 0
-        while count == 0:
-            chunk = self.socket.recv(1 << 18)
-            if not chunk:
-                raise ConnectionError("the broker closed the connection")
-            self.buffer += chunk
-            at = 0
-            while len(self.buffer) - at >= 4:
-                size = int.from_bytes(self.buffer[at : at + 4], "big")
-                if len(self.buffer) - at < 4 + size:
-                    break
-                at += 4 + size
-                count += 1
-            self.buffer = self.buffer[at:]
-        return count
-
-    def build(self, count: int, queues: Sequence[tuple[str, int]]) -> list[bytes]:
-        """Requests for the queues in turn."""
-        self.opaque += count
-        return [send_request(*queues[opaque % len(queues)], opaque, self.shape) for opaque in range(self.opaque - count, self.opaque)]
-
-    def pump(self, frames: list[bytes]) -> None:
-        sent = done = 0
-        while done < len(frames):
-            if more := frames[sent : done + IN_FLIGHT]:
-                self.socket.sendall(b"".join(more))
-                sent += len(more)
-            done += self.answers()
-
-    def send(self, count: int, topic: str, queues: int) -> None:
-        for first in range(0, count, TURN):
-            self.pump(self.build(min(TURN, count - first), [(topic, queue) for queue in range(queues)]))
 
 
 class State:
@@ -144,21 +84,6 @@ class State:
         with Connection(self.broker.port) as connection:
             topics = self.topics.items()
             wait_until(lambda: sum(messages_in(connection, *topic) for topic in topics) == self.count, "all messages are stored", 30, 0.5)
-
-
-def create(port: int, topic: str, queues: int) -> None:
-    fields = {
-        "topic": topic,
-        "defaultTopic": "TBW102",
-        "readQueueNums": str(queues),
-        "writeQueueNums": str(queues),
-        "perm": "6",
-        "topicFilterType": "SINGLE_TAG",
-        "topicSysFlag": "0",
-        "order": "false",
-    }
-    code, _, _ = call(port, 17, fields)
-    assert code == 0, code
 
 
 def hold(port: int, count: int) -> list[socket.socket]:

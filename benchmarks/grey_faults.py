@@ -31,8 +31,8 @@ from pathlib import Path
 from statistics import mean, median
 from typing import NamedTuple
 
-from proxied import Sender, behind_proxy, exit_at_sigterm, send_as_new_client
-from sides import ELECTED, Kind
+from shared.proxied import Sender, behind_proxy, exit_at_sigterm, send_as_new_client
+from shared.sides import ELECTED, Kind
 
 from interop import network
 from process.rig.cluster import Cluster

@@ -11,9 +11,9 @@ import argparse
 from contextlib import ExitStack
 from dataclasses import dataclass
 
-from shop import GROUPS, LINES, MESSAGES, ShopSide, ShopTurns, option_of
-from sides import Kind, Side, Window
-from turns import CLIENT_CPU, CPU, RATE, Line, add_options, report
+from shared.shop_loads import GROUPS, LINES, MESSAGES, ShopSide, ShopTurns, option_of
+from shared.sides import Kind, Side, Window
+from shared.turns import CLIENT_CPU, CPU, RATE, Line, add_options, report
 
 GROWTH = Line("growth", "deliveries at full load", LINES["full"].load)
 LOADS = "topics600", "groups20", "full"

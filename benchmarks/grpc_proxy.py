@@ -3,9 +3,9 @@
     python benchmarks/grpc_proxy.py [--only send,receive,start,idle] [--kinds trmq,pure,apache] [--markdown FILE] [--json FILE]
     python benchmarks/grpc_proxy.py --only send --kinds trmq --secs 10      one side alone; it prints the broker's pid for a profiler
 
-The load is the official Java gRPC client with its default settings, so with TLS. `turns.py` describes the method. Client and broker share
-the cores: where the client's CPU time is the larger one, it limits the throughput. The backlog of `receive` is filled between the windows,
-in batches over the remoting protocol. gRPC gives the JVMs much to compile, so `--warm-more` is 200 here. Needs a JDK and Maven.
+The load is the official Java gRPC client with its default settings, so with TLS. `shared/turns.py` describes the method. Client and broker
+share the cores: where the client's CPU time is the larger one, it limits the throughput. The backlog of `receive` is filled between the
+windows, in batches over the remoting protocol. gRPC gives the JVMs much to compile, so `--warm-more` is 200 here. Needs a JDK and Maven.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ import sys
 import time
 from contextlib import ExitStack
 
-from grpc_sides import CREATE_GROUP, QUEUES, TOPIC, GrpcSide, Servers, pid_of, start_client
-from linger import cpu_of
-from ordinary import Shape, shape_of
-from pairs import BATCH, OK, Connection, messages_in, part, send_fields
-from sides import Kind, Side, Window
-from turns import Line, Result, Results, Turns, add_options, kinds_of, report
+from shared.grpc_sides import CREATE_GROUP, QUEUES, TOPIC, GrpcSide, Servers, pid_of, start_client
+from shared.ordinary import Shape, shape_of
+from shared.pairs import BATCH, OK, Connection, messages_in, part, send_fields
+from shared.process_usage import cpu_of
+from shared.sides import Kind, Side, Window
+from shared.turns import Line, Result, Results, Turns, add_options, kinds_of, report
 
 from support.waiting import wait_until
 from trmq.grpc.session import IDLE_AFTER_S

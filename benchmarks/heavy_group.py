@@ -2,7 +2,7 @@
 
     python benchmarks/heavy_group.py [--sizes empty,tenth,heavy] [--keep FOLDER] [--checkout FOLDER] [--json FILE] [--against FILE]
 
-Three voters start on copies of one store (`heavy_store.py`), behind the proxy. The parts come in this order:
+Three voters start on copies of one store (`shared/heavy_store.py`), behind the proxy. The parts come in this order:
 
 elections   All voters are killed and started. The result is the rise of the epoch.
 failover    The master is killed, and a connected producer sends until it gets an ack. Then that broker starts again. Its CPU time is read
@@ -29,9 +29,9 @@ from contextlib import closing
 from pathlib import Path
 from statistics import median
 
-from heavy_store import SIZES, STORE_SETTINGS, Size, filled_store
-from proxied import TOPIC, Sender, behind_proxy, exit_at_sigterm
-from sides import Kind
+from shared.heavy_store import SIZES, STORE_SETTINGS, Size, filled_store
+from shared.proxied import TOPIC, Sender, behind_proxy, exit_at_sigterm
+from shared.sides import Kind
 
 import trmq.sync
 from process.rig.cluster import Cluster

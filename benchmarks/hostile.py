@@ -27,7 +27,7 @@ from typing import NamedTuple
 ROOT = Path(__file__).parent.parent
 sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "src"), str(ROOT / "benchmarks")]
 
-from flat import create, request, send_request  # noqa: E402
+from shared.pipelined import create, request, send_request  # noqa: E402
 
 from process.rig.ports import free_port  # noqa: E402
 from process.rig.processes import ServerProcess  # noqa: E402

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 import time
@@ -12,7 +11,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import trio
-from ordinary import ORDINARY
+from shared.ordinary import ORDINARY
+from shared.process_usage import cpu_of
 
 import trmq
 import trmq.sync
@@ -45,11 +45,6 @@ def one_thread(namesrv: str, call: str, linger: float | None, count: int) -> Non
     with trmq.sync.connect(namesrv) as mq, mq.producer(linger=linger) as producer:
         for _ in range(count):
             getattr(producer, call)("T", BODY, **ORDINARY.options())
-
-
-def cpu_of(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def main() -> None:

@@ -19,9 +19,9 @@ from pathlib import Path
 
 sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parent.parent / "tests")]
 
-import flat  # noqa: E402
-from ordinary import Shape, add_shape_options, shape_of  # noqa: E402
-from pairs import Connection, Pair, create_topic, fill, log_end  # noqa: E402
+from shared import pipelined  # noqa: E402
+from shared.ordinary import Shape, add_shape_options, shape_of  # noqa: E402
+from shared.pairs import Connection, Pair, create_topic, fill, log_end  # noqa: E402
 
 from process.rig.ports import free_ports  # noqa: E402
 from process.rig.probes import RUNTIME_INFO, call  # noqa: E402
@@ -41,7 +41,7 @@ def main() -> None:
     if options.catch_up and options.role == "single":
         parser.error("--catch-up needs --role master or --role slave")
     if options.one_at_a_time:
-        flat.IN_FLIGHT = 1
+        pipelined.IN_FLIGHT = 1
     with tempfile.TemporaryDirectory(prefix="profile-") as folder:
         stats = Path(folder, "stats")
         if options.role == "single":
@@ -74,8 +74,8 @@ def profile_single(folder: Path, stats: Path, messages: int, shape: Shape) -> No
     process = ServerProcess(command, Path(folder)).start()
     try:
         process.wait_until(lambda: call(port, RUNTIME_INFO), "the broker")
-        flat.create(port, "one", 4)
-        flat.Pipe(port, shape).send(messages, "one", 4)
+        pipelined.create(port, "one", 4)
+        pipelined.Pipe(port, shape).send(messages, "one", 4)
     finally:
         process.end()
 
@@ -85,9 +85,9 @@ def profile_pair(folder: Path, stats: Path, role: str, messages: int, shape: Sha
     nodes = Pair("trmq", folder, profile=(role, stats))
     try:
         nodes.start()
-        flat.create(nodes.port, "one", 4)
+        pipelined.create(nodes.port, "one", 4)
         begin = time.perf_counter()
-        flat.Pipe(nodes.port, shape).send(messages, "one", 4)
+        pipelined.Pipe(nodes.port, shape).send(messages, "one", 4)
         print(f"{messages} messages in {time.perf_counter() - begin:.2f} s, with the {role} under the profiler")
     finally:
         stop(nodes)

@@ -3,7 +3,7 @@
     python benchmarks/remoting_proxy.py [--only delay,cpu,idle,memory,failover] [--turns 10] [--kills 5]
 
 delay      one Java thread sends 1 KiB, in turns to the broker and through the proxy
-cpu        the CPU time of proxy and broker under `Shop.java`: producers beside two groups of push consumers
+cpu        the CPU time of proxy and broker under `shared/Shop.java`: producers beside two groups of push consumers
 idle       the proxy's CPU time with 2,000 connections that are joined and silent
 memory     the proxy's largest memory while 1,000 clients send as fast as they can to a group whose only broker is frozen, and then killed
 failover   the failed sends of a default Java producer when the master of three voters is killed: trmq and Apache, each also with the proxy
@@ -25,8 +25,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from shop import MIXED, open_shop
-from sides import Kind, classes, prepared
+from shared.shop_loads import MIXED, open_shop
+from shared.sides import Kind, classes, prepared
 
 import trmq.sync
 from interop import jvm

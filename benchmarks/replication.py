@@ -36,9 +36,8 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-import takeover
-import turns
-from pairs import FOUND, OK, Connection, Pair, create_topic, fill, listens, log_end, messages_in, pair, pull, reported, send
+from shared import takeover, turns
+from shared.pairs import FOUND, OK, Connection, Pair, create_topic, fill, listens, log_end, messages_in, pair, pull, reported, send
 
 from support.waiting import wait_until
 

@@ -21,7 +21,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import trio
-from ordinary import ORDINARY
+from shared.ordinary import ORDINARY
 
 import trmq
 from trmq.broker.service import Broker

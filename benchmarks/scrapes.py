@@ -20,9 +20,9 @@ from functools import partial
 from pathlib import Path
 from select import select
 
-from pairs import OK, ORDINARY, SEND, Connection, create_topic, send, send_fields
-from sides import Kind, prepared, touch_memory
-from turns import mean_ratio
+from shared.pairs import OK, ORDINARY, SEND, Connection, create_topic, send, send_fields
+from shared.sides import Kind, prepared, touch_memory
+from shared.turns import mean_ratio
 
 from process.rig.cluster import Cluster
 from process.rig.ports import free_port

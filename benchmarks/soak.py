@@ -39,9 +39,9 @@ ROOT = Path(__file__).resolve().parent.parent
 PATHS = [str(ROOT / name) for name in ("benchmarks", "tests", "src", "specs", "lab")]
 sys.path[:0] = PATHS
 
-from soak_judge import Judge, Sample, growth, levels  # noqa: E402
-from soak_load import ADMIN, LIMITED, LITE, PASSING, RATES, SPECIAL, STATIC, TOPICS, USER  # noqa: E402
-from soak_samples import descriptors, files, memory, series, tasks, watch  # noqa: E402
+from shared.soak_judge import Judge, Sample, growth, levels  # noqa: E402
+from shared.soak_load import ADMIN, LIMITED, LITE, PASSING, RATES, SPECIAL, STATIC, TOPICS, USER  # noqa: E402
+from shared.soak_samples import descriptors, files, memory, series, tasks, watch  # noqa: E402
 
 import trmq.sync  # noqa: E402
 from interop.unnoticed import PROXY_PORTS, STOP_S  # noqa: E402
@@ -119,7 +119,7 @@ class Soak(Load):
         self.watched = {"n0": self.survivor, "name server": self.group.ns, "proxy": self.proxy, "client": self.client}
         self.nodes = [*self.watched.values(), *self.others]
         for node in self.nodes:
-            watch(node, "soak_load" if node is self.client else "trmq.cli", limit_s)
+            watch(node, "shared.soak_load" if node is self.client else "trmq.cli", limit_s)
             node.env["PYTHONPATH"] = os.pathsep.join(PATHS)
         (folder / "journal").touch()
         self.read = 0

@@ -27,11 +27,11 @@ from pathlib import Path
 from statistics import geometric_mean, median
 from tempfile import TemporaryDirectory
 
-from ordinary import ORDINARY
-from pairs import OK, SEND, Connection, create_topic, send, send_fields
-from proxied import exit_at_sigterm
-from sides import touch_memory
-from turns import machine, mean_ratio
+from shared.ordinary import ORDINARY
+from shared.pairs import OK, SEND, Connection, create_topic, send, send_fields
+from shared.proxied import exit_at_sigterm
+from shared.sides import touch_memory
+from shared.turns import machine, mean_ratio
 
 from interop import network
 from interop.stores import offset_of

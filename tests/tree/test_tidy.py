@@ -331,6 +331,13 @@ def nothing_imports_a_test_file(sources: list[Source]) -> Iterator[str]:
                 yield f"{source.path} imports {name}: move what they share into a plain module"
 
 
+def no_benchmark_imports_a_program(sources: list[Source]) -> Iterator[str]:
+    benchmarks = under(sources, "benchmarks")
+    programs = {source.module for source in benchmarks if not source.path.startswith("benchmarks/shared/")}
+    for source in benchmarks:
+        yield from (f"{violation}: move that into shared/" for violation in imports_of(source, programs))
+
+
 def functions_are_short(sources: list[Source]) -> Iterator[str]:
     """Docstrings, comments and empty lines do not count, so an explanation never makes a function too long."""
     for source in under(sources, "src", "specs", "lab"):
@@ -431,6 +438,7 @@ RULES: dict[Rule, dict[str, dict[str, str]]] = {
         "imports p.test_b.helper": {"tests/p/test_a.py": "from p.test_b import helper"},
         "imports p.test_b": {"tests/p/rig.py": "from . import test_b"},
     },
+    no_benchmark_imports_a_program: {"imports b.f": {"benchmarks/a.py": "from b import f\nimport shared.c", "benchmarks/b.py": ""}},
     functions_are_short: {"f has 76": {A: "def f():\n" + " x\n" * 75}},
     an_assignment_has_one_value: {"a.py:2 assigns 2": {A: "a, b = b, a\na, b = b, 0\na, b = pair"}},
     no_arithmetic_on_conditions: {"a.py:1": {A: "count += a > b"}, "b.py:2": {B: "a |= b > c\nsize = a * (not b)"}},

@@ -16,13 +16,13 @@ BENCHMARKS = Path(__file__).parents[2] / "benchmarks"
 @pytest.fixture
 def turns(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     monkeypatch.syspath_prepend(BENCHMARKS)
-    yield importlib.import_module("turns")
-    for name in ("turns", "sides", "pairs", "ordinary"):
+    yield importlib.import_module("shared.turns")
+    for name in ("shared", "shared.turns", "shared.sides", "shared.pairs", "shared.ordinary"):
         del sys.modules[name]
 
 
 def test_only_the_tags_of_messages_repeat(turns: Any) -> None:
-    shape = sys.modules["ordinary"].Shape(properties=3)
+    shape = sys.modules["shared.ordinary"].Shape(properties=3)
     messages = [dict(pair.split("\x01") for pair in shape.encoded().split("\x02")[:-1]) for _ in range(400)]
     distinct = {name: len({message[name] for message in messages}) for name in messages[0]}
     assert distinct == {"TAGS": 4, "WAIT": 1} | dict.fromkeys(("KEYS", "UNIQ_KEY", "trace", "field1", "field2"), 400)

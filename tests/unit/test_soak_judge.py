@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-SOAK = runpy.run_path(str(Path(__file__).parents[2] / "benchmarks" / "soak_judge.py"))
+SOAK = runpy.run_path(str(Path(__file__).parents[2] / "benchmarks" / "shared" / "soak_judge.py"))
 
 
 def sent(number: int, **facts: object) -> list[tuple[Any, ...]]:

@@ -11,9 +11,9 @@ from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
-from ordinary import ORDINARY
-from pairs import BATCH, OK, SEND, SETTINGS, Connection, part, send_fields
-from sides import Kind
+from shared.ordinary import ORDINARY
+from shared.pairs import BATCH, OK, SEND, SETTINGS, Connection, part, send_fields
+from shared.sides import Kind
 
 from process.rig.cluster import Cluster
 from process.rig.probes import answer_codes, log_ends, request

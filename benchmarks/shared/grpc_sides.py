@@ -9,9 +9,9 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from compare import resident
-from pairs import OK, Connection, create_topic, listens
-from sides import Kind, Side, classes, prepared
+from shared.pairs import OK, Connection, create_topic, listens
+from shared.process_usage import resident
+from shared.sides import Kind, Side, classes, prepared
 
 from interop import jvm
 from process.rig.ports import free_ports

@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from pairs import FOUND, Connection, Pair, create_topic, fill, pair, pull
-from sides import classes
+from shared.pairs import FOUND, Connection, Pair, create_topic, fill, pair, pull
+from shared.sides import classes
 
 from interop import jvm
 from support.waiting import wait_until

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
-from pairs import OK, Connection, send
+from shared.pairs import OK, Connection, send
 
 from interop.unnoticed import proxy_of
 from process.rig.cluster import Cluster, port_of

@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
-from compare import resident
+from shared.process_usage import resident
 
 from process.rig.processes import ServerProcess
 from support.waiting import wait_until

@@ -19,9 +19,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from ordinary import ORDINARY
+from shared.ordinary import ORDINARY
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 sys.path[:0] = [str(ROOT / name) for name in ("tests", "src", "specs", "lab")]
 
 from process.rig.cluster import Cluster  # noqa: E402

@@ -21,8 +21,8 @@ from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from ordinary import ORDINARY, add_shape_options, shape_of
-from sides import Kind, Side, Window, touch_memory
+from shared.ordinary import ORDINARY, add_shape_options, shape_of
+from shared.sides import Kind, Side, Window, touch_memory
 
 RATE, CPU, CLIENT_CPU = "rate", "cpu_us_per_msg_broker", "cpu_us_per_msg_client"
 PARTS = {f"{CPU}.{part}": f"of it, {part}" for part in ("master", "slaves", "proxy")}

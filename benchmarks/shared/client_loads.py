@@ -1,6 +1,6 @@
 """One load from one Python client, as a process of its own. `clients.py` starts it, and reads the last line of its output.
 
-    python benchmarks/client_loads.py CLIENT LOAD ADDRESS TOPIC COUNT
+    PYTHONPATH=benchmarks python -m shared.client_loads CLIENT LOAD ADDRESS TOPIC COUNT
 
 Each client is used as its own documentation shows. This file imports only the standard library, `ordinary.py` and the chosen client,
 because it also runs in the environments of the official clients.
@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from ordinary import ORDINARY
+from shared.ordinary import ORDINARY
 
 BODY = os.urandom(512).hex().encode()
 GROUP = os.environ.get("BENCH_GROUP", "bench")

@@ -1,6 +1,6 @@
 """A consumer of trmq's client that prints one line per message (ms, queue, offset), as `Bench --scenario trace` does with the Java client.
 
-    python benchmarks/consume_trace.py NAME_SERVER TOPIC
+    python benchmarks/shared/consume_trace.py NAME_SERVER TOPIC
 
 Settings are the defaults except for small caches, so each message was pulled recently. Each takes 1 ms. Ends when stdin closes.
 """
@@ -13,7 +13,7 @@ from pathlib import Path
 
 import trio
 
-sys.path.insert(0, str(Path(__file__).parent.parent / "src"))
+sys.path.insert(0, str(Path(__file__).parents[2] / "src"))
 
 import trmq
 

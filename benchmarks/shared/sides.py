@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from pairs import JVM_APACHE, ROOT, RUNTIME_INFO, SETTINGS, Connection, Pair
+from shared.pairs import JVM_APACHE, ROOT, RUNTIME_INFO, SETTINGS, Connection, Pair
 
 from interop import jvm
 from process.rig.cluster import Cluster
@@ -84,7 +84,7 @@ def prepared(kind: Kind, layout: str, settings: dict[str, Any]) -> Iterator[Clus
 
 def classes() -> Path:
     lib, target = jvm.jars(), jvm.CACHE / "bench"
-    sources = [ROOT / "benchmarks" / name for name in ("Bench.java", "Features.java", "Shop.java")]
+    sources = [Path(__file__).with_name(name) for name in ("Bench.java", "Features.java", "Shop.java")]
     stamp = target / ".complete"
     with jvm.locked():
         if not stamp.exists() or stamp.stat().st_mtime < max(source.stat().st_mtime for source in sources):

@@ -1,0 +1,1 @@
+"""The code that the benchmarks' programs share. The README in the folder above lists it."""
