@@ -12,6 +12,6 @@ from trmq.errors import ConfigError
 
 
 def check_installed() -> None:
-    """Call it before the import of `server`. Raises `ConfigError`."""
+    """Check that the console's extra is installed. Call it before the import of `server`. Raises `ConfigError`."""
     if not all(find_spec(name) for name in ("starlette", "hypercorn")):
         raise ConfigError(f"the console {needs_extra('console')}")

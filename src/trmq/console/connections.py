@@ -19,7 +19,7 @@ logger = logging.getLogger("trmq.console")
 
 
 class _Connection(TCPServer):
-    """Ends when the browser has closed it. Hypercorn would hold the file descriptor for its whole keep-alive time."""
+    """One HTTP connection, which ends when the browser has closed it. Hypercorn would hold it for its whole keep-alive time."""
 
     async def _read_data(self) -> None:
         await super()._read_data()
@@ -46,6 +46,9 @@ async def serve_http(app: ASGIApp, listener: trio.SocketListener) -> None:
 
 
 async def _close_at_the_end(stream: trio.SocketStream) -> None:
-    """Hypercorn shields its writes, so a browser that does not read would prevent the stop."""
+    """Close the stream when this task is cancelled.
+
+    Hypercorn shields its writes, so a browser that does not read would prevent the stop.
+    """
     async with stream:
         await trio.sleep_forever()

@@ -13,7 +13,7 @@ DEFAULT_PORT = 8080
 
 
 def listen(bind: str, port: int | None) -> socket.socket:
-    """Raises `ConfigError`."""
+    """Open the listening socket. Without a `port`, it takes the default one. Raises `ConfigError`."""
     port = DEFAULT_PORT if port is None else port
     if not 0 <= port <= 65535:
         raise ConfigError(f"--console-port {port}: give a port from 1 to 65535, or 0 for a free one")

@@ -36,7 +36,7 @@ async def serve_console(
     require_login: bool,
     task_status: trio.TaskStatus[None],
 ) -> None:
-    """Only the watcher gets the `credentials`."""
+    """Serve the console at the listener until it is cancelled. Only the watcher gets the `credentials`."""
     async with connect(namesrv, host=host, credentials=credentials) as mq, trio.open_nursery() as nursery:
         watcher = Watcher(mq, host.wall_ms)
         nursery.start_soon(watcher.run)
@@ -52,7 +52,7 @@ def application(api: Api) -> Starlette:
 
 
 def _files() -> list[Route]:
-    """The files are read once, so no request names a path on the disk."""
+    """Return a route for each static file. The files are read once, so no request names a path on the disk."""
     files = {file.relative_to(STATIC).as_posix(): file.read_bytes() for file in STATIC.rglob("*") if file.suffix in MEDIA_TYPES}
     # Otherwise a browser finds the scripts level by level, each after a round trip.
     preloads = "".join(f'<link rel="modulepreload" href="{name}">' for name in sorted(files) if name.endswith(".js"))

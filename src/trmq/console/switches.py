@@ -9,7 +9,10 @@ from trmq.errors import ConfigError
 
 @attrs.frozen
 class Switches:
-    """Sending and resending need no flag. The other changes need users on every broker, or `allow_changes`."""
+    """The flags that limit changes.
+
+    Sending and resending need no flag. The other changes need users on every broker, or `allow_changes`.
+    """
 
     read_only: bool = False
     allow_changes: bool = False
@@ -20,7 +23,7 @@ class Switches:
 
     @property
     def arguments(self) -> tuple[str, ...]:
-        """For `trmq console`."""
+        """These flags as arguments of `trmq console`."""
         return ("--read-only",) if self.read_only else ("--allow-changes",) if self.allow_changes else ()
 
     def refusal_to_send(self) -> str | None:

@@ -12,7 +12,10 @@ Group = Mapping[str, Any]
 
 
 class Timeline:
-    """`events` begins with the newest. An event has a kind and no sentence, because the page translates it."""
+    """The latest changes of the cluster.
+
+    `events` begins with the newest. An event has a kind and no sentence, because the page translates it.
+    """
 
     def __init__(self) -> None:
         self.events: deque[dict[str, Any]] = deque(maxlen=EVENTS_MAX)

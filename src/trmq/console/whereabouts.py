@@ -46,7 +46,7 @@ async def fate(mq: Client, asked: Fate) -> object:
 
 
 async def queue_named(mq: Client, topic: str, broker: str, queue_id: int) -> MessageQueue:
-    """A topic on one broker group needs no `broker`."""
+    """Return the queue that a request names. A topic on one broker group needs no `broker`."""
     names = sorted((await mq.admin.route(topic)).brokers)
     if not broker and len(names) != 1:
         raise ConfigError(f"give one of the broker groups of topic {topic}: {', '.join(names)}")

@@ -14,14 +14,14 @@ def row(layout: str, *cells: object) -> None:
 
 
 def java(value: object) -> str:
-    """As Java's `toString`."""
+    """Format a value as Java's `toString` does."""
     if isinstance(value, Mapping):
         return "{" + ", ".join(f"{key}={java(one)}" for key, one in value.items()) + "}"
     return value if isinstance(value, str) else json.dumps(value)
 
 
 def pretty(value: object, indent: str = "\n") -> str:
-    """As fastjson, which leaves a key without quotes if it is a number."""
+    """Format a value as indented JSON, as fastjson does. That leaves a key without quotes if it is a number."""
     inner = indent + "\t"
     if value and isinstance(value, dict):
         entries = (f"{inner}{json.dumps(key)}:{pretty(one, inner)}" for key, one in sorted(value.items()) if one is not None)
@@ -32,7 +32,7 @@ def pretty(value: object, indent: str = "\n") -> str:
 
 
 def attribute_changes(text: str) -> dict[str, str]:
-    """Raises `ConfigError`."""
+    """Parse the text `+name=value,-name`. The names keep their signs. Raises `ConfigError`."""
     changes = dict(part.partition("=")[::2] for part in text.split(",") if part)
     if not all(name.startswith("+" if value else "-") for name, value in changes.items()):
         raise ConfigError(f"the attributes {text!r} must have the form +name=value,-name")

@@ -34,7 +34,7 @@ def ignored_java_options() -> list[str]:
 
 
 def user_home() -> Path:
-    """It has the store and the logs."""
+    """The folder of the JVM's user.home, or else the user's own. It has the store and the logs."""
     return Path(java_property(HOME) or Path.home())
 
 
@@ -43,7 +43,10 @@ def conf_folder(*, of_proxy: bool = False) -> Path:
 
 
 def environment_settings() -> list[Setting]:
-    """A file overrides these, as in Apache. They count as a file's, because one environment serves all servers."""
+    """The settings from NAMESRV_ADDR and from the JVM's -D options.
+
+    A file overrides these, as in Apache. They count as a file's, because one environment serves all servers.
+    """
     found = [Setting("namesrvAddr", value, APACHE_VARIABLE, True)] if (value := os.environ.get("NAMESRV_ADDR")) else []
     for name, value in _java_options():
         if name in KEYS or name.startswith("tls."):

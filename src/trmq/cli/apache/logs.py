@@ -37,7 +37,10 @@ class _BootLines(io.StringIO):
 
 @contextmanager
 def apache_logs(*names: str) -> Iterator[None]:
-    """In the block, these files get a copy of the log. Docker gives a new mounted folder to root, and that does not stop Apache either."""
+    """In the block, copy the log to Apache's log files of these names.
+
+    A file that cannot be written gets only a warning, as in Apache: Docker gives a new mounted folder to root.
+    """
     logs: list[logging.Handler] = []
     with ExitStack() as stack:
         for path in (user_home() / "logs" / "rocketmqlogs" / f"{name}.log" for name in names):

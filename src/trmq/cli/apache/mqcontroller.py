@@ -36,7 +36,10 @@ def mqcontroller(words: Sequence[str]) -> int:
 
 
 def _group(keys: dict[str, str], file: str) -> dict[str, str]:
-    """Takes jRaft's keys out. A node of jRaft has one address for Raft and one for brokers; trmq serves both at the second."""
+    """Remove jRaft's keys from `keys`, and return trmq's keys for the same controllers. Raises `ConfigError`.
+
+    A node of jRaft has one address for Raft and one for brokers. trmq serves both at the second.
+    """
     nodes, served = ([one.strip() for one in keys.pop(key, "").split(",")] for key in ("jRaftInitConf", "jRaftControllerRPCAddr"))
     own = keys.pop("jRaftServerId", "")
     if own not in nodes or len(nodes) != len(served) or not all(nodes + served):

@@ -35,7 +35,7 @@ def stored_groups(config: BrokerConfig) -> list[int]:
 
 
 def refuse_to_hide_groups(config: BrokerConfig, count: int) -> None:
-    """Raises `ConfigError` if a group beyond the first `count` has messages."""
+    """Check that no broker group beyond the first `count` has messages, which consumers would miss. Raises `ConfigError`."""
     beyond = [number for number in stored_groups(config) if number > count]
     if last := max((number for number in beyond if _names(log_of(config, number))), default=0):
         remedy = f"set brokerGroups={last}" if config.broker_groups else f"give --groups {last}"

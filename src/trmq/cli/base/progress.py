@@ -26,7 +26,7 @@ def progress_line() -> Iterator[Callable[[str], None]]:
 
 
 def share(done: int, of: int) -> str:
-    """Words for two numbers of bytes. `of` may be an estimate."""
+    """Say how many of the bytes are done, as in "3 of 12 MiB 25%". `of` may be an estimate."""
     of = max(done, of, 1)
     return f"{done >> 20:,} of {of >> 20:,} MiB {done * 100 // of}%"
 

@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 
 
 class Monitoring:
-    """If it is `wanted`, call `start` before the servers run, so that the probes answer during a long recovery."""
+    """Serves or pushes the metrics of one process.
+
+    If it is `wanted`, call `start` before the servers run, so that the probes answer during a long recovery.
+    """
 
     def __init__(self, config: MetricsConfig) -> None:
         self._config = config
@@ -31,7 +34,7 @@ class Monitoring:
         self.wanted = self._listener is not None or self._pushes
 
     async def start(self, nursery: trio.Nursery, server: Address, *sources: Source) -> None:
-        """The server itself listens at `server`. Raises `ConfigError` for a busy port."""
+        """Start the exporters in the nursery. `server` is where the server itself listens. Raises `ConfigError` for a busy port."""
         from trmq.metrics.collector import Collector
 
         host = RealHost(".")
@@ -50,7 +53,7 @@ class Monitoring:
             nursery.start_soon(export, host, self._config, self._collector, f"{host.name}/{address_text(*server)}")
 
     def started(self) -> None:
-        """Call it after the boot lines, with or without metrics."""
+        """Tell the probes and the service manager that the server has started. Call it after the boot lines, with or without metrics."""
         if self._collector is not None:
             self._collector.started = True
         if self._line:

@@ -17,7 +17,10 @@ SENTENCE = "trmq: "
 
 
 class Outcome:
-    """The log calls a process a `kind`. The command's error message puts `title` before its name."""
+    """Follows the states of the supervised processes, and keeps the first failure.
+
+    The log calls a process a `kind`. The command's error message puts `title` before its name.
+    """
 
     def __init__(self, kind: str, title: str) -> None:
         self.failed = trio.Event()

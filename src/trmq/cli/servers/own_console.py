@@ -18,7 +18,7 @@ class OwnConsole(NamedTuple):
 
 
 def checked_console(wanted: bool, port: int | None, read_only: bool, allow_changes: bool) -> OwnConsole | None:
-    """None to start no console. Raises `ConfigError` if it could not start, before any broker runs."""
+    """Plan the console that the options ask for, or return None. Raises `ConfigError` if it could not start, before any broker runs."""
     if not (wanted or read_only or allow_changes) and port is None:
         return None
     from trmq.console import check_installed
@@ -41,7 +41,10 @@ def own_console(options: Namespace, config: BrokerConfig, namesrv_port: int | No
 
 
 def _machine_console(options: Namespace, config: BrokerConfig) -> OwnConsole | None:
-    """Its port is not tried first: another program at 8080 must not keep a machine's brokers from starting."""
+    """Plan the console of a whole machine, or return None if its port is negative.
+
+    Its port is not tried first: another program at 8080 must not keep a machine's brokers from starting.
+    """
     from trmq.console import check_installed
     from trmq.console.switches import Switches
 

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def own_definitions(config: BrokerConfig) -> StartFile | None:
-    """Raises `ConfigError` for a wrong file. Call it before anything is opened."""
+    """Read the file of definitions, or return None if there is none. Call it before anything is opened. Raises `ConfigError`."""
     if not config.definitions_file:
         return None
     if "-" in (config.definitions_file, config.definitions_passwords_file):

@@ -19,7 +19,7 @@ RELAY_STARTED = "The remoting proxy boot success."
 
 
 def own_relay(host: Host, config: BrokerConfig, budget: Budget[Any], *, with_own_name_server: bool = False) -> Relay | None:
-    """None if it has no port. Raises `ConfigError`."""
+    """Build the proxy for remoting clients, or return None if it has no port. Raises `ConfigError`."""
     if config.remoting_listen_port < 0:
         if config.remoting_access_addr:
             raise ConfigError("--advertise (remotingAccessAddr) is the outer address of a port for remoting clients: give --remoting-port")
@@ -35,7 +35,10 @@ def own_relay(host: Host, config: BrokerConfig, budget: Budget[Any], *, with_own
 
 
 async def drain_before_brokers(relay: Relay, config: BrokerConfig, stopping: trio.Nursery) -> None:
-    """Returns when its requests no longer need the brokers of this command. The rest of its stop runs in `stopping`."""
+    """Begin the proxy's stop.
+
+    Returns when its requests no longer need the brokers of this command. The rest of its stop runs in `stopping`.
+    """
     if config.proxy_on_each_machine and config.elects:  # it follows the hand-over, and both wait for the same poll of the clients
         stopping.start_soon(relay.drain)
     else:

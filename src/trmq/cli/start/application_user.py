@@ -27,7 +27,10 @@ DONE = "initApplicationGroups"
 
 
 async def create_application_user(broker: Broker, takes_changes: Callable[[], bool]) -> None:
-    """Returns when this broker's group has done it. Any master may die or hand over meanwhile, so each voter tries."""
+    """Create the applications' user whenever this broker is the master, until its broker group has noted that as done.
+
+    Any master may die or hand over meanwhile, so each voter runs this.
+    """
     user = broker.config.application_user
     while user is not None and broker.config.init_application_groups and not broker.updates.was_set(DONE):
         round_number = broker.rounds.serving
@@ -46,7 +49,10 @@ async def create_application_user(broker: Broker, takes_changes: Callable[[], bo
 
 
 async def _wanted(broker: Broker, user: Credentials) -> tuple[User, tuple[bytes, ...]] | None:
-    """The user and its passwords; none if the first group has deleted it. None until that group has had its turn."""
+    """Return the user to create, with its passwords. A further broker group takes both from the first group.
+
+    There are no passwords if the first group has deleted the user. The result is None until that group has had its turn.
+    """
     first = User(user.access_key, entries=RIGHTS)
     if broker.config.await_users_of in ("", broker.config.broker_name):
         return first, (user.secret_key.encode(),)

@@ -44,7 +44,10 @@ def completion(shell: Literal["bash", "zsh", "fish"], /) -> int:
 
 
 def _function_with(options: Iterable[Option]) -> Callable[..., None]:
-    """The servers use argparse, but Cyclopts reads options from a function's signature."""
+    """Build an empty function whose signature has these options.
+
+    The servers use argparse, but Cyclopts reads options from a function's signature.
+    """
 
     def server() -> None: ...
 

@@ -37,7 +37,10 @@ def retire_ha(broker: str, /, *, force: bool = False, namesrv: NameServer = None
 
 
 async def forget_group(mq: Client, name: str, *, force: bool = False) -> None:
-    """Raises `ConfigError` if the group runs, or if its master has last reported unfinished messages and no drain has dealt with them."""
+    """Remove a broker group from the name servers' list.
+
+    Raises `ConfigError` if the group runs, or if its master has last reported unfinished messages and no drain has dealt with them.
+    """
     listings, errors = await mq.admin.name_servers.listings()
     roster = Roster(listings)
     known = roster.groups

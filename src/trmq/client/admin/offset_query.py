@@ -17,11 +17,11 @@ NOT_THERE = ResponseCode.PULL_OFFSET_MOVED, ResponseCode.PULL_NOT_FOUND, Respons
 
 
 class MessageExpired(MessageIllegal):
-    """The queue had a message at this offset."""
+    """The queue had a message at this offset, but has it no longer."""
 
 
 async def message_at(instance: Instance, queue: MessageQueue, offset: int, stats: Sequence[QueueStats]) -> Received:
-    """`stats` are those of the queue's topic."""
+    """Read the message at this offset of the queue. `stats` are those of the queue's topic."""
     name = f"queue {queue.broker_name}/{queue.queue_id} of {queue.topic}"
     if (own := next((one for one in stats if one.queue == queue), None)) is None:
         raise ConfigError(f"there is no {name}: `trmq topic show` lists the queues")

@@ -21,15 +21,21 @@ TO_ORIGIN = "resend to the original topic (to_origin, --to-origin)"
 
 
 def is_of_grpc(group: str, members: Mapping[str, Any]) -> bool:
-    """`members` answers GET_CONSUMER_CONNECTION_LIST. Brokers give gRPC's push consumers the type of those that pull. But only the
-    latter subscribe to their retry topic."""
+    """Whether the group's members are gRPC's push consumers.
+
+    `members` answers GET_CONSUMER_CONNECTION_LIST. Brokers give gRPC's push consumers the type of those that pull. But only the latter
+    subscribe to their retry topic.
+    """
     topics = members.get("subscriptionTable") or {}
     is_shared = members.get("messageModel") != "BROADCASTING"
     return bool(topics) and RETRY_PREFIX + group not in topics and is_shared and members.get("consumeType") != "CONSUME_ACTIVELY"
 
 
 async def needs_way_for_pops(groups: BrokerGroups, route: TopicRoute, group: str, settings: Mapping[str, Any], letter: Received) -> bool:
-    """`route` is that of the dead letter's original topic. Raises `ConfigError` if the group needs that way, and cannot have it."""
+    """Whether the copy of this dead letter must reach the group without its retry topic.
+
+    `route` is that of the dead letter's original topic. Raises `ConfigError` if the group needs that way, and cannot have it.
+    """
     name = letter.queue.broker_name
     retries = RETRY_PREFIX + group
     if name not in route.brokers:

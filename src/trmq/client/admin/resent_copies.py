@@ -22,7 +22,7 @@ SLOW = "without a key index, %d messages of %s are read to find earlier resends:
 
 
 class ResentCopies:
-    """It reads each message once, however many dead letters are asked for."""
+    """Searches queues for the copies of dead letters. It reads each message once, however many dead letters are asked for."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
@@ -30,7 +30,7 @@ class ResentCopies:
         self._found: set[tuple[MessageQueue, str]] = set()
 
     async def has_copy(self, stats: QueueStats, dead_letter_id: str, died_ms: int) -> bool:
-        """Raises `TrmqError`."""
+        """Whether the queue has a copy of this dead letter, which died at `died_ms`. Raises `TrmqError`."""
         queue = stats.queue
         if stats.min_offset < stats.max_offset and (queue, dead_letter_id) not in self._found:
             fields = plain_pull(queue, 0, 1) | {"timestamp": str(max(0, died_ms - CLOCK_SKEW_MS))}

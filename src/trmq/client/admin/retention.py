@@ -17,7 +17,10 @@ PURGE_S = 15.0
 
 
 async def purge(instance: Instance, topic: str, masters: Mapping[str, str]) -> int:
-    """`masters` has the address of each broker group. An error names the groups that were purged before it."""
+    """Purge the topic in each broker group, and return the number of purged messages.
+
+    `masters` has the address of each broker group. An error names the groups that were purged before it.
+    """
     messages = 0
     done = list[str]()
     for name, address in sorted(masters.items()):

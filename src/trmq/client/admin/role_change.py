@@ -25,7 +25,10 @@ async def change_role(instance: Instance, address: str, role: str, broker_id: in
 
 
 async def until_role(instance: Instance, address: str, role: str, broker_id: int) -> None:
-    """No connection is left on which the broker could report the result, so this asks until it sees the new role."""
+    """Wait until the broker serves in this role and with this id. Raises `RequestTimeout` after `CHANGE_S`.
+
+    No connection is left on which the broker could report the result, so this asks again and again.
+    """
     lines = {f"brokerRole={role}".encode(), f"brokerId={broker_id}".encode()}
     with trio.move_on_after(CHANGE_S):
         while True:

@@ -12,7 +12,10 @@ from trmq.runtime.signals import Broadcast
 
 
 class BrokerTasks:
-    """The tasks are shielded: a consumer waits for them, within its deadline, also when the program is cancelled."""
+    """Runs a consumer's tasks, and knows the broker group of each.
+
+    The tasks are shielded: a consumer waits for them, within its deadline, also when the program is cancelled.
+    """
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.nursery = nursery

@@ -7,7 +7,7 @@ import attrs
 
 @attrs.define
 class BrokerSession:
-    """It ends with the connection, and so with a restart of the broker."""
+    """The client's notes about one connection. It ends with the connection, and so with a restart of the broker."""
 
     introduced: frozenset[str] = frozenset()
     """The consumer groups that the broker knows from heartbeats."""

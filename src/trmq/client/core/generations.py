@@ -24,7 +24,7 @@ class Generations:
     """For each group with a generation above 0: its last entry that was not stale."""
 
     def note(self, server: Address, groups: Iterable[BrokerData]) -> list[str]:
-        """Returns the groups whose highest generation has risen."""
+        """Remember the generations that this name server lists. Returns the groups whose highest generation has risen."""
         told = self._told.setdefault(server, {})
         risen = list[str]()
         for group in groups:
@@ -49,7 +49,7 @@ class Generations:
         return {group.broker_name for group in groups if group.generation < self.highest(group.broker_name)}
 
     def renewed(self, group: BrokerData) -> BrokerData:
-        """In place of a stale entry, the brokers of the highest generation, if some are known."""
+        """Return the entry to use for this group. A stale one is replaced by the brokers of the highest generation, if some are known."""
         newest = self._newest.get(group.broker_name, group)
         return newest if newest.broker_addrs and group.generation < newest.generation == self.highest(group.broker_name) else group
 

@@ -19,7 +19,10 @@ MasterOf = Callable[[str], str | None]
 
 
 class LostBrokers:
-    """The driver probes a lost broker until it answers or is in no route, and then calls `remove`."""
+    """The addresses of the lost brokers, with the times of their loss and return.
+
+    The driver probes a lost broker until it answers or is in no route, and then calls `remove`.
+    """
 
     def __init__(self) -> None:
         self.addresses: dict[str, None] = {}

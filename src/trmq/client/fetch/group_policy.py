@@ -24,7 +24,10 @@ DEFAULTS = SubscriptionGroupConfig("")
 
 
 class GroupPolicy:
-    """It asks when a message has failed, at most once in `FRESH_S`. If the broker does not answer, the last known policy stays."""
+    """Fetches and keeps the group's retry policy.
+
+    It asks when a message has failed, at most once in `FRESH_S`. If the broker does not answer, the last known policy stays.
+    """
 
     def __init__(self, instance: Instance, group: str) -> None:
         self._instance = instance

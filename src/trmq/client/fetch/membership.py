@@ -19,7 +19,7 @@ from .offsets import store_first
 
 @attrs.frozen(eq=False)
 class GroupMembership:
-    """`on_route` is called when the route of a subscribed topic changes."""
+    """Enters a consumer in the client's heartbeats, and removes it. `on_route` is called when the route of a subscribed topic changes."""
 
     _instance: Instance
     _member: RegisteredConsumer
@@ -32,20 +32,26 @@ class GroupMembership:
         return self._instance.consumers.get(self._group) is self._member
 
     def refuse_second(self) -> None:
-        """Brokers know a member by its client id, so a client can be only one member of a group."""
+        """Raise `ConfigError` if this client is a member of the group already. Brokers know a member by its client id."""
         if self._group in self._instance.consumers:
             remedy = "let several tasks share it, or open another trmq.connect() for a second member"
             raise ConfigError(f"this client has a consumer of group {self._group!r} already: {remedy}")
 
     def join(self) -> None:
-        """Brokers learn it from the next heartbeat. Raises `ConfigError`."""
+        """Become a member, and watch the routes of the subscribed topics.
+
+        Brokers learn it from the next heartbeat. Raises `ConfigError`.
+        """
         self.refuse_second()
         self._instance.consumers[self._group] = self._member
         for subscription in self._subscriptions:
             self._instance.watch(subscription.topic, self._on_route)
 
     def withdraw(self) -> None:
-        """Do this before the group is unregistered, or the next heartbeat would bring it back."""
+        """Take the group out of the heartbeats, and stop watching its routes.
+
+        Do this before the group is unregistered, or the next heartbeat would bring it back.
+        """
         if self.joined:
             del self._instance.consumers[self._group]
             for subscription in self._subscriptions:

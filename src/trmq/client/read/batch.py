@@ -44,7 +44,10 @@ class Batch:
 
 
 class BrokerTurns:
-    """While batches are full, one broker gets a head start. Otherwise the fastest broker would fill every batch."""
+    """Decides which broker a reader asks first.
+
+    While batches are full, one broker gets a head start. Otherwise the fastest broker would fill every batch.
+    """
 
     def __init__(self) -> None:
         self._full = False

@@ -10,7 +10,7 @@ from trmq.client.core.instance import Instance
 
 
 class BornTimes:
-    """One per client."""
+    """Hands out the born times of one client's sends."""
 
     def __init__(self, instance: Instance) -> None:
         self._wall_ms = instance.host.wall_ms

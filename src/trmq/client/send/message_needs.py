@@ -11,7 +11,10 @@ from trmq.wire.transaction import RELEASED, renamed
 
 
 def need_of(message: Message, now_ms: int) -> Need | None:
-    """None if every broker treats the message rightly: it has a delay level, or is due already."""
+    """Return the ability that a broker needs for this message.
+
+    None if every broker treats the message rightly: it has a delay level, or is due already.
+    """
     if message.lite:
         return Need.LITE
     properties = renamed(decode_properties(message.properties), RELEASED)

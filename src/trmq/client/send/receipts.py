@@ -23,7 +23,7 @@ class Receipt:
     """The entries of `unseen` that `error` reports."""
 
     def sign(self) -> None:
-        """Call this just before `error` is raised to the application. Any thread may do so."""
+        """Mark the failed sends as seen. Call this just before `error` is raised to the application. Any thread may do so."""
         try:
             for key in self.failures:
                 self.unseen.pop(key, None)

@@ -12,7 +12,7 @@ from .messages import Received
 
 
 def matcher(expression: str) -> Callable[[Received], bool]:
-    """`expression` has tags, or is an `Sql`. Raises `ConfigError`."""
+    """Return a function that tells whether a message passes the filter. `expression` has tags, or is an `Sql`. Raises `ConfigError`."""
     subscription = subscribe("", expression, 0)
     if subscription.kind == SQL92:
         value = read_selector(expression).value

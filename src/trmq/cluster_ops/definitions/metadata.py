@@ -25,7 +25,10 @@ def is_metadata(document: Document) -> bool:
 
 
 def translate(document: Document) -> None:
-    """Leaves out what brokers make themselves: the option -s exports retry topics, and some releases export groups of the system."""
+    """Rewrite the document's tables as the sections of a file of definitions.
+
+    This leaves out what brokers make themselves: the option -s exports retry topics, and some releases export groups of the system.
+    """
     sections: dict[str, dict[str, Settings]] = {}
     origins: dict[Place, Place] = {}
     for table, kind in TABLES.items():

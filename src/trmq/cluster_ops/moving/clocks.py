@@ -16,7 +16,7 @@ LEAD_MAX_MS = 2000
 
 
 async def leads_ms(source: BrokerGroup, targets: Iterable[BrokerGroup]) -> dict[str, int]:
-    """By name: how far a target's clock is surely ahead of the source's. Negative if it is surely behind."""
+    """Return for each target's name how far its clock is surely ahead of the source's. The value is negative if it is surely behind."""
     own_low, own_high = await _bounds_ms(source)
     found = {}
     for target in targets:
@@ -26,7 +26,7 @@ async def leads_ms(source: BrokerGroup, targets: Iterable[BrokerGroup]) -> dict[
 
 
 async def _bounds_ms(broker: BrokerGroup) -> tuple[float, float]:
-    """Of the group's time minus Trio's."""
+    """Measure the broker group's time minus Trio's, and return the lowest and the highest value that it can have."""
     asked_at = trio.current_time()
     table = await broker.runtime_info({CLOCK_FIELD: "true"})
     if CLOCK_FIELD in table:

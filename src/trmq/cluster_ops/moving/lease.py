@@ -27,7 +27,7 @@ SAFE_S = 45.0
 
 
 class Lease:
-    """It is taken only by `hold`, and released by `aclose`."""
+    """A queue lock at the source's master, which stands for the right to copy. Only `hold` takes it, and `aclose` releases it."""
 
     def __init__(self, source: BrokerGroup, holder: str) -> None:
         self._source = source
@@ -35,7 +35,10 @@ class Lease:
         self._body = encode_body(LockBatchRequestBody(DRAIN_GROUP, holder, [WireQueue(source.name, 0, BENCHMARK_TOPIC)]))
 
     async def hold(self) -> None:
-        """Call it before the search for a copy, and again before the copy. Raises `RemoteRefused` while another command has the lease."""
+        """Take or renew the lease.
+
+        Call it before the search for a copy, and again before the copy. Raises `RemoteRefused` while another command has the lease.
+        """
         if (now := trio.current_time()) < self._renewed_at + RENEW_S:
             return
         if -inf < self._renewed_at < now - SAFE_S:

@@ -14,7 +14,10 @@ RECALLS = "recallMessageEnable"
 
 
 async def refuse_recalls(source: BrokerGroup, topic: str, moved: MovedTimers) -> bool:
-    """Apache's broker and earlier releases of trmq can only refuse all recalls. Returns whether this call has made it do so."""
+    """Make the source refuse the recalls of the topic's timers in `moved`.
+
+    Apache's broker and earlier releases of trmq can only refuse all recalls. Returns whether this call has made it do so.
+    """
     if source.separates_routes:
         config = source.topics[topic] = await source.tables.topic(topic)  # an operator may have changed it during a long scan
         before = MovedTimers.of(config.attributes) or moved
@@ -31,6 +34,6 @@ async def refuse_recalls(source: BrokerGroup, topic: str, moved: MovedTimers) ->
 
 
 def may_be_copied(source: BrokerGroup, topic: str, out_ms: int) -> bool:
-    """No timer is copied while it can be recalled."""
+    """Whether the source refuses the recall of a timer that is due at `out_ms`. No timer is copied while it can be recalled."""
     moved = MovedTimers.of(source.topics[topic].attributes)
     return source.config.get(RECALLS) != "true" or (moved is not None and moved.spans(out_ms))

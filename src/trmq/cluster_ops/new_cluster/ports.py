@@ -9,7 +9,10 @@ from trmq.relay.ports import port_step
 
 
 def ports_to_open(config: BrokerConfig) -> dict[str, str]:
-    """For the file that `trmq cluster init` writes. The brokers' VIP ports are left out: no current client uses them by default."""
+    """Map each kind of peer to the ports that it needs, for a machine with the file that `trmq cluster init` writes.
+
+    The brokers' VIP ports are left out: no current client uses them by default.
+    """
     steps = [PORT_STEP * at for at in range(config.broker_groups)]
     names = config.machine_namesrv_port
     first = config.listen_port

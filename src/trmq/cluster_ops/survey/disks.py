@@ -16,7 +16,10 @@ DEFAULT_LIMITS = {"diskSpaceWarningLevelRatio": "90", "diskSpaceCleanForciblyRat
 
 
 def disk_problem(runtime: Mapping[str, str], config: Mapping[str, str]) -> str:
-    """From keys that Apache's broker has too. Empty if the disk has room, or if the broker has not told its use or its configuration."""
+    """Describe a nearly full disk in one sentence, from keys that Apache's broker has too.
+
+    The result is empty if the disk has room, or if the broker has not told its use or its configuration.
+    """
     if not config:
         return ""
     with suppress(KeyError, ValueError):

@@ -13,7 +13,10 @@ from .reports import BrokerReport
 
 
 def fitness_problems(reports: Sequence[BrokerReport], unreached: Unreached | None) -> list[str]:
-    """`reports` are those of one group."""
+    """Return a sentence for each broker that is unfit, or that a proxy or the name servers do not reach.
+
+    `reports` are those of one group.
+    """
     answering = {report.info.address: report for report in reports if not report.error}
     reasons = {address: why for report in reports for address, why in _of_slaves(report).items() if address not in answering}
     reasons |= {address: report.runtime["trmqUnfit"] for address, report in answering.items() if "trmqUnfit" in report.runtime}

@@ -12,7 +12,7 @@ SECONDS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
 
 
 def time_text(hours: float) -> str:
-    """As --keep takes it."""
+    """Format hours as --keep takes them, such as "3d" or "90m"."""
     seconds = max(1, round(hours * 3600))
     return next(f"{seconds // size}{unit}" for unit, size in SECONDS.items() if not seconds % size)
 

@@ -49,7 +49,10 @@ def _other_group_count(reports: Sequence[BrokerReport]) -> str:
 
 
 def _shared_zone(reports: Sequence[BrokerReport]) -> str:
-    """A voter that is missing, or that names no zone, may be in another one. A standby site is the other remedy for this risk."""
+    """Return a warning if all voters are in one zone, or else "".
+
+    A voter that is missing, or that names no zone, may be in another one. A standby site is the other remedy for this risk.
+    """
     if any(report.site and report.site.expected_standbys for report in reports):
         return ""
     voters = [report for report in reports if report.config.get("enableDLegerCommitLog") == "true"]

@@ -33,7 +33,7 @@ def spare_brokers(group: Mapping[str, Any], reports: Sequence[BrokerReport]) -> 
 
 
 def verdict(groups: Sequence[Mapping[str, Any]], only: str | None = None) -> str:
-    """`only` is the broker group that was asked for."""
+    """Say in one sentence whether these broker groups are healthy, and what may still fail. `only` is the group that was asked for."""
     subject = "The cluster" if only is None else f"Broker group {only}"
     if not groups:
         return f"{subject} is not healthy: no broker is registered."

@@ -11,7 +11,10 @@ from trmq.log.durability.checkpoint import Checkpoints
 
 
 class ChecksumCheck:
-    """Takes every record in order. If Apache wrote to the store last, the checksum files are invalid and are ignored."""
+    """Compares each record, in the log's order, with its checksum.
+
+    If Apache wrote to the store last, the checksums are invalid and ignored.
+    """
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
