@@ -11,8 +11,9 @@ import trmq
 from process.server import Finished
 from support.manual_pages import section
 from trmq import cli
+from trmq.client import internals
 from trmq.client.admin.retention import count_before
-from trmq.cluster_ops.definitions import masters, plan
+from trmq.cluster_ops.definitions import masters
 from trmq.cluster_ops.definitions.user_file import User
 from trmq.cluster_ops.definitions.user_plan import merged
 from trmq.message import PAUSED, PREPARED, SENDS_STATE
@@ -270,7 +271,7 @@ def test_only_a_flag_gives_up_messages_by_a_stricter_retention(run, mq, monkeypa
     run("apply", {"topics": {"T": {"queues": 1, "attributes": present}}})
     with mq.producer(timeout=60) as producer:
         producer.send("T", b"old")
-    monkeypatch.setattr(plan, "count_before", lambda instance, queues, ms, at: count_before(instance, queues, ms + 100 * HOUR_MS, at))
+    monkeypatch.setattr(internals, "count_before", lambda instance, queues, ms, at: count_before(instance, queues, ms + 100 * HOUR_MS, at))
     file = {"topics": {"T": {"attributes": wanted}}}  # the message counts as 100 hours old
     assert ("this gives up 1 message older than" in run("diff", file).out, run("apply", file).code) == (hides, 2 if hides else 0)
     assert json.loads(run("export").out)["topics"]["T"].get("attributes", {}) == (present if hides else wanted)
