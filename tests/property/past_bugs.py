@@ -11,8 +11,8 @@ from trmq.broker.features.clock.keeper import ClockKeeper
 from trmq.broker.features.retention.service import TopicRetention
 from trmq.broker.serving.reports import lag
 from trmq.client.core.roster import Listing, Roster
+from trmq.cluster_ops.moving import readers
 from trmq.grpc import topics
-from trmq.moving import readers
 
 
 @bug("P-TMR-1")

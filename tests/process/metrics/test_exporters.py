@@ -11,8 +11,8 @@ from opentelemetry.proto.collector.metrics.v1 import metrics_service_pb2, metric
 from process.metrics.scraping import collector_of, scrape
 from trmq import metrics
 from trmq.cli.servers.group_keys import ports_of
-from trmq.cli.servers.nodes import plan, wanted_ports
 from trmq.cli.servers.server_options import parse_options
+from trmq.cluster_ops.processes.nodes import plan, wanted_ports
 from trmq.config import load_broker
 from trmq.config.shape import ClusterShape
 from trmq.errors import ConfigError

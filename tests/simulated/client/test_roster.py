@@ -10,12 +10,12 @@ import trmq
 from simulated.broker.secured import ROOT, SECURED
 from simulated.client.down_group import restart_names, without_b
 from trmq.client.admin.admin import Admin
+from trmq.cluster_ops.moving import DrainOptions, MoveContext, add_group, drain_groups
+from trmq.cluster_ops.survey.changes import preview_group, preview_topic
+from trmq.cluster_ops.survey.cluster import survey
 from trmq.errors import ConnectionLost
-from trmq.moving import DrainOptions, MoveContext, add_group, drain_groups
 from trmq.route.config_requests import ConfigRequests
 from trmq.route.registry import Registry
-from trmq.survey.changes import preview_group, preview_topic
-from trmq.survey.cluster import survey
 from trmq.wire.codes import RequestCode
 from trmq.wire.roster import ROSTER
 from trmq_lab.reporter import Lines

@@ -11,11 +11,11 @@ import trio
 
 from trmq.broker.services.cluster.cluster_lookup import registered_master
 from trmq.client.core.master_check import MasterCheck
+from trmq.cluster_ops.survey.cluster import survey
 from trmq.common.disk_meter import Work
 from trmq.errors import TrmqError
 from trmq.host import NotInMemory
 from trmq.remoting import RemotingClient
-from trmq.survey.cluster import survey
 from trmq.wire.codes import RequestCode
 from trmq_lab.features.play import Feature, Run, Story, play
 from trmq_lab.group_clients.clients import SEND

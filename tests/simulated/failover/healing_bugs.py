@@ -14,10 +14,10 @@ from trmq.broker.serving.handlers.consume import pull
 from trmq.broker.tables.divergences import Divergences
 from trmq.broker.tables.log_start import LogStart
 from trmq.broker.tables.offsets import OffsetTable
+from trmq.cluster_ops.survey import cluster, replication
 from trmq.replica.join_protocol import SlaveJoin
 from trmq.replica.slave_session import CannotFollow
 from trmq.replica.standing.replica_state import ReplicaState
-from trmq.survey import cluster, replication
 from trmq.wire.headers.pull import PULL_COMMIT_OFFSET
 
 DISK_FILLS = "a_disk_fills_while_a_timer_waits_in_the_first_of_two_files"

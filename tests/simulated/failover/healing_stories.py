@@ -15,8 +15,8 @@ from simulated.failover import grey_stories
 from simulated.failover.group import MODES, OK, group
 from simulated.failover.steps import SMALL, outlive
 from simulated.failover.stories import new_master, roles
+from trmq.cluster_ops.survey.cluster import survey
 from trmq.sim.determinism import run_seeded
-from trmq.survey.cluster import survey
 from trmq_lab.elections.story import election
 from trmq_lab.features.play import Run, play
 from trmq_lab.testbed.plan import NEARLY_FULL, Plan

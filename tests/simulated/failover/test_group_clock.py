@@ -14,10 +14,10 @@ from simulated.broker.timed import RESTFUL, after, later, recall
 from simulated.failover.group import OK, Group, group
 from trmq.broker.features.clock.keeper import COMPARE_S, DOUBT_ALONE_S, ClockKeeper
 from trmq.broker.serving.handlers.admin import runtime_info
+from trmq.cluster_ops.survey.replication import describe
+from trmq.cluster_ops.survey.reports import ask_all
 from trmq.log.durability.clock_file import ClockFile
 from trmq.metrics.broker.replication import CLOCK_SKEW, replication_points
-from trmq.survey.replication import describe
-from trmq.survey.reports import ask_all
 from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import ResponseCode
 

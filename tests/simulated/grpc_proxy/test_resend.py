@@ -8,8 +8,8 @@ from trmq.broker.features.pop.retries import GroupRetries
 from trmq.broker.features.pop.stranded import GRACE_S, NO_POP_READS_IT
 from trmq.broker.services.write.put_hooks import PutRequest
 from trmq.client.admin.dead_letters import Outcome
+from trmq.cluster_ops.survey.fate import fate_of
 from trmq.message import DEAD_LETTER_REASON, PROPERTIES_BYTES_MAX, RETRY_TOPIC
-from trmq.survey.fate import fate_of
 
 from .rig import bodies, running
 

@@ -7,9 +7,9 @@ import trio
 
 from simulated.grpc_proxy.rig import running
 from simulated.rates.rig import Members, backlog, fill
+from trmq.cluster_ops.survey.groups import group_rows, group_view
 from trmq.errors import ConfigError, SendFailed
 from trmq.metrics.broker.limits import limit_points
-from trmq.survey.groups import group_rows, group_view
 
 
 async def causes(rig):

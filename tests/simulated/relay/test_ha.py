@@ -13,9 +13,9 @@ from simulated.controller.rig import start_controller
 from simulated.failover.group import MODES, Group
 from simulated.relay.rig import BOTH, MASTER_PORT, SECOND_NAMES, ProxyRig, cluster
 from trmq.cli.tools import ha, ha_cluster, ha_elections
+from trmq.cluster_ops.survey.cluster import survey
 from trmq.errors import ConfigError, ConnectionLost
 from trmq.relay.broker_ports import BrokerPorts
-from trmq.survey.cluster import survey
 
 
 @pytest.fixture(autouse=True)

@@ -9,8 +9,8 @@ from simulated.client.lab import NAMES, ClusterRig
 from simulated.controller.rig import start_controller
 from simulated.failover.group import MODES, Group
 from simulated.relay.rig import BOTH, MASTER_PORT, PORT, SECOND_NAMES, cluster
+from trmq.cluster_ops.survey.cluster import survey
 from trmq.sim.disk import SimDisk
-from trmq.survey.cluster import survey
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.roster import PROXY_GROUPS
 

@@ -10,8 +10,8 @@ from simulated.relay.rig import BOTH, MASTER_PORT, SECOND_NAMES, ProxyRig, clust
 from trmq.broker.services.cluster.registration import Marks
 from trmq.client.core.name_servers import HEAD_START
 from trmq.client.core.route_table import POLL_NAME_SERVER
+from trmq.cluster_ops.survey.cluster import survey
 from trmq.grpc.access import Access
-from trmq.survey.cluster import survey
 from trmq.wire.bodies.route import BrokerData
 from trmq.wire.codes import RequestCode
 from trmq.wire.roster import GENERATIONS, retirement

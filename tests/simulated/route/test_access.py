@@ -12,14 +12,14 @@ import trmq
 from simulated.broker.secured import DENIED, INNER, PROTECTED, ROOT, SECURED, USERS, as_apache, user
 from simulated.client.lab import NAMES, ClusterRig
 from simulated.failover.group import until
+from trmq.cluster_ops.moving import DrainOptions, MoveContext, drain_groups
+from trmq.cluster_ops.survey.cluster import survey
 from trmq.config import NamesrvConfig, load_namesrv
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError
-from trmq.moving import DrainOptions, MoveContext, drain_groups
 from trmq.remoting import RemotingClient
 from trmq.route import NameServer
 from trmq.sim.world import World
-from trmq.survey.cluster import survey
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.route import WITH_PROXIES, ProxyEntry, ProxyPoll
 from trmq.wire.codes import RequestCode

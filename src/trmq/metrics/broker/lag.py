@@ -13,10 +13,10 @@ from trmq.broker.serving.reports.lag import known_topics
 from trmq.broker.tables.groups import GroupTable
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.tables.topics import TopicTable
+from trmq.cluster_ops.survey.causes import ONE_OFF_PREFIX, Group, findings
 from trmq.message import RETRY_PREFIX
 from trmq.metrics.family import WORD, Family, Points
 from trmq.remoting import Connection
-from trmq.survey.causes import ONE_OFF_PREFIX, Group, findings
 from trmq.wire.group_state import UNKNOWN, GroupState, TopicState
 from trmq.wire.names import is_system_group, is_system_topic, retry_topic
 

@@ -24,13 +24,13 @@ from trmq.broker.features.retention.service import MEASURE_S, STEP_MIN_S
 from trmq.broker.serving.handlers.admin import purge as purging
 from trmq.broker.serving.reports.lag import known_topics
 from trmq.broker.tables.deletion import PURGED
+from trmq.cluster_ops.survey.disks import disk_problem
+from trmq.cluster_ops.survey.topics import topic_row
 from trmq.common.record import decode_records
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.log.check.check import check_store
 from trmq.metrics.broker.storage import HELD, DiskForecast, storage_points
 from trmq.sim.world import World
-from trmq.survey.disks import disk_problem
-from trmq.survey.topics import topic_row
 from trmq.wire.bodies.report import ConsumeStats
 from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import RequestCode as Code

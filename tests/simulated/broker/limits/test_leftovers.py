@@ -18,10 +18,10 @@ from trmq.broker.serving.upkeep.leftovers import INTERVAL_MAX_S
 from trmq.broker.serving.upkeep.sweep import GRACE_S, owner_of
 from trmq.broker.tables.groups import GroupTable
 from trmq.broker.tables.metadata import Metadata
+from trmq.cluster_ops.survey.replication import describe
+from trmq.cluster_ops.survey.reports import ask_all, members_of
 from trmq.metrics.broker.lag import LAG
 from trmq.metrics.broker.source import lag_of
-from trmq.survey.replication import describe
-from trmq.survey.reports import ask_all, members_of
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode as Code

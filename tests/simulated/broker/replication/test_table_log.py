@@ -17,10 +17,10 @@ from trmq.broker.tables.log import change_writer
 from trmq.broker.tables.log.change_writer import ChangeWriter
 from trmq.broker.tables.log.changes import log_topic
 from trmq.broker.tables.topics import queues
+from trmq.cluster_ops.survey.cluster import survey
 from trmq.errors import ConfigError
 from trmq.replica.slave import Slave
 from trmq.route.registry import Registry
-from trmq.survey.cluster import survey
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.replica import MetadataChanged

@@ -14,7 +14,7 @@ from simulated.broker.produce.batching import batch, create
 from simulated.broker.secured import DENIED, SECURED, member, user
 from simulated.client.lab import running, take
 from trmq.broker.serving.handlers.admin import topic_numbers
-from trmq.survey.topics import topic_row, topic_rows
+from trmq.cluster_ops.survey.topics import topic_row, topic_rows
 from trmq.wire.bodies import decode_body
 from trmq.wire.codes import RequestCode
 from trmq.wire.topic_numbers import TopicNumbers, TopicNumbersPage

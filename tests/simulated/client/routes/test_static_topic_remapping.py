@@ -15,7 +15,7 @@ from simulated.failover.group import Group
 from support.defects import known_defect
 from trmq.broker.serving.static_topics.remapping import _spread_epoch
 from trmq.broker.tables.mappings import next_logic_offset
-from trmq.survey.groups import group_rows
+from trmq.cluster_ops.survey.groups import group_rows
 from trmq.wire.bodies.mapping import Part
 from trmq.wire.codes import RequestCode, ResponseCode
 

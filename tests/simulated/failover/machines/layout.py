@@ -13,11 +13,11 @@ from simulated.failover.group import until
 from trmq.broker.service import Broker
 from trmq.broker.serving.switching.hand_over import drain
 from trmq.cli.servers.group_keys import name_of
+from trmq.cluster_ops.survey.cluster import survey
 from trmq.config import BrokerConfig, NamesrvConfig
 from trmq.config.access import OF_NAME_SERVER
 from trmq.route import NameServer
 from trmq.sim.world import World
-from trmq.survey.cluster import survey
 
 MACHINES = range(3)
 NAME_SERVERS = ";".join(f"names.mq{machine}.test:9876" for machine in MACHINES)

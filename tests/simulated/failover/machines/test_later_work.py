@@ -7,9 +7,9 @@ from simulated.broker.secured import INNER, ROOT, SECURED
 from simulated.failover.machines.layout import machines
 from simulated.tls.certificates import Authority
 from trmq import Credentials
+from trmq.cluster_ops.moving import MoveContext, add_group
+from trmq.cluster_ops.survey.cluster import survey
 from trmq.errors import RemoteRefused
-from trmq.moving import MoveContext, add_group
-from trmq.survey.cluster import survey
 from trmq_lab.reporter import Lines
 
 pytestmark = pytest.mark.slow

@@ -4,8 +4,8 @@ import pytest
 import trio
 
 from simulated.failover.group import MODES, group
-from trmq.survey.cluster import survey
-from trmq.survey.verdict import verdict
+from trmq.cluster_ops.survey.cluster import survey
+from trmq.cluster_ops.survey.verdict import verdict
 
 pytestmark = pytest.mark.slow
 

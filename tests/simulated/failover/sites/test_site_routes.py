@@ -10,7 +10,7 @@ from simulated.failover.group import OK, Group, group, until
 from simulated.relay.rig import BOTH, SECOND_NAMES, cluster
 from trmq.broker.services.cluster.registration import Marks
 from trmq.cli.tools.ha_cluster import forget_group
-from trmq.survey.cluster import survey
+from trmq.cluster_ops.survey.cluster import survey
 
 pytestmark = pytest.mark.slow
 STANDBYS = ("n3", "n4", "n5")

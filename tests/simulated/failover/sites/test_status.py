@@ -9,11 +9,11 @@ import trio
 from simulated.failover.group import group
 from trmq.cli.tools.ha import show_groups
 from trmq.client.admin import BrokerInfo
+from trmq.cluster_ops.survey.cluster import survey
+from trmq.cluster_ops.survey.replication import describe
+from trmq.cluster_ops.survey.reports import BrokerReport
 from trmq.console.picture import Picture
 from trmq.console.watcher import Watcher
-from trmq.survey.cluster import survey
-from trmq.survey.replication import describe
-from trmq.survey.reports import BrokerReport
 from trmq.wire.bodies.sites import SiteState
 
 MAIN, OTHER = ["n0", "n1", "n2"], ["n3", "n4", "n5"]

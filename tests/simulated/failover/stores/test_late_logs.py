@@ -10,8 +10,8 @@ import trio
 from simulated.failover.group import MODES, OK, Group, group, until
 from simulated.failover.steps import FILLER, SMALL, begin_with_the_last_file, expire, masters, move
 from support.defects import known_defect
+from trmq.cluster_ops.survey.cluster import survey
 from trmq.errors import ConnectionLost
-from trmq.survey.cluster import survey
 from trmq.wire.codes import ResponseCode
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", MODES)]
