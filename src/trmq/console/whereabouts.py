@@ -8,10 +8,10 @@ from msgspec import Struct
 
 from trmq.client import Client
 from trmq.client.admin.offset_query import MessageExpired
+from trmq.cluster_ops.survey.fate import fate_at, fate_of
+from trmq.cluster_ops.survey.waiting import open_transactions, pending_timers
 from trmq.errors import ConfigError
 from trmq.message import MessageQueue
-from trmq.survey.fate import fate_at, fate_of
-from trmq.survey.waiting import open_transactions, pending_timers
 
 from .fields import Offset, QueueId, Text
 
@@ -46,7 +46,7 @@ async def fate(mq: Client, asked: Fate) -> object:
 
 
 async def queue_named(mq: Client, topic: str, broker: str, queue_id: int) -> MessageQueue:
-    """A topic on one broker group needs no `broker`."""
+    """Return the queue that a request names. A topic on one broker group needs no `broker`."""
     names = sorted((await mq.admin.route(topic)).brokers)
     if not broker and len(names) != 1:
         raise ConfigError(f"give one of the broker groups of topic {topic}: {', '.join(names)}")

@@ -8,9 +8,8 @@ import signal
 import trio
 
 from trmq.cli.base.exit_codes import EXIT_FAILED, fail
-
-from .nodes import MACHINE_PROXY
-from .supervisor import NodeProcess, relay_log
+from trmq.cluster_ops.processes.nodes import MACHINE_PROXY
+from trmq.cluster_ops.processes.supervisor import NodeProcess, relay_log
 
 logger = logging.getLogger("trmq.cli")
 
@@ -18,7 +17,10 @@ SENTENCE = "trmq: "
 
 
 class Outcome:
-    """The log calls a process a `kind`. The command's error message puts `title` before its name."""
+    """Follows the states of the supervised processes, and keeps the first failure.
+
+    The log calls a process a `kind`. The command's error message puts `title` before its name.
+    """
 
     def __init__(self, kind: str, title: str) -> None:
         self.failed = trio.Event()

@@ -8,15 +8,15 @@ from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
 
 if TYPE_CHECKING:
-    from trmq.cli.definitions.at_start import StartFile
+    from trmq.cluster_ops.definitions.at_start import StartFile
 
 
 def own_definitions(config: BrokerConfig) -> StartFile | None:
-    """Raises `ConfigError` for a wrong file. Call it before anything is opened."""
+    """Read the file of definitions, or return None if there is none. Call it before anything is opened. Raises `ConfigError`."""
     if not config.definitions_file:
         return None
     if "-" in (config.definitions_file, config.definitions_passwords_file):
         raise ConfigError("a server does not read definitions or passwords from standard input: save them as a file")
-    from trmq.cli.definitions.at_start import StartFile
+    from trmq.cluster_ops.definitions.at_start import StartFile
 
     return StartFile(config)
