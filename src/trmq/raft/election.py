@@ -32,12 +32,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from enum import Enum
-from typing import NamedTuple, Protocol
-
-import attrs
+from typing import NamedTuple
 
 from trmq.common.generations import generation_of
 
+from .ballot import COMPARE_S, Ballot
 from .consent import empty_majority, has_history, is_empty
 from .followers import NEVER, Followers
 from .messages import (
@@ -53,31 +52,14 @@ from .messages import (
     VoteAnswer,
     VoteRequest,
 )
+from .survey import RunningSurvey
+from .timing import PREFERRED_PAUSE, CampaignBackoff, Dice, Timeouts
+from .transfer import Transfer
 
-HEARTBEATS_PER_TIMEOUT = 10
-"""Heartbeats in one election timeout. With so many, a few lost or late ones cause no election."""
-SILENCE_MAX = 1.5
-"""A follower campaigns after a random silence of 1 to this many election timeouts. The rest of a send's timeout is for the election."""
+__all__ = ["COMPARE_S", "PREFERRED_PAUSE", "Dice", "Election", "Fitness", "Ready", "Role", "Timeouts"]
+
 TRANSFER_BEATS = 10
 """Heartbeats are this many times more frequent during a transfer, because their answers show when the follower has caught up."""
-PREFERRED_PAUSE = 5
-"""After a failed transfer, the leader waits this many election timeouts before it begins another one by itself. A member that steps
-back for others, or objects to a candidate, does so for the same time: it is enough for several campaigns."""
-
-VOTE_WAIT_MIN = 0.25
-"""The first wait for the result of a real vote, in election timeouts. It doubles with each vote that brings no leader."""
-VOTE_WAIT_MAX = 16
-"""The limit of that doubling, in election timeouts."""
-
-COMPARE_S = 30.0
-"""An election that depends on a rebooted member waits this long for all members. Then it goes on, because the missing one may be gone."""
-
-
-class Dice(Protocol):
-    """A source of random numbers, such as `random.Random`."""
-
-    def uniform(self, a: float, b: float) -> float: ...
-    def getrandbits(self, k: int, /) -> int: ...
 
 
 class Role(Enum):
@@ -85,22 +67,6 @@ class Role(Enum):
     PRE_CANDIDATE = "pre-candidate"
     CANDIDATE = "candidate"
     LEADER = "leader"
-
-
-@attrs.frozen
-class Timeouts:
-    """The times of an election, in seconds. Each wait for an election is random, between its value and at most twice that."""
-
-    heartbeat: float = 0.1
-    election: float = 1.0
-    """A follower campaigns after this much silence. A leader steps down if no majority has answered for this long."""
-    hurry: float = 0.03
-    """The wait when the leader is known to be gone. It doubles with each failed attempt, up to `election`."""
-
-    @classmethod
-    def of_ms(cls, election_ms: int) -> Timeouts:
-        """The timeouts for this election timeout, with `HEARTBEATS_PER_TIMEOUT` heartbeats in it."""
-        return cls(election_ms / 1000 / HEARTBEATS_PER_TIMEOUT, election_ms / 1000)
 
 
 class Fitness(NamedTuple):
@@ -127,9 +93,17 @@ class Ready(NamedTuple):
 class Election:
     """One member's part in the elections of its group. `saved` is the last durable vote, None if there is none.
 
-    `position` returns the term of the log's last record, and the log's end. A member gives at most one real vote in a term.
+    `position` returns the term of the log's last record, and the log's end.
 
-    The roles share the term, the vote and one timer, and Raft's safety argument needs them in one place.
+    This class has what Raft's safety argument needs in one place: the role, the term, the vote and the floor. Its parts count the votes
+    (`Ballot`), collect a survey's answers (`RunningSurvey`), time the campaigns (`CampaignBackoff`), and follow a `Transfer` and the
+    `Followers`. They send nothing, and change no role.
+
+    Invariants:
+
+    * A member gives at most one real vote in a term, and only to a log that has reached its own position and its floor.
+    * The term never falls. A blank member is a follower, and neither votes nor follows a leader.
+    * Only a leader transfers, and only a candidate or a pre-candidate has an open ballot.
     """
 
     def __init__(
@@ -152,8 +126,6 @@ class Election:
         self.term = saved.term if saved else 0
         self.blank = saved is None
         """This member has no saved state, and still waits for the answers of the members in `awaited`."""
-        self.transferring: str | None = None
-        """The member that is taking over. Meanwhile the leader must append nothing."""
         self.fitness = Fitness()
         """The state of this member's log. The shell keeps it up to date."""
         self.won_intact = True
@@ -176,32 +148,20 @@ class Election:
         """This member has returned without its log to a group that has had a campaign, and has not reached its floor since."""
         self._saved = saved
         self._read_position = position
-        self._dice = dice
         self._outbox: list[Message] = []
-        self._token = 0
-        """The random number of the running campaign, or 0. An answer repeats it."""
-        self._granted: dict[str, bool] = {}
-        """The votes of the running campaign: voter -> whether it has rebooted."""
-        self._all_votes_until: float | None = None
-        """When the wait for the votes of all ends. It lasts across campaigns, until a leader is known."""
+        self._ballot = Ballot(dice)
+        self._survey = RunningSurvey(dice)
+        self._backoff = CampaignBackoff(dice, self.timeouts)
+        self._transfer = Transfer(self.timeouts)
         self._log_start_at_election = 0
         """A follower whose log begins before this offset should take over. 0 after a transfer."""
-        self._survey_token = dice.getrandbits(62)
-        self._survey: dict[str, SurveyAnswer] = {}
-        """The answers to the running survey, by sender. Only those that repeat `_survey_token` count."""
         self._followers = Followers(now)
         self._leader_heard_at = NEVER
         self._started_at = now
-        self._election_wait = self.timeouts.hurry
-        """The next campaign begins after a random time between this many seconds and twice that."""
-        self._vote_wait = VOTE_WAIT_MIN
-        """The wait for the result of the next real vote, in election timeouts."""
-        self._transfer_ends = NEVER
-        self._next_transfer_at = NEVER
-        """The leader begins no transfer by itself before this time."""
         self._declines_until = NEVER
         """This member takes no transfer before this time."""
         self._resigned = False
+        """This member is stopping. See `resign`."""
         if not self.blank and self._others:
             self._schedule_campaign(now)
 
@@ -214,6 +174,11 @@ class Election:
     @property
     def majority(self) -> int:
         return len(self.members) // 2 + 1
+
+    @property
+    def transferring(self) -> str | None:
+        """The member that is taking over. Meanwhile the leader must append nothing."""
+        return self._transfer.target
 
     @property
     def awaited(self) -> list[str]:
@@ -246,6 +211,10 @@ class Election:
 
     def ready(self) -> Ready:
         """Take the work that the calls so far have caused."""
+        assert self.role is Role.FOLLOWER or not self.blank, "a blank member campaigns or leads"
+        assert self.role is Role.LEADER or self._transfer.target is None, "only a leader transfers"
+        assert not self._ballot.token or self.role in (Role.PRE_CANDIDATE, Role.CANDIDATE), "only a candidate counts votes"
+        # The log has caught up with all that this member may have lost.
         if self._floor is not None and self.position >= self._floor:
             self._floor = None
             self._emptied = False
@@ -277,12 +246,9 @@ class Election:
             self._send_survey(now)
         else:
             if self.leader is not None:
-                # The first pre-vote may be lost, or reach a member that has heard the leader a moment later. It changes no state, so it is
-                # repeated soon. The real vote keeps a whole timeout: a slow disk may be what has silenced the leader.
-                self._election_wait = self.timeouts.heartbeat
-                self._vote_wait = 1.0
+                self._backoff.leader_fell_silent()
             self._follow(None)
-            self._election_wait = min(2 * self._election_wait, self.timeouts.election)
+            self._backoff.wait_ran_out()
             self._schedule_campaign(now)
             if self.eligible:
                 self._campaign(now, Role.PRE_CANDIDATE)
@@ -310,8 +276,8 @@ class Election:
         elif isinstance(message, VoteAnswer):
             self.see_term(message.term, now)
             # A late answer to an earlier campaign, or to the pre-vote, is no vote in this one.
-            if message.granted and message.token == self._token:
-                self._count(message.sender, message.intact, message.rebooted, now)
+            if message.granted and message.token == self._ballot.token:
+                self._count(message.sender, now, intact=message.intact, rebooted=message.rebooted)
         # The remaining kind of message is `HeartbeatAnswer`.
         elif self.see_term(message.term, now) and self.role is Role.LEADER and message.sender in self.members:
             self._followers.answered(message)
@@ -336,11 +302,9 @@ class Election:
         if not self.see_term(message.term, now) or self.role is Role.LEADER:
             return False
         self._follow(message.sender)
-        self._all_votes_until = None
+        self._ballot.leader_is_known()
         self._leader_heard_at = now
-        self._election_wait = self.timeouts.election
-        self._vote_wait = VOTE_WAIT_MIN
-        self.deadline = now + self._dice.uniform(self.timeouts.election, SILENCE_MAX * self.timeouts.election)
+        self.deadline = now + self._backoff.leader_heard()
         return True
 
     def peer_lost(self, member: str, now: float) -> None:
@@ -350,11 +314,11 @@ class Election:
         """
         self._followers.answers.pop(member, None)
         if member == self.transferring:
-            self._end_transfer(now)
-        elif member == self.leader != self.me:
+            self._give_up_transfer(now)
+        elif member == self.leader and member != self.me:
             # The leader's process has probably died. Campaigning at once saves the group an election timeout without a leader.
             self._follow(None)
-            self._election_wait = self.timeouts.hurry
+            self._backoff.restart_at(self.timeouts.hurry)
             self._schedule_campaign(now)
 
     def confirm(self, now: float) -> int:
@@ -367,12 +331,12 @@ class Election:
     def transfer(self, member: str, now: float) -> bool:
         """Hand the leadership to `member` when it has caught up. Gives up after one election timeout. Returns whether it has begun.
 
-        A running transfer keeps its member, which may be campaigning already. A second one would compete with it for the votes.
+        It does not begin while a transfer to another member is running.
         """
-        if self.role is not Role.LEADER or member not in self._others or self.transferring not in (None, member):
+        if self.role is not Role.LEADER or member not in self._others:
             return False
-        self.transferring = member
-        self._transfer_ends = now + self.timeouts.election
+        if not self._transfer.begin(member, now):
+            return False
         self._beat(now)
         return True
 
@@ -381,7 +345,8 @@ class Election:
         until `role` is no longer LEADER, which takes at most one election timeout, and then send the last messages."""
         self._resigned = True
         successor = self.transferring or self._followers.best(now - self.timeouts.election)
-        if self.role is not Role.FOLLOWER and (successor is None or not self.transfer(successor, now)):
+        is_handing_over = successor is not None and self.transfer(successor, now)
+        if self.role is not Role.FOLLOWER and not is_handing_over:
             self._step_down(now)
 
     def decline(self, until: float, *, delay_campaign: bool) -> None:
@@ -399,7 +364,7 @@ class Election:
         That position is the member's floor, until a survey of all others shows that the best log ends elsewhere.
         """
         self._floor = max(floor, self._floor or floor)
-        self._reset_survey()
+        self._survey.restart()
         if self.role is not Role.FOLLOWER:
             self._step_down(now)
 
@@ -413,7 +378,7 @@ class Election:
         self.lost(Position(term, 0), now)
         self._emptied = False
         self.empty_majority = ()
-        self._election_wait = self.timeouts.hurry
+        self._backoff.restart_at(self.timeouts.hurry)
         self.deadline = now
 
     def forget(self, now: float) -> None:
@@ -421,7 +386,7 @@ class Election:
         self._follow(None)
         self.blank = True
         self.deadline = now
-        self._reset_survey()
+        self._survey.restart()
 
     def end_campaign(self) -> None:
         """Give up the running campaign, if there is one. Votes that still arrive for it are ignored."""
@@ -436,7 +401,7 @@ class Election:
         if self.role is not Role.FOLLOWER and self.me not in self.members:
             self._step_down(now)
         elif self.transferring is not None and self.transferring not in self.members:
-            self._end_transfer(now)
+            self._give_up_transfer(now)
 
     # --- all roles
 
@@ -444,77 +409,79 @@ class Election:
     def _others(self) -> list[str]:
         return [member for member in self.members if member != self.me]
 
-    def _to(self, member: str) -> tuple[str, str, int]:
-        """The first three fields of a message to `member`: sender, receiver and term."""
-        return self.me, member, self.term
-
     def _best_position(self) -> Position:
         """The position that a leader needs for this member's vote. Its own log alone would let a wiped member vote for any log."""
         return self.position if self._floor is None else max(self.position, self._floor)
 
     def _schedule_campaign(self, now: float) -> None:
-        self.deadline = now + self._dice.uniform(self._election_wait, 2 * self._election_wait)
+        self.deadline = now + self._backoff.draw()
 
     def _follow(self, leader: str | None) -> None:
         """Become a follower of `leader`, or of nobody. That ends a campaign or a transfer, and leaves `deadline` as it is."""
         self.role = Role.FOLLOWER
         self.leader = leader
-        self.transferring = None
-        self._token = 0
+        self._transfer.end()
+        self._ballot.close()
         self._followers.answers.clear()
 
     def _step_down(self, now: float) -> None:
         """Become a follower without a leader. A former leader waits at least an election timeout before it campaigns."""
         if self.role is Role.LEADER:
-            self._election_wait = self.timeouts.election
+            self._backoff.restart_at(self.timeouts.election)
             self._schedule_campaign(now)
         self._follow(None)
 
     def _on_heartbeat(self, message: Heartbeat, now: float) -> None:
-        # A deposed leader gets an answer too, and learns the new term from it. But that answer repeats no heartbeat: its receiver may have
-        # won the new term meanwhile, and would take the old number for the confirmation of a new heartbeat.
-        beat, sent = (message.beat, message.sent) if self.from_leader(message, now) else (0, NEVER)
-        accepts = self._accepts_transfer(now)
-        self._outbox.append(HeartbeatAnswer(*self._to(message.sender), beat, sent, self.position, accepts, self.fitness.log_start))
+        """Follow the sender if it is the current leader, and answer it."""
+        if self.from_leader(message, now):
+            beat = message.beat
+            sent = message.sent
+        else:
+            # A deposed leader gets an answer too, and learns the new term from it. But that answer repeats no heartbeat: its receiver may
+            # have won the new term meanwhile, and would take the old number for the confirmation of a new heartbeat.
+            beat = 0
+            sent = NEVER
+        answer = HeartbeatAnswer(
+            sender=self.me,
+            to=message.sender,
+            term=self.term,
+            beat=beat,
+            sent=sent,
+            position=self.position,
+            eligible=self._accepts_transfer(now),
+            begins=self.fitness.log_start,
+        )
+        self._outbox.append(answer)
 
     def _accepts_transfer(self, now: float) -> bool:
+        """Whether this member would take over from the leader now."""
         return self.eligible and not self.fitness.unfit_to_lead and now >= self._declines_until
 
     # --- a member without saved state
 
-    def _reset_survey(self) -> None:
-        """Forget the answers so far. The new token also excludes those that are still on their way."""
-        self._survey = {}
-        self._survey_token = self._dice.getrandbits(62)
-
     def _send_survey(self, now: float) -> None:
-        """Ask the other members whose answers are still needed for their terms and positions. A blank member asks the witnesses too."""
-        asked = [*self._others, *self.witnesses] if self.blank else self._others
-        # A witness may die after it has answered the others, but before it has answered this member. The others then start the group, and
-        # are no longer blank. So blank members are asked again: their next answers end the wait for that witness.
-        settled = [member for member, answer in self._survey.items() if not (answer.blank and self.witnesses)]
-        self._outbox += [Survey(*self._to(member), self._survey_token) for member in asked if member not in settled]
+        """Ask those whose answers are still needed for their terms and positions."""
+        for member in self._survey.to_ask(self._others, self.witnesses, is_blank=self.blank):
+            self._outbox.append(Survey(self.me, member, self.term, self._survey.token))
         self._finish_survey(now)
 
     def _unanswered(self) -> list[str]:
-        """Whose answers the survey still needs: first those of the other members, and then, if all are blank, those of the witnesses."""
-        if members := [member for member in self._others if member not in self._survey]:
-            return members
-        all_are_blank = self.blank and all(self._survey[member].blank for member in self._others)
-        return [witness for witness in self.witnesses if witness not in self._survey] if all_are_blank else []
+        """Whose answers the survey still needs."""
+        return self._survey.missing(self._others, self.witnesses, is_blank=self.blank)
 
     def _survey_answer(self, to: str, token: int) -> SurveyAnswer:
-        return SurveyAnswer(*self._to(to), token, self.position, self.blank, self._emptied)
+        return SurveyAnswer(self.me, to, self.term, token=token, position=self.position, blank=self.blank, emptied=self._emptied)
 
     def _on_survey(self, message: Survey) -> None:
+        """Answer with this member's term and position. Any member does, also a blank one."""
         self._outbox.append(self._survey_answer(message.sender, message.token))
         # The sender has just started, and has missed this member's question. `in_return` keeps two members from asking back for ever.
         if message.sender in self.awaited and not message.in_return:
-            self._outbox.append(Survey(*self._to(message.sender), self._survey_token, in_return=True))
+            self._outbox.append(Survey(self.me, message.sender, self.term, self._survey.token, in_return=True))
 
     def _on_survey_answer(self, message: SurveyAnswer, now: float) -> None:
-        if message.token == self._survey_token and message.sender in (*self._others, *self.witnesses):
-            self._survey[message.sender] = message
+        was_asked = message.sender in self._others or message.sender in self.witnesses
+        if was_asked and self._survey.add(message):
             self._finish_survey(now)
 
     def _finish_survey(self, now: float) -> None:
@@ -522,13 +489,11 @@ class Election:
 
         If the group needs an operator's consent, only `empty_majority` is set, and the survey begins again.
         """
-        # A majority of answers is too few. The one member that is missing may be the only other one with a record that this member
-        # acknowledged, or the candidate that got its forgotten vote.
         if self._unanswered():
             return
-        answers = [answer for member, answer in self._survey.items() if member in self.members]
-        with_own = self._survey | {self.me: self._survey_answer(self.me, 0)}
-        self._reset_survey()
+        answers = [answer for member, answer in self._survey.answers.items() if member in self.members]
+        with_own = self._survey.answers | {self.me: self._survey_answer(self.me, 0)}
+        self._survey.restart()
         if self.asks_consent:
             self.empty_majority = empty_majority(self.members, with_own)
             if self.empty_majority:
@@ -540,7 +505,7 @@ class Election:
             self.term = max(answer.term for answer in with_own.values())
             # It may have voted in this term before it lost its disk. A second vote could elect a second leader.
             self._voted_for = self.me
-            self._election_wait = self.timeouts.hurry
+            self._backoff.restart_at(self.timeouts.hurry)
             self._schedule_campaign(now)
             # The only member of a group has nobody to wait for.
             if not answers:
@@ -566,7 +531,9 @@ class Election:
         elif granted and self.role is Role.PRE_CANDIDATE and (request.position > self.position or request.sender < self.me):
             # Two members campaign at once, and would split the vote. The one with the worse log, or else the higher name, gives way.
             self._follow(None)
-        self._outbox.append(VoteAnswer(*self._to(request.sender), request.token, granted, self.fitness.intact, self.fitness.rebooted))
+        fitness = self.fitness
+        answer = VoteAnswer(self.me, request.sender, self.term, request.token, granted, intact=fitness.intact, rebooted=fitness.rebooted)
+        self._outbox.append(answer)
 
     def _is_better_candidate(self, request: VoteRequest, now: float) -> bool:
         """Whether to refuse a pre-vote because this member would be the better leader.
@@ -583,13 +550,8 @@ class Election:
         return request.for_term > self.term or (request.for_term == self.term and self._voted_for in (None, request.sender))
 
     def _wait_for_votes(self, now: float) -> None:
-        """Put off the next campaign while a real vote is under way.
-
-        A real vote is written to two disks, the candidate's and the voter's, so it gets more time than a pre-vote. The time doubles until a
-        leader is known, because all disks may be slow.
-        """
-        self._election_wait = max(self._election_wait, self._vote_wait * self.timeouts.election)
-        self._vote_wait = min(2 * self._vote_wait, VOTE_WAIT_MAX)
+        """Put off the next campaign while a real vote is under way."""
+        self._backoff.vote_began()
         self._schedule_campaign(now)
 
     def _campaign(self, now: float, role: Role, *, transfer: bool = False) -> None:
@@ -605,58 +567,55 @@ class Election:
         term = max(self.term, position.last_term) + 1
         self.role = role
         self.leader = None
-        self._token = 1 + self._dice.getrandbits(62)
-        self._granted = {}
+        self._ballot.open()
         if not pre:
             self.term = term
             self._voted_for = self.me
             self._wait_for_votes(now)
         for member in self._others:
-            self._outbox.append(VoteRequest(*self._to(member), self._token, term, position, pre, transfer, fitness.log_start))
+            request = VoteRequest(
+                sender=self.me,
+                to=member,
+                term=self.term,
+                token=self._ballot.token,
+                for_term=term,
+                position=position,
+                pre=pre,
+                transfer=transfer,
+                begins=fitness.log_start,
+            )
+            self._outbox.append(request)
         # The first leader after a forced list may lack what the former members have committed.
         self.won_intact = generation_of(position.last_term) == generation_of(term)
         # Only the start at this moment counts: a leader's retention deletes before its followers' does, and that is no reason to hand over.
         # The target of a transfer keeps the role whatever its start, because an operator may have chosen it.
         self._log_start_at_election = 0 if transfer else fitness.log_start
-        self._count(self.me, fitness.intact, fitness.rebooted, now)
+        self._count(self.me, now, intact=fitness.intact, rebooted=fitness.rebooted)
 
-    def _count(self, voter: str, intact: bool, rebooted: bool, now: float) -> None:
+    def _count(self, voter: str, now: float, *, intact: bool, rebooted: bool) -> None:
         """Count a granted vote. With enough votes, a pre-candidate begins the real vote, and a candidate becomes the leader."""
-        self._granted[voter] = rebooted
-        self.won_intact &= intact
-        if len(self._granted.keys() & self.members) < self.majority or self._needs_all_votes(now):
+        self._ballot.add(voter, rebooted=rebooted)
+        if not intact:
+            self.won_intact = False
+        if not self._ballot.is_won(self.members, self.majority, now):
             return
         if self.role is Role.PRE_CANDIDATE:
             self._campaign(now, Role.CANDIDATE)
         elif self.role is Role.CANDIDATE:
             self.role = Role.LEADER
             self.leader = self.me
-            self._token = 0
+            self._ballot.close()
+            self._ballot.leader_is_known()
+            self._backoff.vote_won()
             self._followers = Followers(now)
-            self._vote_wait = VOTE_WAIT_MIN
-            self._all_votes_until = None
             self._beat(now)
-
-    def _needs_all_votes(self, now: float) -> bool:
-        """Whether a candidate that has a majority must still wait. The first such call starts the time of that wait.
-
-        A and B have committed a record. B loses it in a power cut, and A is down. B and C are a majority, but their leader would lack the
-        record, and A would have to truncate it. If all members vote, A has seen that the candidate's log is no worse than its own."""
-        rebooted = [self._granted[member] for member in self.members if member in self._granted]
-        has_majority_without_rebooted = rebooted.count(False) >= self.majority
-        all_have_voted = len(rebooted) == len(self.members)
-        if not any(rebooted) or has_majority_without_rebooted or all_have_voted:
-            return False
-        # The missing member may be gone for good. After the wait, the group accepts the possible loss, so that it has a leader again.
-        self._all_votes_until = self._all_votes_until or now + COMPARE_S
-        return now < self._all_votes_until
 
     # --- leading
 
     def _lead(self, now: float) -> None:
         """The leader's `tick`: end an overdue transfer, and then send heartbeats, or step down if no majority answers."""
-        if self.transferring is not None and now >= self._transfer_ends:
-            self._end_transfer(now)
+        if self._transfer.is_overdue(now):
+            self._give_up_transfer(now)
         # This leader is cut off from the majority, which may have elected another. Its clients should learn that, and look for that one.
         if not self._has_quorum(now):
             self._step_down(now)
@@ -675,10 +634,12 @@ class Election:
         if not self._has_quorum(now):
             # Each call of `confirm` comes here. If each moved the deadline, a busy leader that is cut off would never step down.
             self.deadline = now
+        elif self._transfer.target is None:
+            self.deadline = now + self.timeouts.heartbeat
         else:
-            self.deadline = now + self.timeouts.heartbeat / (1 if self.transferring is None else TRANSFER_BEATS)
+            self.deadline = now + self.timeouts.heartbeat / TRANSFER_BEATS
         beat = self._followers.next_beat(self.position)
-        self._outbox += [Heartbeat(*self._to(member), beat, now) for member in self._others]
+        self._outbox += [Heartbeat(self.me, member, self.term, beat=beat, sent=now) for member in self._others]
 
     def _consider_transfer(self, answer: HeartbeatAnswer, now: float) -> None:
         """Go on with the transfer to the sender, or begin one if the sender should lead."""
@@ -687,20 +648,18 @@ class Election:
         if answer.sender == self.transferring:
             # With a shorter log, the follower would depose this leader by its higher term, and could then lose the vote.
             if answer.position >= self.position:
-                self._outbox.append(TakeOver(*self._to(answer.sender)))
+                self._outbox.append(TakeOver(self.me, answer.sender, self.term))
             return
         # A preferred member whose log begins later would make readers skip the older records.
         is_preferred = answer.sender == self.preferred and answer.begins <= self.fitness.log_start
         should_lead = self.fitness.unfit_to_lead or answer.sender == self.follower_with_older_records(now) or is_preferred
-        # A transfer stops all appends. So none begins to a follower that is far behind, or soon after one has failed.
-        may_begin = not self.transferring and now >= self._next_transfer_at
-        if should_lead and may_begin and self._followers.keeps_up(answer):
+        # A transfer stops all appends. So none begins to a follower that is far behind.
+        if should_lead and self._transfer.may_begin_unasked(now) and self._followers.keeps_up(answer):
             self.transfer(answer.sender, now)
 
-    def _end_transfer(self, now: float) -> None:
+    def _give_up_transfer(self, now: float) -> None:
         """Give up a failed transfer: its target is gone, or has not taken over in time."""
-        self.transferring = None
-        self._next_transfer_at = now + PREFERRED_PAUSE * self.timeouts.election
+        self._transfer.fail(now)
         # The leader is stopping, so it cannot wait for another attempt. The others elect as after a crash.
         if self._resigned:
             self._step_down(now)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from support.patching import rewrite
 from support.seeded import Patch, bug
-from trmq.raft.election import Election
+from trmq.raft.ballot import Ballot
 from trmq.replica.commit import Majority
 from trmq.replica.epochs import EpochList
 from trmq.replica.standing.voter import Voter
@@ -55,4 +55,4 @@ def a_deposed_master_goes_on_committing(patch: Patch) -> None:
 
 @bug("P-EL-18", stories=SEARCH)
 def a_candidate_waits_for_all_votes(patch: Patch) -> None:
-    rewrite(patch, Election, "_needs_all_votes", "not any(rebooted) or has_majority_without_rebooted or ", "")
+    rewrite(patch, Ballot, "_needs_all_votes", "not any(rebooted) or has_majority_without_rebooted or ", "")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from support.patching import rewrite
 from support.seeded import Patch, bug
+from trmq.raft.ballot import Ballot
 from trmq.raft.core import Raft
 from trmq.raft.election import Election
 from trmq.raft.followers import Followers
@@ -29,12 +30,12 @@ def a_vote_for_a_shorter_log(patch: Patch) -> None:
 
 @bug("P-RAFT-1", stories=SEARCH)
 def an_old_answer_counts_as_a_vote(patch: Patch) -> None:
-    rewrite(patch, Election, "step", "message.granted and message.token == self._token", "message.granted")
+    rewrite(patch, Election, "step", "message.granted and message.token == self._ballot.token", "message.granted")
 
 
 @bug("P-RAFT-1", stories=SEARCH)
 def half_of_the_members_are_a_majority(patch: Patch) -> None:
-    rewrite(patch, Election, "_count", "< self.majority", "< len(self.members) / 2")
+    rewrite(patch, Ballot, "is_won", "< majority", "< len(members) / 2")
 
 
 @bug(tests=[f"{CORE}::test_a_wiped_member_takes_no_entries_from_a_leader_that_it_may_have_voted_out"])
@@ -54,7 +55,7 @@ def a_wiped_member_forgets_the_term(patch: Patch) -> None:
 
 @bug("P-RAFT-4", stories=SEARCH)
 def a_wiped_member_asks_only_one_other(patch: Patch) -> None:
-    rewrite(patch, Election, "_finish_survey", "if self._unanswered():", "if self._others and not self._survey:")
+    rewrite(patch, Election, "_finish_survey", "if self._unanswered():", "if self._others and not self._survey.answers:")
 
 
 @bug("P-RAFT-6", stories=SEARCH, tests=[f"{CORE}::test_a_majority_commits_an_earlier_term_only_with_an_entry_of_the_leaders_term"])
