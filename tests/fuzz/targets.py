@@ -65,7 +65,16 @@ Target = Parser | Server
 
 OF_BROKERS = ("message.py", "wire", "sql92", "broker/tables/attributes.py", "broker/tables/updates.py", "broker/serving/handlers")
 OF_NAMES = ("route", "wire/headers/route.py", "wire/bodies/route.py")
-OF_GRPC = ("message.py", "grpc/http2.py", "grpc/handlers", "grpc/messages.py", "grpc/versions.py", "sql92")
+OF_GRPC = (
+    "message.py",
+    "grpc/http2.py",
+    "grpc/watches.py",
+    "grpc/transport_writer.py",
+    "grpc/handlers",
+    "grpc/messages.py",
+    "grpc/versions.py",
+    "sql92",
+)
 OF_RAFT = ("raft", "controller", "wire/signature.py")
 TARGETS: dict[str, Target] = {
     "frames": Parser(parsers.check_frames, parsers.frame_seeds, words.BINARY_WORDS + words.JSON_WORDS),

@@ -5,8 +5,7 @@ still encoded, to the `Method` of their path (see `service`). Handlers respond t
 
 A bad header or message ends its own stream. Only a peer that breaks HTTP/2 itself loses the connection.
 
-gRPC does not tell a server whether a response has arrived, but a push consumer's leases depend on that. So a response can be *watched*: the
-channel sends a ping after it, and the peer's answer shows that the peer has read the response (`Call.when_in_time`).
+A response can be *watched*, to learn whether the peer has read it (`Call.when_in_time`, `watches`).
 
 Source: ref:grpc#1.
 """
@@ -16,10 +15,11 @@ from __future__ import annotations
 import logging
 import math
 import struct
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from enum import IntEnum
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -28,13 +28,15 @@ import ngh2
 import trio
 
 from trmq import kernel
-from trmq.host import Address, Buffer, Host, rest_switch
+from trmq.host import Address, Host, rest_switch
 from trmq.remoting import Budget
 from trmq.remoting.budget import LARGE_FRAME_BYTES
 from trmq.remoting.connection import CHUNK_BYTES, OVER_BUDGET
-from trmq.runtime.signals import Broadcast, Signal
+from trmq.runtime.signals import Broadcast
 
 from .descriptors import Proto
+from .transport_writer import PING_BYTES, TransportWriter
+from .watches import PING_GAP_S, Watches
 
 log = logging.getLogger("trmq.grpc")
 
@@ -43,24 +45,14 @@ STREAMS_MAX = 2048
 
 READ_BYTES = 48 << 10
 """The most bytes of one read."""
-ANSWER_ROUNDS = 3
-"""After a large read with requests, the next read waits for this many rounds of the event loop. A broker in this process commits in them.
-So the client works on those responses during the next read. Otherwise all its calls would travel together, and each side would wait for the
-other."""
+ANSWER_PASSES = 3
+"""After a large read with requests, the next read waits for this many passes of the event loop.
+
+In that time a broker in this process commits the sends, and their responses leave. So the client works on those while the server handles
+the next read. Otherwise all calls of the client would travel together, and each side would be idle while the other works."""
 
 WINDOW_BYTES = 16 << 20
 """A connection is not read while its unanswered requests have more than this."""
-
-PING_GAP_S = 0.05
-"""The watched responses of this time share one ping, because a ping costs a write and a read on both sides. The gap is short: a response
-may count as lost if its connection ends before the ping."""
-PING_AHEAD_S = 2.0
-"""A ping does not wait for the end of the gap if it would then leave less than this before the deadline of a watched response."""
-
-
-# The size and the first bytes of the frame that answers a ping. Source: RFC 9113, 6.7.
-PING_BYTES = 17
-PING_ACK_HEAD = bytes([0, 0, 8, 6, 1, 0, 0, 0, 0])
 
 CALL_BYTES = 1024
 """The memory of a call, without the texts of its headers."""
@@ -70,8 +62,9 @@ METADATA = (b"x-mq-client-id", b"authorization", b"x-mq-date-time", b"x-mq-langu
 """The headers that a call keeps."""
 _PREFIX = struct.Struct(">BI")
 """The 5 bytes before each gRPC message: whether it is compressed, and its length."""
-_HEAD = [(b":status", b"200"), (b"content-type", b"application/grpc")]
-_FINE = [(b"grpc-status", b"0")]
+_PREFIX_BYTES = _PREFIX.size
+_RESPONSE_HEADERS = [(b":status", b"200"), (b"content-type", b"application/grpc")]
+_OK_TRAILERS = [(b"grpc-status", b"0")]
 """The trailers of a call that ends with the gRPC status OK."""
 _UNITS = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9), strict=True))
 """The seconds of each unit of the header `grpc-timeout`."""
@@ -94,7 +87,8 @@ def read_headers(fields: Fields) -> tuple[bytes, bytes | None, tuple[bytes, ...]
 
 def framed(message: Proto) -> bytes:
     """Encode a message, with gRPC's prefix before it."""
-    return _PREFIX.pack(0, len(data := message.SerializeToString())) + data
+    data = message.SerializeToString()
+    return _PREFIX.pack(0, len(data)) + data
 
 
 class GrpcStatus(IntEnum):
@@ -161,15 +155,16 @@ class Call(msgspec.Struct, eq=False):
         self.put_framed(b"".join(map(framed, messages)), last=last)
 
     def put_framed(self, data: bytes, *, last: bool = False) -> None:
+        """`put` for responses that are `framed` already."""
         if self.open:
-            self.channel.answer(self, data, _FINE if last else None)
+            self.channel.answer(self, data, _OK_TRAILERS if last else None)
 
     def when_in_time(self, then: Callable[[], None]) -> None:
         """Watch the response: call `then` if the client has read it before the call's deadline.
 
         The proof is the peer's answer to a ping that follows the response. Behind a balancer, that answer is the balancer's.
         """
-        self.channel.watched[self.number] = self.deadline, then
+        self.channel.watches.unsent[self.number] = self.deadline, then
 
     def fail(self, status: GrpcStatus, text: str) -> None:
         """Refuse the call with a gRPC status, and report that to `Method.failed`."""
@@ -188,52 +183,45 @@ class Call(msgspec.Struct, eq=False):
 
 
 Requests = list[tuple[Call, bytes]]
-Watch = tuple[float, Callable[[], None]]
-"""A deadline, and the function to call if the peer answers a ping before it."""
 
 
 class Channel:
     """One HTTP/2 connection of a client. `methods` are found by their path.
 
+    This class turns frames into calls, and responses into frames. `Watches` knows which responses the peer has read, and `TransportWriter`
+    has the bytes that have not left.
+
     `run` reads, and may write at once after a read. A second task does the other writes, and alone waits for the transport. Handlers only
     queue frames in `ngh2`, and `_flush` wakes that task.
 
-    * A call is `open` exactly while it is in `_calls`.
+    Invariants:
+
+    * A call is `open` exactly while it is in `_calls`, and `_call_bytes` is the memory of those calls.
     * The service must report each request that it got to `finished`, also if the call was cancelled.
-    * A watch moves from `watched` to `_unpinged` when its response has left, and to `_pinged` with the next ping. Only one ping is in
-      flight.
+    * The work on a request may outlast the connection. So the public methods also work on a `closed` channel, and then send nothing.
     """
 
+    # These exist only while `run` is running.
     _nursery: trio.Nursery
+    _writer: TransportWriter
 
     def __init__(
         self, host: Host, methods: Mapping[bytes, Method], budget: Budget[Any], stream: trio.abc.Stream, local: Address, peer: Address
     ) -> None:
         self.local = local
         self.peer = peer
-        self.closed = self._spoke = self._multiplexed = self._stopping = self._refuses_calls = False
-        """`_spoke`: the peer has sent its HTTP/2 settings. `_multiplexed`: several calls have been open at once. `_stopping` and
-        `_refuses_calls`: the first and the second step of an orderly stop have begun."""
+        self.closed = False
         self.needs_user = False
         """The port checks users, and no call here has had a valid signature yet. While this is set, a new connection may replace this one
         at the limit of connections."""
         self.now = trio.current_time()
         """The time of the last read, or of the end of a blocked write."""
-        self.requests = self.request_bytes = 0
+        self.requests = 0
+        self.request_bytes = 0
         """The number and the size of the requests in work. The service calls `finished` for each message that it took."""
-        self.watched: dict[int, Watch] = {}
-        """The watches of responses that have not left yet, by stream id."""
-        self._unpinged = deque[Watch](maxlen=STREAMS_MAX)
-        self._pinged = list[Watch]()
-
-        # When the next ping for watched responses is due, and whether a task waits for that time.
-        self._ping_at = -math.inf
-        self._pings_later = False
-
-        # The answer to the peer's ping that waits for the next write, when it must leave alone, and whether a task waits for that time.
-        self._ping_ack = b""
-        self._ping_ack_at = -math.inf
-        self._acks_later = False
+        self.watches = Watches(STREAMS_MAX)
+        self._has_ping_timer = False
+        """A task waits for `watches.ping_at`."""
 
         self._host = host
         self._stream = stream
@@ -241,28 +229,37 @@ class Channel:
         self._budget = budget
         self._h2 = ngh2.Connection(ngh2.Role.SERVER, _OPTIONS)
         self._read_headers = kernel.native.HeaderReader(METADATA).read if kernel.compiled else read_headers
+        self._set_resting = rest_switch(stream)
+        self._scope = trio.CancelScope()
+
+        # The calls, and their memory.
         self._calls: dict[int, Call] = {}
         self._arrived: dict[Callable[[Requests], None], Requests] = defaultdict(list)
         """The requests of the present read, by the `Method.take` that gets them."""
         self._call_bytes = 0
         """The memory of the open calls and of their incomplete messages."""
-        self._counted = False
+        self._is_in_budget = False
         """The server's budget counts memory for this connection."""
-        self._blocked = False
-        """The transport has not taken all of the last write. Reading pauses until it has."""
-        self._to_write = Signal()
-        self._room = Broadcast()
+
+        # The reader.
+        self._may_read = Broadcast()
         """Wakes the reader when it may be able to go on."""
-        self._scope = trio.CancelScope()
         self._is_reading = False
         """The reader is handling the events of a read. It starts the write afterwards, so `_flush` does nothing meanwhile."""
-        self._unsent: Buffer = b""
-        """What the transport has not taken, while it is `_blocked`."""
-        self._set_resting = rest_switch(stream)
+
+        # What the peer has shown of itself.
+        self._has_settings = False
+        """The peer has sent its HTTP/2 settings, so it speaks HTTP/2."""
+        self._is_multiplexed = False
+        """Several calls have been open at once."""
         self._first_client: bytes | None = None
         """The client id of the first call."""
         self._is_shared = False
         """Calls of several clients have come on this connection, as from a balancer."""
+
+        # Whether the first and the second step of an orderly stop have begun.
+        self._stopping = False
+        self._refuses_calls = False
 
     async def run(self, idle_s: float) -> None:
         """Serve until either side ends the connection. The caller closes the stream."""
@@ -271,6 +268,7 @@ class Channel:
         try:
             with self._scope:
                 async with trio.open_nursery() as self._nursery:
+                    self._writer = TransportWriter(self._host, self._stream, self._nursery, partial(self._budget.renew, self))
                     self._nursery.start_soon(self._write)
                     self._nursery.start_soon(self._close_when_idle, idle_s)
                     await self._read()
@@ -278,7 +276,7 @@ class Channel:
         except* (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
         except* ngh2.NGH2Error as errors:
-            if self._spoke:
+            if self._has_settings:
                 self.close_soon(f"HTTP/2 has ended ({errors.exceptions[0]})", logging.INFO)
             else:
                 # The peer may be a remoting client at the wrong port. From this frame, trmq's client can tell its user that this is a gRPC
@@ -294,10 +292,10 @@ class Channel:
             for call in list(self._calls.values()):
                 self._drop(call)
             # The callbacks can refer back to this channel, which would be a reference cycle.
-            for watches in self.watched, self._unpinged, self._pinged:
-                watches.clear()
+            self.watches.clear()
             self._budget.leave(self)
-            del self._h2, self._nursery  # a session may refer to this object for a while, and would keep their memory
+            # A session may refer to this object for a while, and would keep their memory. The writer also refers back to it.
+            del self._h2, self._nursery, self._writer
 
     def _take_end_for_answer(self) -> None:
         """Count the end of the connection as the answer to a ping, if this peer would not have answered one.
@@ -305,11 +303,8 @@ class Channel:
         Some peers end the connection as soon as they have read a response, and so answer no ping after it. nginx does that: it has one call
         at a time on a connection. Any peer does it after a GOAWAY.
         """
-        if not self._calls and (self._stopping or not self._multiplexed):
-            now = trio.current_time()
-            for deadline, then in (*self._pinged, *self._unpinged):
-                if now < deadline:
-                    then()
+        if not self._calls and (self._stopping or not self._is_multiplexed):
+            self.watches.assume_read(trio.current_time())
 
     async def _close_when_idle(self, idle_s: float) -> None:
         """Close the connection when nothing has been read for `idle_s`.
@@ -332,6 +327,7 @@ class Channel:
         self._scope.cancel()
 
     give_up = close_soon
+    """The name by which the server's budget closes a connection."""
 
     def rest(self, resting: bool) -> None:
         """Set whether the connection may be read a moment late, because the client's next calls are not urgent (`host.rest_switch`).
@@ -363,7 +359,7 @@ class Channel:
         self._refuses_calls = True
         if self.closed:
             return
-        if not self._spoke:
+        if not self._has_settings:
             self.close_soon("it has not spoken, and this endpoint is stopping", logging.DEBUG)
             return
         with suppress(ngh2.NGH2Error):
@@ -376,27 +372,29 @@ class Channel:
         """Read and handle the peer's frames until it closes the connection."""
         while data := await self._stream.receive_some(READ_BYTES):
             previous_read_at = self.now
-            before = self.requests
+            requests_before = self.requests
             self.now = trio.current_time()
             self._h2.receive_data(data)
             self._is_reading = True
             self._take_events()
             self._is_reading = False
             # Several responses are to come, or a write is due already. The writing task gathers them into one write.
-            if self.requests > before + 1 or self._to_write.is_set():
+            if self.requests > requests_before + 1 or self._writer.due.is_set():
                 self._account()
-                for _ in range(ANSWER_ROUNDS if len(data) > READ_BYTES // 2 else 0):
-                    await trio.lowlevel.checkpoint()
+                if len(data) > READ_BYTES // 2:
+                    for _ in range(ANSWER_PASSES):
+                        await trio.lowlevel.checkpoint()
                 self._flush()  # only now, so that the answer to a ping shares the write of the responses
             else:  # at most one further response is near, so a switch to the writing task would gather little
                 self._write_now(peer_is_busy=self.now < previous_read_at + PING_GAP_S)
             # Backpressure: the peer does not read its responses, or its requests in work are too large.
-            while self._blocked or self.request_bytes > WINDOW_BYTES:
-                await self._room.wait()
+            while self._writer.blocked or self.request_bytes > WINDOW_BYTES:
+                await self._may_read.wait()
 
     def _take_events(self) -> None:
         """Handle the events that `ngh2` has after a read or a write. Then give each method its new requests in one call."""
         calls = self._calls
+        watches = self.watches
         for event in self._h2.events():
             if type(event) is ngh2.DataReceived:
                 if (call := calls.get(event.stream_id)) is not None:
@@ -408,25 +406,19 @@ class Channel:
             elif type(event) is ngh2.StreamClosed:
                 if (call := calls.get(event.stream_id)) is not None:
                     self._drop(call)
-                # A stream that closes without an error has sent its whole response. So the next ping follows that response.
-                if self.watched and (watch := self.watched.pop(event.stream_id, None)) and not event.error_code:
-                    self._unpinged.append(watch)
-                    # The call's deadline is near. After the usual gap, the answer to the ping might come too late.
-                    if watch[0] < self._ping_at + PING_AHEAD_S:
-                        self._ping_at = -math.inf
+                if event.stream_id in watches.unsent:
+                    watches.stream_closed(event.stream_id, has_failed=event.error_code != 0)
             elif type(event) is ngh2.PingAcknowledged:
-                pinged = self._pinged
-                self._pinged = []
-                for deadline, then in pinged:
-                    if self.now < deadline:
-                        then()
+                watches.ping_answered(self.now)
             elif type(event) is ngh2.SettingsReceived:
-                self._spoke = True
+                self._has_settings = True
                 if not self.needs_user:
                     self.keep_place()
             elif type(event) is ngh2.ConnectionClosed:
                 self.close_soon(f"HTTP/2 has ended with code {event.error_code}", logging.WARNING if event.error_code else logging.DEBUG)
-        if self._unpinged and not self._pinged and (not self._pings_later or self.now >= self._ping_at):
+        needs_ping = watches.unpinged and not watches.pinged
+        # A timer that is running will send the ping, unless a near deadline has made it due already.
+        if needs_ping and (not self._has_ping_timer or self.now >= watches.ping_at):
             self._ping_when_due()
         if self._arrived:
             arrived = self._arrived
@@ -438,14 +430,18 @@ class Channel:
         """Make the `Call` for a new stream. The call has ended already if its headers are refused, or if the endpoint is stopping."""
         path, timeout, metadata, size = self._read_headers(fields)
         if self._calls:
-            self._multiplexed = True
+            self._is_multiplexed = True
+        client_id = metadata[0]
         if self._first_client is None:
-            self._first_client = metadata[0]
-        elif metadata[0] != self._first_client and not self._is_shared:
+            self._first_client = client_id
+        elif client_id != self._first_client and not self._is_shared:
             self._is_shared = True
             self.rest(False)
-        method = self._methods.get(path) or (self._methods.get(OTHER, _UNKNOWN) if path.startswith(OTHER) else _UNKNOWN)
-        call = self._calls[number] = Call(self, number, method, metadata, CALL_BYTES + size)
+        method = self._methods.get(path)
+        if method is None:
+            method = self._methods.get(OTHER, _UNKNOWN) if path.startswith(OTHER) else _UNKNOWN
+        call = Call(self, number, method, metadata, CALL_BYTES + size)
+        self._calls[number] = call
         self._call_bytes += call.size
         # The call came after the second GOAWAY was queued. That GOAWAY makes the client repeat the call, so a send that is served here
         # would be stored twice.
@@ -454,8 +450,9 @@ class Channel:
         elif not method.bytes_max:  # `_UNKNOWN`, or the method under `OTHER`
             call.fail(GrpcStatus.UNIMPLEMENTED, f"there is no method {path[:200].decode('latin-1')}: use a client for RocketMQ 5")
         elif timeout is not None:
-            if len(timeout) < 20 and (digits := timeout[:-1]).isdigit() and (unit := _UNITS.get(timeout[-1])):
-                call.deadline = self.now + int(digits) * unit
+            digits = timeout[:-1]
+            if len(timeout) < 20 and digits.isdigit() and timeout[-1] in _UNITS:
+                call.deadline = self.now + int(digits) * _UNITS[timeout[-1]]
             else:
                 call.fail(GrpcStatus.INTERNAL, "grpc-timeout is no time: give digits and one of the units H M S m u n")
         return call
@@ -473,9 +470,9 @@ class Channel:
         method = call.method
         at = 0
         length = len(data)
-        while length - at >= 5 and call.open:
+        while length - at >= _PREFIX_BYTES and call.open:
             compressed, size = _PREFIX.unpack_from(data, at)
-            end = at + 5 + size
+            end = at + _PREFIX_BYTES + size
             if compressed:
                 call.fail(GrpcStatus.UNIMPLEMENTED, "the message is compressed: switch gRPC's compression off")
             elif size > method.bytes_max:
@@ -499,13 +496,16 @@ class Channel:
                     method.take([(call, request)])
                 else:
                     self._arrived[method.take].append((call, request))
-                    if at == length:
+                    if at == length:  # the usual call: one whole message, and nothing after it
                         return
-        if ends and (at < length or not (call.taken or method.streams)):
+        has_rest = at < length
+        lacks_request = not call.taken and not method.streams
+        if ends and (has_rest or lacks_request):
             call.fail(GrpcStatus.INTERNAL, "the call ended without a complete request: send the whole message")
         elif ends and method.streams:
             call.put(last=True)
-        elif at < length and call.open:
+        elif has_rest and call.open:
+            # A large message comes in many frames. Its buffer is used again, because a copy for each frame would take quadratic time.
             call.begun = data if not at and isinstance(data, bytearray) else bytearray(data[at:])
             self._call_bytes += len(call.begun)
 
@@ -517,10 +517,10 @@ class Channel:
     def finished(self, size: int, count: int = 1) -> None:
         """Record that the work on `count` requests, with `size` bytes in all, has ended. A reader that has paused for them may go on."""
         if self.request_bytes > WINDOW_BYTES:
-            self._room.notify_all()
+            self._may_read.notify_all()
         self.requests -= count
         self.request_bytes -= size
-        if self._counted:
+        if self._is_in_budget:
             self._flush()
 
     def _drop(self, call: Call) -> None:
@@ -532,7 +532,7 @@ class Channel:
         if call.on_end is not None:
             call.on_end(call)
 
-    # --- writing
+    # --- responses
 
     def answer(self, call: Call, data: bytes, trailers: list[tuple[bytes, bytes]] | None) -> None:
         """Queue framed responses for an open call. With `trailers`, the call ends."""
@@ -540,17 +540,17 @@ class Channel:
         try:
             # A call that ends without any response gets headers and trailers in one frame: gRPC's "Trailers-Only".
             if not call.answered and not data and trailers:
-                h2.send_response(call.number, _HEAD + trailers, end_stream=True)
+                h2.send_response(call.number, _RESPONSE_HEADERS + trailers, end_stream=True)
             else:
                 if not call.answered:
                     call.answered = True
-                    h2.send_response(call.number, _HEAD)
+                    h2.send_response(call.number, _RESPONSE_HEADERS)
                 h2.send_data(call.number, data)
                 if trailers:
                     h2.send_trailers(call.number, trailers)
         except ngh2.NGH2Error:
             # A later frame of the same read has ended the stream or the connection. Any trailers make the code below drop the call.
-            trailers = _FINE
+            trailers = _OK_TRAILERS
         if trailers:
             self._drop(call)
         self._flush()
@@ -564,96 +564,80 @@ class Channel:
                 h2 = self._h2
                 number = call.number
                 try:
-                    h2.send_response(number, _HEAD)
+                    h2.send_response(number, _RESPONSE_HEADERS)
                     h2.send_data(number, response)
-                    h2.send_trailers(number, _FINE)
+                    h2.send_trailers(number, _OK_TRAILERS)
                 except ngh2.NGH2Error:  # as in `answer`
                     pass
                 self._drop(call)
         self.finished(size, len(calls))
         self._flush()
 
+    # --- pings
+
     def _after_ping(self, then: Callable[[], None]) -> None:
         """Call `then` when the peer has answered a ping that leaves from now on."""
-        self._unpinged.append((math.inf, then))
-        if not self._pinged:
+        self.watches.unpinged.append((math.inf, then))
+        if not self.watches.pinged:
             self._ping()
 
     def _ping_when_due(self) -> None:
         """Send a ping now if the gap since the last one has passed. Otherwise let a task send it at the end of the gap."""
-        if trio.current_time() >= self._ping_at:
+        if trio.current_time() >= self.watches.ping_at:
             self._ping()
-        elif not self._pings_later:
-            self._pings_later = True
+        elif not self._has_ping_timer:
+            self._has_ping_timer = True
             self._nursery.start_soon(self._ping_later)
 
     async def _ping_later(self) -> None:
-        await trio.sleep_until(self._ping_at)
-        self._pings_later = False
-        if self._unpinged and not self._pinged:
+        """Send the ping at the end of the gap, unless another one has left meanwhile."""
+        await trio.sleep_until(self.watches.ping_at)
+        self._has_ping_timer = False
+        if self.watches.unpinged and not self.watches.pinged:
             self._ping()
 
     def _ping(self) -> None:
-        self._ping_at = trio.current_time() + PING_GAP_S
-        self._pinged += self._unpinged
-        self._unpinged.clear()
+        """Queue a ping behind all frames so far. No other ping may be in flight."""
+        self.watches.ping_sent(trio.current_time())
         with suppress(ngh2.NGH2Error):  # the connection has ended
             self._h2.ping()
         self._flush()
 
+    # --- writing
+
     def _flush(self) -> None:
-        """Wake the writing task if it has work. So all that is queued in this round of the event loop leaves in one write."""
+        """Wake the writing task if it has work. So all that is queued in this pass of the event loop leaves in one write."""
         # The work of calls goes on after the end of their connection, so this is also called on a closed channel.
         if self.closed or self._is_reading:
             return
         # A stop may come before the peer's first bytes. Those tell whether the peer speaks TLS, so nothing can be written yet. The GOAWAY
         # is written after they are read.
-        if not self._spoke:
+        if not self._has_settings:
             return
         try:
-            if self._blocked:
+            if self._writer.blocked:
                 self._account()
-            if not self._to_write.is_set() and (self._h2.want_write or self._counted or self._h2.queued_body_size()):
-                self._to_write.set()
+            # A connection that the budget counts needs the task even with nothing to write: the task reports the freed memory.
+            if not self._writer.due.is_set() and (self._h2.want_write or self._is_in_budget or self._h2.queued_body_size()):
+                self._writer.due.set()
         except ngh2.NGH2Error:
             # A fatal frame, such as too large headers, has just ended HTTP/2. `run` needs some steps to close the connection. Meanwhile
             # other tasks finish their calls, and must not get this error.
             pass
 
-    def _hold_ping_ack(self, frame: bytes) -> None:
-        """Delay the answer to the peer's ping by up to `PING_GAP_S`, so that it can share the write of the next response.
-
-        The clients for Java and Go send a ping after each response, to measure the bandwidth.
-        """
-        self._ping_ack_at = self.now + PING_GAP_S
-        self._ping_ack = frame
-        if not self._acks_later:
-            self._acks_later = True
-            self._nursery.start_soon(self._ack_later)
-
-    async def _ack_later(self) -> None:
-        """Send each held answer to a ping when its time is over, unless a write has taken it along."""
-        while self._ping_ack:
-            due = self._ping_ack_at
-            await trio.sleep_until(due)
-            if self._ping_ack and self._ping_ack_at == due:
-                self._send(b"")
-        self._acks_later = False
-
     async def _write(self) -> None:
         """The writing task: it writes what is queued, and waits for the transport after a blocked write. Never returns."""
         while True:
-            await self._to_write.wait()
-            if self._blocked:
-                await self._stream.send_all(self._unsent)
-                self._blocked = False
-                self._unsent = b""
+            await self._writer.due.wait()
+            if self._writer.blocked:
+                await self._writer.drain()
                 self.now = trio.current_time()
-                self._room.notify_all()
+                self._may_read.notify_all()
                 self._budget.renew(self)
                 self._take_events()
                 self._account()
-                self._to_write.set()  # the next write waits for a round, so that the reader gets its turn while a backlog drains
+                # The next write waits for a pass of the loop, so that the reader gets its turn while a backlog drains.
+                self._writer.due.set()
             else:
                 self._write_now()
 
@@ -662,28 +646,15 @@ class Channel:
 
         If the `peer_is_busy`, a further response is likely to come soon. Then an answer to a ping is held for it, and not written alone.
         """
-        if not self._blocked and (data := self._h2.data_to_send(CHUNK_BYTES)):
-            if peer_is_busy and len(data) == PING_BYTES and data.startswith(PING_ACK_HEAD) and not self._ping_ack:
-                self._hold_ping_ack(data)
-            else:
-                self._send(data)
+        writer = self._writer
+        if not writer.blocked and (data := self._h2.data_to_send(CHUNK_BYTES)):
+            is_held = peer_is_busy and len(data) == PING_BYTES and writer.hold_ping_ack(data, until=self.now + PING_GAP_S)
+            if not is_held:
+                writer.send(data)
         # The events of a write say that a response has left, or that the connection has ended with it. Both must wait for its last byte.
-        if not self._blocked:
+        if not writer.blocked:
             self._take_events()
         self._account()
-
-    def _send(self, data: bytes) -> None:
-        """Give the transport a held answer to a ping, and then `data`. The writing task sends what the transport does not take."""
-        data = self._ping_ack + data
-        self._ping_ack = b""
-        sent = self._host.send_now(self._stream, data)
-        if sent < len(data):
-            self._blocked = True
-            self._unsent = memoryview(data)[sent:]
-        else:
-            self._budget.renew(self)
-        if self._blocked or len(data) >= CHUNK_BYTES:
-            self._to_write.set()
 
     def _account(self) -> None:
         """Report this connection's memory to the server's budget, and close the connections that the budget names.
@@ -692,9 +663,9 @@ class Channel:
         """
         held = self._call_bytes + self.request_bytes + self._h2.queued_body_size()
         if held > LARGE_FRAME_BYTES:
-            self._counted = True
+            self._is_in_budget = True
             for oldest in self._budget.hold(self, held):
                 oldest.give_up(OVER_BUDGET % self._budget.bytes_max)
-        elif self._counted:
-            self._counted = False
+        elif self._is_in_budget:
+            self._is_in_budget = False
             self._budget.release(self)

@@ -9,9 +9,10 @@ from simulated.grpc_proxy.rig import bodies, consumer_settings, refused, running
 from trmq.broker.serving.handlers.consume import keeping
 from trmq.errors import ConnectionLost, RemoteProtocolError
 from trmq.grpc import schema as pb
-from trmq.grpc.http2 import PING_GAP_S, Channel
+from trmq.grpc.http2 import Channel
 from trmq.grpc.keeper import Keeper
 from trmq.grpc.session import IDLE_AFTER_S
+from trmq.grpc.watches import PING_GAP_S
 from trmq.remoting import Connection
 from trmq.wire.codes import ResponseCode
 from trmq.wire.keeping import KEPT_MS_MAX

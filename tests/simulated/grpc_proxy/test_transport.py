@@ -8,7 +8,8 @@ from simulated.grpc_proxy.rig import bodies, refused, running
 from trmq.broker.serving.server.ports import MainPort
 from trmq.errors import ConnectionLost
 from trmq.grpc import schema as pb
-from trmq.grpc.http2 import PING_GAP_S, Channel, Method, framed
+from trmq.grpc.http2 import Channel, Method, framed
+from trmq.grpc.watches import PING_GAP_S
 from trmq.remoting import Budget, parse_address
 from trmq_lab.grpc_client import GrpcClient
 
