@@ -36,7 +36,7 @@ from trmq.wire.lite import NotifyUnsubscribeLite
 
 from . import schema as pb
 from .access import Access
-from .flow import Flow, Tasks, run
+from .flow import Background, Flow, Tasks
 from .http2 import Call, Channel
 from .links import LinkState
 from .messages import fill
@@ -67,6 +67,7 @@ class Shared(Protocol):
 class AskedClient(Protocol):
     """The parts of a session that the answers need."""
 
+    background: Background
     channel: Channel
     telemetry: Call | None
     subscriptions: dict[str, SubscriptionData]
@@ -102,7 +103,7 @@ class BrokerRequests:
         session = self._session
         telemetry = session.telemetry if session.telemetry is not None and session.telemetry.open else None
         if command.code == RequestCode.CHECK_TRANSACTION_STATE and telemetry is not None:
-            run(self._check(telemetry, conn.states[LinkState].broker, command))
+            session.background.start(self._check(telemetry, conn.states[LinkState].broker, command))
         elif command.code == RequestCode.NOTIFY_UNSUBSCRIBE_LITE:
             name = command.header(NotifyUnsubscribeLite).lite_topic
             # Another consumer has taken this lite topic over. Brokers may disagree on the winner, so only the notice of one broker group
@@ -114,9 +115,9 @@ class BrokerRequests:
                 notice = pb.NotifyUnsubscribeLiteCommand(lite_topic=name)
                 telemetry.put(pb.TelemetryCommand(status=OK, notify_unsubscribe_lite_command=notice))
         elif command.code == RequestCode.GET_CONSUMER_RUNNING_INFO:
-            run(_post(conn, command, self._running_info(telemetry, command)))
+            session.background.start(_post(conn, command, self._running_info(telemetry, command)))
         elif command.code == RequestCode.CONSUME_MESSAGE_DIRECTLY:
-            run(_post(conn, command, self._consume_directly(telemetry, conn.states[LinkState].broker, command)))
+            session.background.start(_post(conn, command, self._consume_directly(telemetry, conn.states[LinkState].broker, command)))
         elif not command.is_oneway:
             return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark="this client uses gRPC, and cannot be asked so")
         return None

@@ -10,12 +10,15 @@ raised there:
 There is no scheduler and no queue: `resume` runs the flow at once, up to its next step. So the task that reads a broker's connection runs
 the flows of all answers in one read, and their responses leave in one write. A broker in this process runs them as it writes its answers.
 
+Each flow has an *owner*, which gets an exception that escapes it. That is its call (`service`), or its client's `Background`.
+
 A flow has no timeout, and cannot be cancelled. After a wait it must check itself whether its call is still open. A flow cannot `await`
 either: `Tasks.wait` starts a task for the rare wait that needs Trio, such as a connect or a sleep.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Generator, Hashable, Sequence
 from functools import partial
 from typing import Any, TypeAlias, TypeVar
@@ -25,22 +28,51 @@ import trio
 from trmq.errors import TrmqError
 from trmq.runtime.signals import paced
 
+logger = logging.getLogger("trmq.grpc")
+
 T = TypeVar("T")
 Resume: TypeAlias = Callable[[Any], None]
 Flow: TypeAlias = Generator[Callable[[Resume], None], Any, T]
+Owner: TypeAlias = Callable[[Exception], None]
+"""Gets the exception that has ended a flow. It must not raise."""
 
 
-def run(flow: Flow[None], result: object = None) -> None:
+def run(flow: Flow[None], owner: Owner, result: object = None) -> None:
     """Start a flow, or resume it with `result`, and run it up to its next step.
 
-    The flow must handle its own errors. One that escapes is raised in the task that resumed the flow, such as a connection's reader.
+    An exception that escapes the flow goes to `owner`. It never reaches the caller, which may be the reader of a connection that many
+    clients share.
     """
     try:
         # Several flows may get the same exception object. Its traceback would else collect the frames of them all.
         step = flow.throw(result.with_traceback(None)) if isinstance(result, Exception) else flow.send(result)
     except StopIteration:
         return
-    step(partial(run, flow))
+    except Exception as error:
+        owner(error)
+        return
+    try:
+        step(partial(run, flow, owner))
+    except Exception as error:
+        # A step that fails will not call `resume`. The flow gets the error instead, or it would wait for ever.
+        run(flow, owner, error)
+
+
+class Background:
+    """The owner of the flows that run for one client, and for which no call waits: reports, renewals and answers to brokers.
+
+    It logs a bug in such a flow, and ends nothing else: the work is repeated at a later tick, or its lease or request runs out.
+    """
+
+    def __init__(self, client_id: str) -> None:
+        self._client_id = client_id
+
+    def start(self, flow: Flow[object]) -> None:
+        """Run `flow` up to its first wait, and let it go on by itself. A `TrmqError`, as from a broker that is down, is dropped."""
+        run(ignoring_errors(flow), self._log_bug)
+
+    def _log_bug(self, error: Exception) -> None:
+        logger.error("background work for client %.100r has failed", self._client_id, exc_info=error)
 
 
 def ignoring_errors(flow: Flow[object]) -> Flow[None]:
@@ -71,7 +103,7 @@ def gather(flows: Sequence[Flow[T]]) -> Flow[list[T]]:
             waiting.pop()(None)
 
     for number in range(len(flows)):
-        run(one(number))
+        run(one(number), errors.append)
     # All flows may have ended without a wait. Then nothing would resume this one, so it must not yield.
     if len(results) + len(errors) < len(flows):
         yield waiting.append

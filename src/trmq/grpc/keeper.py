@@ -13,7 +13,7 @@ The request TRMQ_KEEP_LEASES carries two kinds of reports:
 
 Apache's broker does not know the request. Its leases stay in `Leases.tracked`, and only this endpoint renews them.
 
-A `Flow` is a generator that waits without a task: read `yield from` as `await`, and `run` as starting a task (see `flow`).
+A `Flow` is a generator that waits without a task: read `yield from` as `await`, and `start` as starting a task (see `flow`).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from trmq.wire.keeping import HOLDS_NOTHING, KeepLeases, KeptBody, Lent
 from trmq.wire.names import retry_topic
 from trmq.wire.pop import real_topic
 
-from .flow import Flow, gather, ignoring_errors, run
+from .flow import Background, Flow, gather, ignoring_errors
 from .leases import Lease, Leases, PushReceive
 from .links import Links, LinkState
 from .status import ITEMS_MAX
@@ -73,7 +73,7 @@ def _by_pop(leases: list[Lease]) -> list[Lent]:
 class Keeper:
     """Sends the confirmations and the liveness reports of one session. `holder` is the client's number from `holder_of`."""
 
-    def __init__(self, holder: int, topics: Topics, links: Links, leases: Leases) -> None:
+    def __init__(self, holder: int, topics: Topics, links: Links, leases: Leases, background: Background) -> None:
         self.holder = holder
         self.group = ""
         """The client's consumer group. Empty until a call has named one."""
@@ -82,6 +82,7 @@ class Keeper:
         self._topics = topics
         self._links = links
         self._leases = leases
+        self._background = background
         self._consumed: dict[str, None] = {}
         """The topics that the client reads, oldest first. Their brokers get the liveness reports."""
         self._denied: dict[str, None] = {}
@@ -142,7 +143,7 @@ class Keeper:
             self._has_work.set()
         elif trio.current_time() >= self._pauses_until:
             # An idle consumer has no confirmation to wait for, so the report leaves at once, without waking the task.
-            run(ignoring_errors(self._report_liveness(leaves=False)))
+            self._background.start(self._report_liveness(leaves=False))
 
     def end_held_pops(self) -> None:
         """Make the brokers answer this client's long-polling pops now: the endpoint is stopping, or the client has cancelled a receive.
@@ -165,10 +166,10 @@ class Keeper:
             await trio.sleep(CONFIRM_DELAY_S)
             self._has_work.clear()
             async for flow in paced(await self._confirmations()):
-                run(ignoring_errors(flow))
+                self._background.start(flow)
             if self._liveness_is_due:
                 self._liveness_is_due = False
-                run(ignoring_errors(self._report_liveness(leaves=False)))
+                self._background.start(self._report_liveness(leaves=False))
 
     async def finish(self, *, leaves: bool) -> None:
         """Send the last reports, and wait for the answers.
@@ -182,10 +183,12 @@ class Keeper:
             flows.append(self._report_liveness(leaves=leaves))
 
         def send() -> Flow[None]:
-            yield from gather(list(map(ignoring_errors, flows)))
-            done.set()
+            try:
+                yield from gather(list(map(ignoring_errors, flows)))
+            finally:
+                done.set()
 
-        run(send())
+        self._background.start(send())
         await done.wait()
 
     async def _confirmations(self) -> list[Flow[None]]:

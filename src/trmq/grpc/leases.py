@@ -28,7 +28,7 @@ import msgspec
 import trio
 
 from trmq.client.values.messages import Received, decode_intact
-from trmq.errors import RemoteRefused, TrmqError
+from trmq.errors import RemoteRefused
 from trmq.wire import fastjson
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
@@ -41,7 +41,7 @@ from trmq.wire.keeping import ALIVE_MS, KEPT_MS_MAX, Lent
 from trmq.wire.pop import real_topic
 from trmq.wire.retry_policy import grpc_delay_ms
 
-from .flow import Flow, Resume, ignoring_errors, run
+from .flow import Background, Flow, Resume, ignoring_errors
 from .http2 import STREAMS_MAX
 from .links import Caller, InternalCaller, Links
 from .own_user import lacks_right
@@ -140,8 +140,9 @@ class Leases:
     would carry.
     """
 
-    def __init__(self, links: Links) -> None:
+    def __init__(self, links: Links, background: Background) -> None:
         self._links = links
+        self._background = background
         self.tracked: dict[tuple[str, str, str], Lease] = {}
         """A push consumer's leases that no broker keeps yet. By group, topic and first receipt."""
         self.alive_until = 0.0
@@ -186,7 +187,7 @@ class Leases:
         lease.waiters = []
         try:
             result = yield from act(lease)
-        except TrmqError as error:
+        except Exception as error:  # also after a bug, or the client's ack would wait for ever
             self.unlock(key, lease, ends=code_of(error) is Code.INVALID_RECEIPT_HANDLE)
             raise
         self.unlock(key, lease, ends=ends)
@@ -214,7 +215,7 @@ class Leases:
         # A renewal lasts only as long as the client counts as alive. So the lease of a client that has crashed ends by itself.
         client_outlives_lease = self.alive_until > max(now, lease.until)
         if may_renew and client_outlives_lease:
-            run(ignoring_errors(self._with_lock(key, partial(self.change, InternalCaller(), self.alive_ms(), False), ends=False)))
+            self._background.start(self._with_lock(key, partial(self.change, InternalCaller(), self.alive_ms(), False), ends=False))
         elif now > lease.until + LEASE_MS / 1000:
             # The lease was remembered beyond its end for a slow client: its late ack has the first receipt, and needs the newest.
             del self.tracked[key]

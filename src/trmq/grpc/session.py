@@ -6,7 +6,7 @@ and passes the brokers' requests on to the client (`broker_requests`). `Service`
 A lost connection does not end a session: the client is usually back within a second, and nginx uses a new connection for each call. Behind
 a balancer, a client has a session at each endpoint, and each sees only some of its calls.
 
-A `Flow` is a generator that waits without a task: read `yield from` as `await`, and `run` as starting a task (see `flow`).
+A `Flow` is a generator that waits without a task: read `yield from` as `await`, and `start` as starting a task (see `flow`).
 
 Source: ref:grpc#3.
 """
@@ -43,7 +43,7 @@ from trmq.wire.pop import LIMITS_ATTEMPTS
 from . import schema as pb
 from .access import Access, User
 from .broker_requests import BrokerRequests
-from .flow import Flow, Tasks, ignoring_errors, run
+from .flow import Background, Flow, Tasks
 from .http2 import Call, Channel
 from .keeper import Keeper, holder_of
 from .leases import ALIVE_S, ALIVE_S_OF, Leases
@@ -129,6 +129,8 @@ class ClientSession:
     def __init__(self, shared: Shared, call: Call, user: str) -> None:
         self.shared = shared
         self.client_id = call.text(b"x-mq-client-id")
+        self.background = Background(self.client_id)
+        """Owns the flows that no call of the client waits for."""
         self.heard = call.channel.now
         """When the client's last request arrived, in Trio's time."""
         self.channel = call.channel
@@ -176,9 +178,9 @@ class ClientSession:
         remoting = RemotingClient(host, instance.nursery, on_request=self.requests.answer, limits=limits, credentials=credentials)
         self.unanswered = Unanswered()
         self.links = Links(instance, shared.tasks, remoting, self._chores.note_change)
-        self.leases = Leases(self.links)
+        self.leases = Leases(self.links, self.background)
         self.leases.alive_until = self.heard + self._alive_s
-        self.keeper = Keeper(holder_of(user, self.client_id), shared.topics, self.links, self.leases)
+        self.keeper = Keeper(holder_of(user, self.client_id), shared.topics, self.links, self.leases, self.background)
 
     # --- input from the client's calls
 
@@ -392,11 +394,11 @@ class ClientSession:
         if producers and trio.current_time() >= self._routes_asked_at + ROUTES_S:
             self._routes_asked_at = trio.current_time()
             async for name in paced(list(self.transactional)):
-                run(ignoring_errors(self.shared.topics.keep_fresh(name)))
+                self.background.start(self.shared.topics.keep_fresh(name))
         async for topic in paced(list(filter(None, map(self.shared.topics.known.get, (*self.transactional, *self.subscriptions))))):
             for broker in topic.brokers:
                 if self.links.connected(topic.name, broker) is None:
-                    run(ignoring_errors(self.links.connect(topic.name, broker)))
+                    self.background.start(self.links.connect(topic.name, broker))
 
     async def _withdraw_producer(self) -> None:
         """Unregister the client as a producer at the brokers, because its Telemetry stream has ended or moved to another endpoint.
@@ -428,7 +430,7 @@ class ClientSession:
         if self.leaving:
             with trio.move_on_after(API_TIMEOUT):
                 async for key in paced(list(self.leases.tracked)):
-                    run(self.leases.settle(*key, self.leases.give_back))
+                    self.background.start(self.leases.settle(*key, self.leases.give_back))
                 while self.leases.tracked:  # noqa: ASYNC110
                     await trio.sleep(LAST_ANSWERS_S)
                 await self.keeper.finish(leaves=True)

@@ -13,7 +13,7 @@ them any more are *given back*: they become visible at once, and that delivery d
 `Search` chooses the broker groups for one call, and `Receive` pops at one of them and delivers. An *orderly* consumer group gets the
 messages of a queue in order. A *lite* group reads lite topics, many small ordered streams inside one topic.
 
-A `Flow` is a generator that waits without a task: read `yield from` as `await`, and `run` as starting a task (see `flow`).
+A `Flow` is a generator that waits without a task: read `yield from` as `await`, and `start` as starting a task (see `flow`).
 
 Source: ref:grpc#6.
 """
@@ -35,7 +35,7 @@ from trmq.client.pop.pop_requests import PopRequests
 from trmq.client.values.delivery import Delivery
 from trmq.errors import ConnectionLost, MessageIllegal, RemoteRefused, TrmqError
 from trmq.grpc import schema as pb
-from trmq.grpc.flow import Flow, ignoring_errors, run
+from trmq.grpc.flow import Flow
 from trmq.grpc.http2 import Call, framed
 from trmq.grpc.leases import LEASE_MS, TRACKED_MAX, Lease, PushReceive
 from trmq.grpc.links import DEADLINE_MARGIN_S, WAIT_MAX_S, Caller, InternalCaller, is_transient
@@ -376,16 +376,16 @@ class Receive:
         belongs_to_repetition = self.plan.header.order and self._push_receive is not None and self._push_receive.repeated
         if not belongs_to_repetition:
             for message in self._messages(answer):
-                run(self._session.work(self._session.leases.give_back(self.lease(message))))
+                self._session.background.start(self._session.work(self._session.leases.give_back(self.lease(message))))
 
     def _admit(self, message: Delivery) -> bool:
         """Whether the client gets this message. If not, this starts its ack, or its move to the dead letters."""
         if (tags := self.plan.subscription.tags_set) and not self.plan.is_lite and message.tag not in tags:
             # A broker compares only the hash of a tag, so another tag with the same hash passes. The clients do not check again.
-            run(ignoring_errors(self._session.leases.ack(InternalCaller(), self.lease(message))))
+            self._session.background.start(self._session.leases.ack(InternalCaller(), self.lease(message)))
         elif message.reconsume_times > self.plan.retries_max:
             # The message has used up its attempts. Apache's broker leaves this check to its proxy, and would deliver it for ever.
-            run(ignoring_errors(self._session.leases.dead_letter(InternalCaller(), message.message_id, self.lease(message))))
+            self._session.background.start(self._session.leases.dead_letter(InternalCaller(), message.message_id, self.lease(message)))
         else:
             return True
         return False

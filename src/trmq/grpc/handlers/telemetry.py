@@ -11,7 +11,7 @@ from trmq.broker.services.access.policy import on_topic
 from trmq.errors import TrmqError
 from trmq.grpc import schema as pb
 from trmq.grpc.access import User
-from trmq.grpc.flow import Flow, run
+from trmq.grpc.flow import Flow
 from trmq.grpc.http2 import Call, GrpcStatus
 from trmq.grpc.links import InternalCaller
 from trmq.grpc.schema import ClientType, Code, MessageType, time_of
@@ -49,7 +49,7 @@ def take_command(session: ClientSession, call: Call, user: User, command: pb.Tel
         settings.publishing.validate_message_type = True
         settings.backoff_policy.CopyFrom(_SEND_RETRIES)
         for topic in settings.publishing.topics:
-            run(_publish(session, call, user, topic.name))
+            session.background.start(_publish(session, call, user, topic.name))
     elif settings.HasField("subscription"):
         check_count(len(settings.subscription.subscriptions), "subscriptions", least=0)
         _for_consumer(settings, session.language, (yield from _subscribe(session, call, user, settings.subscription)))
