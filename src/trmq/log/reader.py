@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from itertools import accumulate, compress
@@ -140,19 +140,23 @@ def _part_in_kernel(log: CommitLog, units: bytes, kib_max: int, room: Room, want
 
 
 class StoreReader:
-    """The reading half of a `Store`."""
+    """Reads a log through its indexes. It appends nothing, and calls nothing of the `Store` that extends it.
 
-    config: StoreConfig
-    log: CommitLog
-    unpacker: Unpacker
-    spacings: dict[object, float]
-    """For some filters that read records: how many units their last pull has scanned for each selected message."""
-    index: KeyIndex | None
-    confirm: int
-    last_store_ms: int
+    `find_queue` returns a queue by topic and id, or None if it has never held a message.
+    """
 
-    def find_queue(self, topic: str, queue_id: int) -> Queue | None:
-        raise NotImplementedError
+    def __init__(self, config: StoreConfig, log: CommitLog, index: KeyIndex | None, find_queue: Callable[[str, int], Queue | None]) -> None:
+        self.config = config
+        self.log = log
+        self.index = index
+        self.find_queue = find_queue
+        self.unpacker = Unpacker(log)
+        self.spacings: dict[object, float] = {}
+        """For some filters that read records: how many units their last pull has scanned for each selected message."""
+        self.confirm = log.max_phy
+        """Consumers may see the records below this log offset. Whoever dispatches moves it."""
+        self.last_store_ms = 0
+        """The store time of the newest record. Whoever writes the log sets it."""
 
     def queue(self, topic: str, queue_id: int) -> QueueIndex | None:
         """The queue's index (`min_offset`, `max_offset`), None if it never held a message."""

@@ -25,9 +25,6 @@ If the operating system blocks the write of a group, a thread finishes it. The n
 
 **A slave uses the same class, but does not append.** Its `Follower` writes the master's bytes into the log, and dispatches by reading them.
 
-**A queue is opened on first use**, so a store with thousands of queues starts as fast as one with a single queue. A queue's next offset is
-the max offset of its index plus the number of its messages that wait for dispatch.
-
 Store times never decrease within the log, except after a large correction of the clock (`clock.stamp_ms`, ref:store#S5).
 
 Source: `DefaultMessageStore`, `CommitLog`; ref:store#1.1, #4, #14.
@@ -36,17 +33,13 @@ Source: `DefaultMessageStore`, `CommitLog`; ref:store#1.1, #4, #14.
 from __future__ import annotations
 
 import zlib
-from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from functools import partial
-from typing import NamedTuple
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from trmq.common.inner_batch import inner_count
 from trmq.common.record import CRC_MASK, FIXED_SIZE, HEAD_V4, MAGIC_V1, V1_TOPIC_BYTES_MAX, encode_record, record_size
-from trmq.errors import DiskFull, LogError, MessageIllegal
+from trmq.errors import DiskFull, LogError
 from trmq.host import Buffer, Disk, WouldBlock
 from trmq.log.base.clock import stamp_ms
-from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.config import StoreConfig
 from trmq.log.base.dispatch import INNER_TAGS, UNCOMMON, UNINDEXED, UNQUEUED, unit_tags
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
@@ -57,11 +50,13 @@ from trmq.log.commitlog.checksums import record_check
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.limits import SHORT_BYTES, check_message
 from trmq.log.consumequeue.queue_table import QueueIndexSet
-from trmq.log.consumequeue.unpacking import Unpacker
-from trmq.log.entries import DISPATCHED_AT_ONCE, DispatchEntry, LogDispatcher, Queue, QueueUnits, take_ready, weight, without
-from trmq.log.index.key_index import WAITING_MAX, Indexed, KeyIndex
+from trmq.log.dispatch_backlog import DispatchBacklog
+from trmq.log.entries import DISPATCHED_AT_ONCE, DispatchEntry, LogDispatcher, Queue, QueueUnits, take_ready, weight
+from trmq.log.index.key_index import WAITING_MAX, KeyIndex
+from trmq.log.open_queues import OpenQueues
 from trmq.log.reader import StoreReader
-from trmq.message import HOST_V4_SIZE, HOST_V6_SIZE, RETRY_TOPIC_BYTES_MAX, TRANSACTION_MASK, decode_properties
+from trmq.log.write_group import WriteGroup
+from trmq.message import HOST_V4_SIZE, HOST_V6_SIZE, TRANSACTION_MASK, decode_properties
 
 QUEUE_FOLDER = "consumequeue"
 _crc32 = zlib.crc32
@@ -69,31 +64,36 @@ _pack_head = HEAD_V4.pack
 _pack_unit = UNIT.pack
 
 
-class BlockedGroup(NamedTuple):
-    """A group whose write is still running. The disk may yet refuse it."""
-
-    entries: list[DispatchEntry]
-    offsets_before: list[tuple[Queue, int]]
-    """Each of its queues, with the next queue offset that it had before the group."""
-
-
 class Store(StoreReader):
     """The log, the consume queues and the key index of one broker. `opening.open_store` makes and recovers it.
 
-    The module's docstring explains the stages of a message. They are in one class because append, commit and dispatch share the next
-    offset of each queue, and a split would add calls to every send.
+    This class encodes records, and moves them through the stages of the module's docstring. `StoreReader` is all that only reads. The
+    parts keep the state of the stages: `OpenQueues` the next offsets, `WriteGroup` the appended records, `DispatchBacklog` the written
+    ones.
+
+    Invariants:
+
+    * `confirm` and `flushed` are at most `max_phy`. Only a truncation moves one of them back.
+    * On a master, each appended record is in exactly one stage, and the stages follow each other in the log without a gap.
+    * A queue's next offset is the max offset of its index, plus the number of its messages that are appended but not dispatched.
     """
 
     def __init__(
         self, disk: Disk, config: StoreConfig, now_ms: Callable[[], int], log: CommitLog, indexes: QueueIndexSet, index: KeyIndex | None
     ) -> None:
+        self.open_queues = OpenQueues(disk, indexes)
+        super().__init__(config, log, index, self.open_queues.find)
         self.disk = disk
-        self.config = config
-        self.log = log
-        self.unpacker = Unpacker(log)
-        self.spacings = {}
         self.indexes = indexes
-        self.index = index
+        self._group = WriteGroup()
+        self._backlog = DispatchBacklog(index)
+
+        # Like `find_queue`, these are bound here, so that they cost a request no further call.
+        self.opened_queue = self.open_queues.by_key.get
+        """Finds a queue by (topic, queue id) if it is open."""
+        self.open_queue = self.open_queues.open
+        self.open_queue_nowait = self.open_queues.open_nowait
+
         self.on_arrival: Callable[[str, int, int], None] | None = None
         """Called with the topic, the id and the new max offset of a queue that has got units."""
         self.on_commit: Callable[[int], None] | None = None
@@ -101,13 +101,11 @@ class Store(StoreReader):
         self.on_backlog: Callable[[], None] = lambda: None
         """Called when dispatch needs another step. The owner must call `set_confirm` again soon."""
         self.flushed = log.max_phy
-        self.confirm = log.max_phy
         self.confirm_limit: int | None = None
         """Replication's bound on `confirm`: the required slaves have the log up to here. None: no slave is required."""
         self.follows = False
         """The log is copied from another broker, or is being truncated. The store refuses appends and does not dispatch by itself."""
         self.follower: LogDispatcher | None = None
-        self.last_store_ms = 0
         self.refuse_writes: str | None = None
         """Why appends are refused (disk too full), None if they are not."""
         self.paused: Callable[[], Awaitable[None]] | None = None
@@ -119,26 +117,6 @@ class Store(StoreReader):
         self.corrected: Callable[[int, int], int] = self.ages_from
         """Both take a record's log offset and a time in it. `ages_from` gives the time from which retention counts the record's age, and
         `corrected` gives the time by the present clock. `StoreService` replaces both with the methods of its `GroupClock`."""
-        self._queues: dict[tuple[str, int], Queue] = {}
-        self.opened_queue = self._queues.get
-        """Finds a queue by (topic, queue id) if it is open."""
-        self._opened = 0
-        """How many queues were ever opened. It gives each `Queue` its number."""
-        self.queues_dropped = 0
-        """Grows when a `Queue` may have become invalid, so that callers drop those that they have cached."""
-        self._group: list[DispatchEntry] = []
-        """Appended and not yet committed, in the order of the log."""
-        self._group_ms = 0
-        """The store time of the group's records. The clock is read once per group."""
-        self._touched: dict[Queue, None] = {}
-        """The queues of `_group`, as an ordered set. For all other queues, `committed_next` equals `next_offset`."""
-        self._blocked = BlockedGroup([], [])
-        """The group before `_group`, while its write is blocked. Otherwise it must be empty."""
-        self._undispatched: deque[DispatchEntry] = deque()
-        """Committed, but not wholly below `confirm`. In the order of the log."""
-        self._deleted: set[Queue] = set()
-        """Deleted queues that entries may still name. All such entries end at or below `_deleted_end`."""
-        self._deleted_end = 0
         self._store_v6 = len(config.store_host) == HOST_V6_SIZE
 
     # --- marks
@@ -154,7 +132,8 @@ class Store(StoreReader):
     @property
     def dispatched(self) -> int:
         """The start of the first record that waits for dispatch. `confirm` may lie inside a batch, which is dispatched whole."""
-        return self._undispatched[0][0] if self._undispatched else self.confirm
+        waiting = self._backlog.waiting
+        return waiting[0][0] if waiting else self.confirm
 
     @property
     def writable(self) -> bool:
@@ -185,9 +164,10 @@ class Store(StoreReader):
         In a *timed* topic, where messages wait for their delivery, a unit holds the time of delivery in place of `tags_code`. `decoded` may
         hold the properties that decide that time.
         """
-        queue = self._queues.get((topic, queue_id)) or self._open_for_append(topic, queue_id)
+        queue = self.open_queues.by_key.get((topic, queue_id)) or self.open_queues.open_for_append(topic, queue_id)
         log = self.log
-        store_ms = self._group_ms if self._group and self.refuse_writes is None else self._begin_group()
+        group = self._group
+        store_ms = group.store_ms if group.entries and self.refuse_writes is None else self._begin_group()
         topic_bytes = queue.topic_bytes
         body_size = len(body)
         size = FIXED_SIZE + body_size + len(topic_bytes) + len(properties)
@@ -218,14 +198,15 @@ class Store(StoreReader):
             if queue.timed:
                 tags_code = unit_tags(queue.topic, decoded or decode_properties(properties), store_ms, self.config.delay_levels_ms)
             log.parts += (head, body, tail)
-            log.next_phy = end = phy + size
+            end = phy + size
+            log.next_phy = end
             log.checks.append(_crc32(tail, _crc32(head)))
             queue.next_offset = queue_offset + 1
-            self._touched[queue] = None
+            group.queues[queue] = None
             indexed = ((topic, keys, phy, store_ms),) if keys else ()
             # A `QueueUnits` and a `DispatchEntry`. They are plain tuples, because a named one would cost each message a call.
             queue_units = queue, queue_offset, phy, end, _pack_unit(phy, size, tags_code)
-            self._group.append((phy, end, (queue_units,), indexed, ()))
+            group.entries.append((phy, end, (queue_units,), indexed, ()))
             return Put(phy, queue_offset, size)
         return self._append_any(
             queue, body, properties, flag, sys_flag, born_ms, born_host, reconsume_times, tags_code, keys, prepared_offset, store_ms
@@ -295,7 +276,7 @@ class Store(StoreReader):
         self.log.parts.append(record)
         self.log.next_phy = phy + size
         self.log.checks.append(record_check(record))
-        self._touched[queue] = None
+        self._group.queues[queue] = None
         inner = inner_count(sys_flag, queue_offset, properties)
         if queued:
             queue.next_offset += inner or 1
@@ -304,27 +285,28 @@ class Store(StoreReader):
         indexed = ((queue.topic, keys, phy, store_ms),) if keys and transaction not in UNINDEXED else ()
         units = _pack_unit(phy, size, INNER_TAGS if inner else tags_code) * (inner or 1)
         queue_units = queue, queue_offset, phy, phy + size, units
-        self._group.append((phy, phy + size, (queue_units,) if queued else (), indexed, ()))
+        self._group.entries.append((phy, phy + size, (queue_units,) if queued else (), indexed, ()))
         return Put(phy, queue_offset, size)
 
     def append_prepared(self, batch: Batch) -> Put:
         """Add a producer's batch to the group: all or nothing, in one segment, consecutive (P-LOG-6). Returns the offsets of its first
         record and the total size. Raises the errors of `append`."""
-        queue = self._queues.get((batch.topic, batch.queue_id)) or self._open_for_append(batch.topic, batch.queue_id)
+        queue = self.open_queues.by_key.get((batch.topic, batch.queue_id)) or self.open_queues.open_for_append(batch.topic, batch.queue_id)
         queue_offset = queue.next_offset if batch.queued else 0
         units, indexed = batch.place(self.log, queue_offset, self.group_ms())
         start = batch.offsets[0]
         end = self.log.next_phy
         queue_units = queue, queue_offset, start, end, units
-        self._group.append((start, end, (queue_units,) if batch.queued else (), indexed, ()))
+        self._group.entries.append((start, end, (queue_units,) if batch.queued else (), indexed, ()))
         if batch.queued:
             queue.next_offset += len(batch)
-        self._touched[queue] = None
+        self._group.queues[queue] = None
         return Put(start, queue_offset, end - start)
 
     def group_ms(self) -> int:
         """The store time of the next record. Raises the errors of `append`."""
-        return self._group_ms if self._group and self.refuse_writes is None else self._begin_group()
+        group = self._group
+        return group.store_ms if group.entries and self.refuse_writes is None else self._begin_group()
 
     def append_run(self, records: bytes, checks: list[int], units: list[QueueUnits], keys: bytes, ends: list[int]) -> None:
         """Add records that the Rust kernel has encoded. `checks` has their checksums, and `ends` the log offset after each send.
@@ -332,14 +314,14 @@ class Store(StoreReader):
         The kernel has used `log.next_phy`, `log.room`, `group_ms` and the next offsets of open queues. No append may come in between.
         """
         log = self.log
-        touched = self._touched
-        self._group.append((log.next_phy, ends[-1], units, (keys,) if keys else (), ends))
+        queues = self._group.queues
+        self._group.entries.append((log.next_phy, ends[-1], units, (keys,) if keys else (), ends))
         log.parts.append(records)
         log.checks += checks
         log.next_phy = ends[-1]
         for queue, first_offset, _, _, packed_units in units:
             queue.next_offset = first_offset + len(packed_units) // UNIT_SIZE
-            touched[queue] = None
+            queues[queue] = None
 
     def _begin_group(self) -> int:
         """Check that the store takes records, and return their store time. The other records of a group skip these checks, except
@@ -352,17 +334,18 @@ class Store(StoreReader):
             raise DiskFull(self.refuse_writes)
         # An elected master hands over, and its successor must catch up with the whole log. Or it commits a topic's deletion, and all
         # replicas must delete the same messages. A group that has begun may be finished: only `look_at_clock` comes here with one.
-        if self.paused is not None and not self._group:
+        if self.paused is not None and not self._group.entries:
             raise WouldBlock(self.paused)
-        self.last_store_ms = self._group_ms = stamp_ms(self.now_ms(), self.last_store_ms)
-        return self._group_ms
+        self.last_store_ms = stamp_ms(self.now_ms(), self.last_store_ms)
+        self._group.store_ms = self.last_store_ms
+        return self.last_store_ms
 
     def look_at_clock(self) -> None:
         """Give later appends the present store time, not that of the group's first record. Raises the errors of `append`.
 
         A group can stay open for seconds behind a blocked write. A delay counts from the store time, so an old one would shorten it.
         """
-        if self._group:
+        if self._group.entries:
             self._begin_group()
 
     def commit(self) -> int:
@@ -373,8 +356,7 @@ class Store(StoreReader):
         """
         if self.log.blocked is not None:
             return self._finish_blocked_group()
-        group = self._group
-        if not group:
+        if not self._group.entries:
             return self.log.max_phy
         try:
             end = self.log.commit()
@@ -382,40 +364,21 @@ class Store(StoreReader):
             self.rollback()
             raise
         except WouldBlock:
-            # The write goes on in a thread. The next group builds on this one's queue offsets, and a rollback of that next group must not
-            # free them. So they count as committed now, and the former ones are kept in case the disk refuses the write.
-            self._blocked = BlockedGroup(group, [(queue, queue.committed_next) for queue in self._touched])
-            self._close_group()
+            self._group.close_as_blocked()
             raise
-        self._close_group()
-        self._announce_written(group, end)
+        self._announce_written(self._group.close(), end)
         return end
 
     def _finish_blocked_group(self) -> int:
         """Take the result of the blocked write. Raises `WouldBlock` while it is running."""
-        blocked = self._blocked
         try:
             end = self.log.commit()
         except DiskFull:
-            # This master may become a slave, whose blocked writes end here too. Left-over entries would then be dispatched in place of
-            # the copied records: an acknowledged message would be in no queue, and a refused one would have a unit.
-            self._blocked = BlockedGroup([], [])
-            # The records appended meanwhile have the offsets that follow the refused ones. Both groups are undone, or queues had gaps.
-            for queue, committed_next in blocked.offsets_before:
-                queue.committed_next = committed_next
-                self._touched[queue] = None
+            self._group.blocked_was_refused()
             self.rollback()
             raise
-        self._blocked = BlockedGroup([], [])
-        self._announce_written(blocked.entries, end)
+        self._announce_written(self._group.blocked_was_written(), end)
         return end
-
-    def _close_group(self) -> None:
-        """Begin an empty group. `rollback` no longer undoes the former one."""
-        for queue in self._touched:
-            queue.committed_next = queue.next_offset
-        self._touched.clear()
-        self._group = []
 
     def _announce_written(self, group: list[DispatchEntry], end: int) -> None:
         """The log is written up to `end`. Tell the flusher and the replication, and dispatch what consumers may see."""
@@ -429,22 +392,19 @@ class Store(StoreReader):
             if not group:
                 # The blocked write of a slave has ended. It has no entries, because its `Follower` dispatches from the log.
                 pass
-            elif not self._undispatched and not sync_flush and (self.confirm_limit is None or self.confirm_limit >= end):
+            elif not self._backlog.waiting and not sync_flush and (self.confirm_limit is None or self.confirm_limit >= end):
                 # The records wait for no earlier record, no flush and no slave.
                 self.confirm = end
-                self._dispatch(group)
+                self._backlog.dispatch(group, end, self.on_arrival)
             else:
                 # A consumer must not see what a power cut or a failover can still take away. If there is a backlog, this step dispatches
                 # as many entries as have arrived, so that busy producers cannot make it grow.
-                self._undispatched += group
+                self._backlog.waiting += group
                 self.set_confirm(self.flushed if sync_flush else end, weight(group))
 
     def rollback(self) -> None:
         """Forget the group, and free its log offsets and queue offsets. A blocked group before it stays."""
-        for queue in self._touched:
-            queue.next_offset = queue.committed_next
-        self._touched.clear()
-        self._group = []
+        self._group.rollback()
         self.log.rollback()
 
     # --- dispatch
@@ -460,44 +420,23 @@ class Store(StoreReader):
             offset = self.confirm_limit
         if offset <= self.confirm:
             return
-        ready, self.confirm = take_ready(self._undispatched, offset, at_once)
+        ready, self.confirm = take_ready(self._backlog.waiting, offset, at_once)
         # A slave's ack or a flush has released more than one step can dispatch. Doing all at once would stall the event loop.
         if self.confirm < offset:
             self.on_backlog()
         if ready:
-            self._dispatch(ready)
+            self._backlog.dispatch(ready, self.confirm, self.on_arrival)
 
     def confirm_all(self) -> None:
         """Dispatch all written records, without waiting for slaves or the disk."""
         self.confirm_limit = None
         self.set_confirm(self.log.max_phy, 1 << 62)
 
-    def _dispatch(self, entries: list[DispatchEntry]) -> None:
-        """Add written entries to their queues and to the key index, and call `on_arrival` for each queue that has grown."""
-        # A topic was deleted while some of its messages were appended but not dispatched. Their units would bring the queue's files
-        # back. They are left out only here, because a deletion that searched the whole backlog would stall the event loop.
-        if self._deleted:
-            entries = without(self._deleted, entries)
-            if self.confirm >= self._deleted_end:
-                self._deleted.clear()
-        index = self.index
-        touched: dict[Queue, None] = {}
-        keyed: list[Indexed] = []
-        for _start, _end, all_units, indexed, _send_ends in entries:
-            for queue, queue_offset, phy, end, units in all_units:
-                queue.index.extend(queue_offset, phy, end, units)
-                touched[queue] = None
-            keyed += indexed
-        if keyed and index is not None:
-            index.put_all(keyed)
-        if (on_arrival := self.on_arrival) is not None:
-            for queue in touched:
-                on_arrival(queue.topic, queue.queue_id, queue.index.max_offset)
-
     def mark_flushed(self, end: int) -> None:
         """Note that the log is durable below `end`. Under SYNC_FLUSH, this lets consumers see those records."""
         if end > self.flushed:
-            self.flushed = self.log.open.durable = end
+            self.flushed = end
+            self.log.open.durable = end
             if self.config.sync_flush:
                 self.set_confirm(end)
 
@@ -513,7 +452,7 @@ class Store(StoreReader):
     @property
     def behind(self) -> bool:
         """Whether records are written but not dispatched, or not durable."""
-        return bool(self._undispatched) or self.flushed < self.log.max_phy or self.confirm < self.log.max_phy
+        return bool(self._backlog.waiting) or self.flushed < self.log.max_phy or self.confirm < self.log.max_phy
 
     def segment_ages(self, now_ms: int) -> list[int | None]:
         """The age (ms) of each full segment, oldest first, or None if unknown. It is the age of the next segment's first record. Segments
@@ -521,40 +460,10 @@ class Store(StoreReader):
         slave copies faster than it indexes."""
         done = min(self.flushed, self.confirm)
         begun = [(segment.base, self.begun_ms(segment, now_ms)) for segment in self.log.segments if segment.base <= done]
-        return ages([None if ms is None else self.ages_from(phy, ms) for phy, ms in begun], now_ms)[1:]
+        counted_from = [None if ms is None else self.ages_from(phy, ms) for phy, ms in begun]
+        return ages(counted_from, now_ms)[1:]
 
     # --- queues
-
-    def _open_for_append(self, topic: str, queue_id: int) -> Queue:
-        """Open a queue for its first append. Raises `MessageIllegal` or `WouldBlock`.
-
-        Topic and queue id become names of folders, so they are checked here, once per queue.
-        """
-        size = len(topic.encode())
-        if not 0 < size <= RETRY_TOPIC_BYTES_MAX or "/" in topic or topic in (".", ".."):
-            raise MessageIllegal(f"topic {topic[:80]!r} cannot be stored: 1 to {RETRY_TOPIC_BYTES_MAX} bytes without '/' are allowed")
-        if queue_id < 0:
-            raise MessageIllegal(f"queue id {queue_id} is negative")
-        return self.open_queue_nowait(topic, queue_id)
-
-    def open_queue_nowait(self, topic: str, queue_id: int) -> Queue:
-        """`open_queue` without waiting for the disk. Raises `WouldBlock`: then ask again."""
-        return self._queues.get((topic, queue_id)) or read_nowait(self.disk, partial(self.open_queue, topic, queue_id))
-
-    def open_queue(self, topic: str, queue_id: int) -> Queue:
-        """Get the queue from memory or from its files. Create it if it has none."""
-        queue = self._queues.get((topic, queue_id))
-        if queue is None:
-            self._opened += 1
-            queue = self._queues[topic, queue_id] = Queue(topic, queue_id, self.indexes.get_or_create(topic, queue_id), self._opened)
-        return queue
-
-    def find_queue(self, topic: str, queue_id: int) -> Queue | None:
-        """The queue, if it has ever held a message. This call never creates one."""
-        queue = self._queues.get((topic, queue_id))
-        if queue is None and self.indexes.get(topic, queue_id) is not None:
-            queue = self.open_queue(topic, queue_id)
-        return queue
 
     def queues(self) -> list[tuple[str, int]]:
         """(topic, queue id) of every queue, sorted."""
@@ -562,30 +471,21 @@ class Store(StoreReader):
 
     def delete_topic(self, topic: str) -> None:
         """Remove the topic's queues. Its records, also uncommitted ones, stay in the log until they expire, but are in no queue."""
-        self._forget([key for key in self._queues if key[0] == topic])
+        deleted = self.open_queues.drop_topic(topic)
+        self._backlog.exclude(deleted, self.log.next_phy)
         self.indexes.delete_topic(topic)
 
     def delete_queue(self, topic: str, queue_id: int) -> None:
         """Remove one queue of a topic that keeps others."""
-        self._forget([(topic, queue_id)])
+        deleted = self.open_queues.drop([(topic, queue_id)])
+        self._backlog.exclude(deleted, self.log.next_phy)
         self.indexes.remove_queue(topic, queue_id)
 
     def truncate_queue(self, topic: str, queue_id: int, at: int) -> None:
         """Drop a queue's units from log offset `at` on. Its offsets will name other messages, so it gets a new `Queue`."""
         if (index := self.indexes.get(topic, queue_id)) is not None:
             index.truncate(at)
-        self._queues.pop((topic, queue_id), None)
-        self.queues_dropped += 1
-
-    def _forget(self, keys: Iterable[tuple[str, int]]) -> None:
-        """Drop the `Queue` objects of deleted queues, and keep their waiting messages from being dispatched."""
-        self.queues_dropped += 1
-        for key in keys:
-            queue = self._queues.pop(key, None)
-            # Some of its messages are appended but not dispatched: see `_dispatch`.
-            if queue is not None and queue.next_offset > queue.index.max_offset:
-                self._deleted.add(queue)
-                self._deleted_end = self.log.next_phy
+        self.open_queues.drop([(topic, queue_id)])
 
     def close_files(self) -> None:
         """Close all handles without writing."""

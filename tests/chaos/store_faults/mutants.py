@@ -152,18 +152,24 @@ def rewrite_alters(patch: Patch) -> None:
 
 @bug("P-LOG-4", stories=("quiet_days",))
 def queue_offset_skips(patch: Patch) -> None:
-    def dispatch(original: Any, self: Store, entries: list[Any]) -> None:
-        original(self, entries)
-        for queue in self._queues.values():
-            queue.next_offset += queue.next_offset == 2
+    def init(original: Any, self: Store, *parts: Any) -> None:
+        original(self, *parts)
+        dispatch, queues = self._backlog.dispatch, self.open_queues.by_key
 
-    wrap(patch, Store, "_dispatch", dispatch)
+        def dispatch_and_skip(*arguments: Any) -> None:
+            dispatch(*arguments)
+            for queue in queues.values():
+                queue.next_offset += queue.next_offset == 2
+
+        self._backlog.dispatch = dispatch_and_skip
+
+    wrap(patch, Store, "__init__", init)
 
 
 @bug("P-LOG-5", stories=("quiet_days",))
 def refused_put_keeps_offset(patch: Patch) -> None:
     def rollback(original: Any, self: Store) -> None:
-        kept = {queue: queue.next_offset for queue in self._touched}
+        kept = {queue: queue.next_offset for queue in self._group.queues}
         original(self)
         for queue, offset in kept.items():
             queue.next_offset = offset
@@ -402,8 +408,8 @@ def dispatch_stops(patch: Patch) -> None:
 def dispatch_ignores_confirm(patch: Patch) -> None:
     def commit(original: Any, self: Store) -> int:
         end: int = original(self)
-        waiting, self._undispatched = self._undispatched, []
-        self._dispatch(waiting)
+        waiting, self._backlog.waiting = self._backlog.waiting, []
+        self._backlog.dispatch(waiting, self.confirm, self.on_arrival)
         return end
 
     wrap(patch, Store, "commit", commit)

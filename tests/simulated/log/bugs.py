@@ -94,7 +94,7 @@ def a_full_disk_takes_ten_at_once(patch: Patch) -> None:
 
 @bug(tests=[f"{STORE}::test_a_message_whose_topic_goes_before_its_commit_leaves_no_queue"])
 def a_deleted_topic_is_written_to(patch: Patch) -> None:
-    patch.setattr(store, "without", lambda queues, entries: entries)
+    patch.setattr("trmq.log.dispatch_backlog.without", lambda queues, entries: entries)
 
 
 @bug(tests=[f"{STORE}::test_a_query_walks_a_long_chain_in_steps"])

@@ -164,7 +164,7 @@ async def test_a_slave_that_is_far_behind_does_not_wait_for_the_disk(autojump_cl
 async def test_a_deletion_does_not_go_through_all_that_waits_for_dispatch(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
     async with serving(Machine(), WIDE) as service:
         store, seen = service.store, [0]
-        monkeypatch.setattr("trmq.log.store.without", lambda gone, entries: seen.append(len(entries)) or without(gone, entries))
+        monkeypatch.setattr("trmq.log.dispatch_backlog.without", lambda gone, entries: seen.append(len(entries)) or without(gone, entries))
         store.confirm_limit = 0
         for number in range(3 * DISPATCHED_AT_ONCE):
             put(service, "T", number % 2, b"")

@@ -76,7 +76,7 @@ async def test_what_waits_for_dispatch_shrinks_while_many_messages_come(autojump
                 put(service, "A", 0, b"x")
             store.commit()
             await trio.lowlevel.checkpoint()
-        assert len(store._undispatched) <= count
+        assert len(store._backlog.waiting) <= count
 
 
 @pytest.mark.slow
