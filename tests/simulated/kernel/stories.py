@@ -37,7 +37,7 @@ def counts_of(broker):
     stats, offsets = broker.stats, broker.offsets
     of_sends = dict(stats.topic_puts), dict(stats.topic_bytes), stats.put_failed, sum(stats._fine)
     of_groups = sorted((*item, stats._series[item[:2]].times) for item in stats.items() if item[0].startswith("GROUP_"))
-    pulled = {key: dict(queues) for key, queues in offsets.pulled.items()}
+    pulled = {key: dict(queues) for key, queues in offsets.pulled.table.items()}
     of_pulls = stats.found, stats.missed, stats.transferred, of_groups, repr(offsets.table), pulled, len(broker.holds.holds)
     return of_sends, of_pulls, broker.guard.report(), broker.timers.report(), broker.timers.admitted, broker.transactions.report()
 

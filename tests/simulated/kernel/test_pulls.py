@@ -140,7 +140,7 @@ def test_a_tally_of_answers_undoes_no_later_change(last):
 @pytest.mark.parametrize(
     "read",
     [
-        lambda broker: broker.offsets.query_pull("g", "T", 0),
+        lambda broker: broker.offsets.pulled.query("g", "T", 0),
         lambda broker: broker.stats.user_gets,
         lambda broker: broker.stats.windows("GROUP_GET_NUMS", "T@g")[0].sum,
     ],

@@ -336,7 +336,7 @@ async def test_trmqs_own_member_with_a_full_cache_is_named_after_a_restart_too(a
             lab.crash()
             broker = await lab.start_broker()
             await trio.sleep(2 * LONG_ENOUGH_S)
-            assert broker.offsets.query_pull("g", "T", 0) is None
+            assert broker.offsets.pulled.query("g", "T", 0) is None
             (finding,) = (await group_view(mq, "g"))["findings"]
             assert (finding["cause"], finding["values"]["client"]) == ("member_stuck", mq.client_id)
             assert finding["values"]["only_commits"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from typing import TypeVar
 
 import msgspec
 
@@ -10,6 +11,7 @@ from trmq.host import Buffer
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.group import OffsetsAndResets
 
+T = TypeVar("T")
 Offsets = dict[str, dict[int, int]]
 """`topic@group` -> queue id -> offset."""
 KEYS_MAX = 200
@@ -33,7 +35,16 @@ def decode_offsets(data: Buffer) -> OffsetsAndResets:
 _decoder = msgspec.json.Decoder(OffsetsAndResets, strict=False)
 
 
+def in_parts(table: dict[str, T]) -> Iterator[dict[str, T]]:
+    """The table in parts of at most `KEYS_MAX` keys. It may change between two of them."""
+    keys = list(table)
+    for first in range(0, len(keys), KEYS_MAX):
+        if part := {key: table[key] for key in keys[first : first + KEYS_MAX] if key in table}:
+            yield part
+
+
 def joined(entries: Iterable[bytes]) -> Iterator[bytes]:
+    """Put a comma before each piece but the first."""
     mark = b""
     for some in entries:
         yield mark + some

@@ -9,7 +9,7 @@ Another broker may know an earlier time. So a start that skips messages is *prov
 
 After an operator's reset, commits to the queue are ignored until a consumer pulls from the new offset. Each pull gets the reset, because an
 answer may be lost. Pending resets are saved, or a running consumer would undo them after a broker restart. Only the master announces a
-reset; a slave sends the consumer to the master. The *pulled* offsets are in memory only, for statistics.
+reset; a slave sends the consumer to the master.
 
 A master with slaves writes each change into the log, as an `OffsetEntry` or a `BeganEntry`. A slave takes commits too. It *owes* them to
 the master until it has *handed* them *back*, or until a record says that somebody has *chosen* another offset. A *rewind* is a deliberate
@@ -23,7 +23,6 @@ Source: ref:store#9, ref:client#13; `ConsumerOffsetManager`.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Literal, NamedTuple, Self, TypeVar
@@ -39,13 +38,15 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.fastjson import Steps
 
 from .offset_changes import CHANGES_PATH, OffsetChanges
-from .offset_keys import LOOKS_A_STEP, Choice, KeysByName, prepared
-from .offset_text import KEYS_MAX, Offsets, decode_offsets, entries_of, joined
+from .offset_keys import LOOKS_A_STEP, Choice, KeysByName, of_any, prepared
+from .offset_quota import OffsetQuota
+from .offset_text import Offsets, decode_offsets, entries_of, in_parts, joined
+from .pulled_offsets import PulledOffsets
+from .reset_announcements import ResetAnnouncements
 from .slave_commits import SlaveCommits
 from .table import WHOLE, Entry, Key, Table
 
 T = TypeVar("T")
-logger = logging.getLogger("trmq.broker")
 
 PATH = "config/consumerOffset.json"
 WITH_RESETS = "withResets"
@@ -54,16 +55,8 @@ MAX_PHY = "maxPhyOffset"
 """A field that a trmq master adds to answers with offset tables: the end of its log at that time."""
 HAS_CHANGES_BELOW = "hasChangesBelow"
 """Another such field: the table has each change that the log records below this offset. A slave's hand-back has it too."""
-QUEUES_MAX = 1_000_000
-"""The most offsets (one per group and queue) that clients may add after the start. At the limit, existing offsets still change."""
-COUNTED_EVERY = 1_000
-"""A full table counts its offsets again after this many refusals. A count visits all keys, which is too slow for each request."""
 BEGAN_MAX = 1_000_000
 """The most start times (one per topic and group) that are kept. Beyond that, consumers choose their own start."""
-TOLD_MAX = 10
-"""The most times that a reset is announced. A consumer that still ignores it manages its own offsets."""
-PULLED_MAX = 100_000
-"""Pairs of topic and group whose pulled offsets are remembered; they serve statistics only."""
 
 
 class Chosen(NamedTuple):
@@ -95,6 +88,7 @@ class OffsetEntry(Entry, tag="offset", frozen=True):
         return cls(name, queue_id, offset, reset, provisional_ms, table.rewound.get(name), isinstance(part, Chosen))
 
     def apply(self, table: OffsetTable) -> None:
+        """Set the queue's offset, reset and provisional start to the master's values."""
         if self.rewound_ms is not None:
             table.follow_rewind(self.name, self.rewound_ms)
         if self._is_behind_owed_commit(table):
@@ -102,15 +96,17 @@ class OffsetEntry(Entry, tag="offset", frozen=True):
         before = table.table.get(self.name, {}).get(self.queue_id)
         is_forward = before is not None and self.offset is not None and self.offset >= before
         keeps_start = table.provisional.get(self.name, {}).get(self.queue_id) == self.provisional_ms
-        is_plain = keeps_start and not self.reset and self.name not in table.resets and self.name not in table.owed
+        has_reset = self.reset or self.name in table.resets
+        changes_only_offset = keeps_start and not has_reset and self.name not in table.owed
         _put(table.table, self.name, self.queue_id, self.offset)
         _put(table.resets, self.name, self.queue_id, self.offset if self.reset else None)
         _put(table.provisional, self.name, self.queue_id, self.provisional_ms)
         # The master's record is newer than a commit that this slave still owes. Handed back, that commit could undo a reset.
         _put(table.owed, self.name, self.queue_id, None)
+        # The master has forgotten the group, and this was its last queue.
         if self.rewound_ms is None and self.name not in table.table:
             table.rewound.pop(self.name, None)
-        table.changed(self.name, is_forward and is_plain, from_log=True)
+        table.changed(self.name, is_forward and changes_only_offset, from_log=True)
 
     def _is_behind_owed_commit(self, table: OffsetTable) -> bool:
         """Whether this slave ignores the entry, because it owes its master a higher commit.
@@ -161,19 +157,18 @@ def _put(table: dict[str, dict[int, int]], key: str, queue_id: int, offset: int 
             del table[key]
 
 
-def _parts(table: dict[str, T]) -> Iterator[dict[str, T]]:
-    """The table in parts of at most `KEYS_MAX` keys. It may change between two of them."""
-    keys = list(table)
-    for first in range(0, len(keys), KEYS_MAX):
-        if part := {key: table[key] for key in keys[first : first + KEYS_MAX] if key in table}:
-            yield part
-
-
 class OffsetTable(Table):
     """The consumer offsets of one broker. `dirty` means that the whole table must be written. A change of one key calls `changed`.
 
-    Offsets, resets and start times share their keys: a commit, a reset and a deletion each change several of them in one step. A slave
-    copies them with `ProgressCopy`, which waits for the log.
+    The saved state is here: offsets, pending resets, start times, rewinds and owed commits. These share their keys, one file and the
+    records of the log, and a commit, a reset or a deletion changes several of them in one step. A slave copies them with `ProgressCopy`,
+    which waits for the log. Three jobs that save nothing have their own classes: `pulled`, `quota`, and the announcements of resets.
+
+    Invariants:
+
+    * While a reset of a queue is pending, `query` returns it, and `commit` changes nothing.
+    * Only a slave adds to `owed`, and a master has dropped all of it.
+    * A deletion removes its keys from all dictionaries of `_tables` in one step.
     """
 
     path = PATH
@@ -191,27 +186,19 @@ class OffsetTable(Table):
         """Called when a commit or a clone gives a group its first offset in a queue."""
         self._lowered: dict[str, set[int]] = {}
         """The keys and queue ids that `end_with` has lowered, and that this broker has not written into the log."""
-        self._soon = soon
+        self._save_soon = soon
         """Called when something changed that should not wait for the next regular write."""
         self.version = DataVersion(counter=0, state_version=0, timestamp=now_ms())
         self.table: dict[str, dict[int, int]] = {}
         """The committed offsets."""
-        self._pulled: dict[str, dict[int, int]] = {}
-        self.catch_up: Callable[[], None] | None = None
-        """Adds the pulls that the kernel has answered to `_pulled`. None if `_pulled` lacks none."""
+        self.pulled = PulledOffsets()
+        self.quota = OffsetQuota()
         self.unconfirmed: dict[tuple[str, int], int] = {}
         """(`topic@group`, queue id) -> the offset of a seek back that too few brokers have saved yet. A client that repeats the commit
         must wait too, although the table has the offset. Otherwise it would hear of a success that a promotion can undo."""
         self.resets: dict[str, dict[int, int]] = {}
         """Pending resets: offsets that an operator has set, and from which no consumer has pulled yet."""
-        self._resets_told: dict[str, dict[int, int]] = {}
-        """How often each reset was announced."""
-        self._room = 0
-        """How many offsets may be added before the table must be counted again."""
-        self._refusals = 0
-        """How often in a row `_room` was too small. Setting it to 0 makes the next such request count the table."""
-        self._at_start = 0
-        """How many offsets the file had. They do not count against `QUEUES_MAX`, so a restart always makes room."""
+        self._announcements = ResetAnnouncements()
         self.dirty = False
         self.unwritten: set[str] = set()
         """Topics and groups (`@` plus the name) that are being deleted. Their offsets are left out of the file."""
@@ -240,21 +227,18 @@ class OffsetTable(Table):
         """Set while an elected slave compares its offsets with the queues ahead of a promotion."""
         self.supplement = OffsetChanges(self, now_ms)
 
-    def changed(self, key: str, forward: bool = False, *, from_log: bool = False) -> None:
-        """Have the entries of this key saved: in the supplement if that is safe, and otherwise with the whole table.
+    # --- committed offsets
 
-        `forward` says that existing offsets have grown, and nothing else has changed. `from_log` says that the change comes from a record.
-        """
-        self.touched.add(key)
-        if self.uncompared is not None:
-            self.uncompared.keys.add(key)
-        # Under elections, a restart applies the change from the log again, so the whole table need not be written at once. The master of a
-        # manual group does not replay its own records.
-        is_replayed = self.elects and (from_log or self.slave_commits is None)
-        if self.supplement.in_use and (forward or is_replayed):
-            self.supplement.note(key, is_jump=not forward)
-        else:
-            self.dirty = True
+    def query(self, group: str, topic: str, queue_id: int) -> int | None:
+        """The pending reset, or else the committed offset. None if the group never committed."""
+        key = f"{topic}@{group}"
+        if self.resets and (reset := self.resets.get(key, {}).get(queue_id)) is not None:
+            return reset
+        return None if (queues := self.table.get(key)) is None else queues.get(queue_id)
+
+    def queues_of(self, group: str, topic: str) -> dict[int, int]:
+        """The group's committed offsets in a topic, by queue id. Do not change the result."""
+        return self.table.get(f"{topic}@{group}", {})
 
     def commit(self, group: str, topic: str, queue_id: int, offset: int, *, hand_back: bool = True, key: str = "") -> bool:
         """Record that `group` consumed up to `offset` (exclusive). Returns False, and changes nothing, if a reset is pending or the table
@@ -266,14 +250,14 @@ class OffsetTable(Table):
         queues = self.table.get(key)
         before = None if queues is None else queues.get(queue_id)
         if queues is None or before is None:
-            if not self._has_room():
+            if not self.quota.reserve(1, self.count):
                 return False
             if queues is None:
                 # A deleted group may commit before its next heartbeat. Its start time is now, and not unknown.
                 self.begin(group, topic)
                 queues = self.table[key] = {}
             # If a crash lost this first offset, the group would start at the queue's end, and skip what arrived meanwhile.
-            self._soon()
+            self._save_soon()
             self.on_first(group, topic, (queue_id,))
         if before != offset:
             queues[queue_id] = offset
@@ -304,6 +288,207 @@ class OffsetTable(Table):
         self.rewound[key] = max(self._now_ms(), self.rewound.get(key, 0) + 1)
         self.changed(key)
 
+    def clone(self, source: str, target: str, topic: str) -> bool:
+        """Give `target` the offsets `source` has committed of `topic`; False if there is no room for them."""
+        queues = self.table.get(f"{topic}@{source}")
+        if not queues:
+            return True
+        if not self.reserve_room(target, topic, queues):
+            return False
+        key = f"{topic}@{target}"
+        former = self.queues_of(target, topic)
+        self.table[key] = dict(queues)
+        self.settle(key, former)
+        self._save_and_log(key, former | queues)
+        self.note_rewind(key)
+        lowered = {queue_id: offset for queue_id, offset in queues.items() if offset < former.get(queue_id, 0)}
+        self.on_back(target, topic, lowered)
+        self.on_first(target, topic, queues.keys() - former.keys())
+        return True
+
+    def count(self) -> int:
+        """The number of offsets. This visits all keys."""
+        return sum(map(len, self.table.values()))
+
+    def reserve_room(self, group: str, topic: str, queues: dict[int, int]) -> bool:
+        """Reserve room for these offsets. Returns False if the table is full."""
+        new = len(queues.keys() - self.queues_of(group, topic).keys())
+        return not new or self.quota.reserve(new, self.count)
+
+    def end_with(self, end_of: Callable[[str, int], int | None], at_least: Offsets, only: Iterable[str] | None = None) -> Steps[int]:
+        """Lower each offset that is beyond the end of its queue, in steps. Returns how many offsets were lowered.
+
+        A power cut or a truncation has shortened the log. An offset beyond a queue's end would skip the next messages stored there. This
+        concerns committed offsets, pending resets and owed commits.
+
+        `end_of(topic, queue_id)` returns the end, or None if that is unknown. `at_least` has lower bounds of the ends, by topic and queue
+        id: for an offset up to these, `end_of` is not called. `only` limits the committed offsets that are compared to these keys.
+        """
+        lowered = 0
+        pace = Pace()
+        committed = self.table if only is None else {key: self.table[key] for key in only if key in self.table}
+        for table in (committed, self.resets, self.owed):
+            for key, queues in list(table.items()):
+                topic = key.rpartition("@")[0]
+                known = at_least.get(topic, {})
+                for queue_id, offset in queues.items():
+                    if offset <= known.get(queue_id, 0):
+                        continue
+                    end = end_of(topic, queue_id)
+                    if end is not None and offset > end:
+                        queues[queue_id] = end  # adds no key, so the iteration is safe
+                        lowered += 1
+                        self._lowered.setdefault(key, set()).add(queue_id)
+                if pace.due():
+                    yield
+        if lowered:
+            self.dirty = True
+        return lowered
+
+    # --- resets
+
+    def reset(self, group: str, topic: str, queue_id: int, offset: int) -> None:
+        """Move a group: its next pull of the queue is told to go to `offset`."""
+        self.reset_all(group, topic, {queue_id: offset})
+
+    def reset_all(self, group: str, topic: str, moved: dict[int, int]) -> None:
+        """Reset a group's offsets in several queues."""
+        key = f"{topic}@{group}"
+        self._announcements.restart(key, moved)
+        for table in (self.table, self.pulled.table, self.resets):
+            table.setdefault(key, {}).update(moved)
+        self.settle(key, moved)
+        self.note_rewind(key)
+        self._save_and_log(key, moved)
+        self._save_soon()
+        self.on_back(group, topic, moved)
+
+    def reset_pending(self, group: str, topic: str, queue_id: int) -> bool:
+        return queue_id in self.resets.get(f"{topic}@{group}", ())
+
+    def tell_reset(self, group: str, topic: str, queue_id: int, at: int | None, *, only_once: bool = False) -> int | None:
+        """Return the offset of the pending reset for a consumer that pulls from `at`, and count that announcement.
+
+        Returns None if this pull completes the reset. `at` is None for a pull that is older than the reset. `only_once` is for an
+        application that chooses its offsets: as at Apache, one answer completes the reset. The queue must have a pending reset.
+        """
+        key = f"{topic}@{group}"
+        offset = self.resets[key][queue_id]
+        if only_once and at is not None:
+            return self.take_reset(group, topic, queue_id)
+        if at is not None and self._announcements.is_completed_by(key, queue_id, reset_to=offset, pulled_from=at):
+            self.take_reset(group, topic, queue_id)
+            return None
+        self._announcements.add(key, queue_id)
+        return offset
+
+    def end_told_reset(self, group: str, topic: str, queue_id: int) -> None:
+        """End the queue's pending reset if it was announced, so that a newer choice of an offset can replace it.
+
+        The consumer that was told of the reset may have stopped before it followed.
+        """
+        if self._announcements.was_announced(f"{topic}@{group}", queue_id):
+            self.take_reset(group, topic, queue_id)
+
+    def take_reset(self, group: str, topic: str, queue_id: int) -> int | None:
+        """Remove and return the pending reset of a queue. None if there is none."""
+        if not self.resets:
+            return None
+        key = f"{topic}@{group}"
+        queues = self.resets.get(key)
+        if queues is None:
+            return None
+        offset = queues.pop(queue_id, None)
+        if not queues:
+            del self.resets[key]
+            self._announcements.forget(key)
+        if offset is not None:
+            self._save_and_log(key, (queue_id,))  # slaves need not send the consumer here any more
+            self._save_soon()
+        return offset
+
+    # --- start times
+
+    def since_ms(self, group: str, topic: str) -> int | None:
+        """When the group began to consume the topic. 0 if the time is unknown, None if it never did."""
+        key = f"{topic}@{group}"
+        return self.began.get(key, 0 if key in self.table else None)
+
+    def begin(self, group: str, topic: str, ms: int | None = None) -> None:
+        """Record that the group consumes the topic since `ms`, or since now. The earliest time wins. Otherwise the group would skip new
+        messages after the clock is set back."""
+        if ms is None:
+            ms = self._now_ms()
+        known_ms = self.since_ms(group, topic)
+        is_first = known_ms is None and len(self.began) < BEGAN_MAX
+        is_earlier = known_ms is not None and ms < known_ms
+        if is_first or is_earlier:
+            key = f"{topic}@{group}"
+            self.began[key] = ms
+            self.changed(key)
+            self._save_soon()
+            self.on_change(BeganEntry, key)
+
+    def start_provisionally(self, group: str, topic: str, queue_id: int, offset: int, since_ms: int) -> None:
+        """Start a group at the offset for `since_ms`. It may go back later, when a broker that was down knows an earlier time."""
+        if self.commit(group, topic, queue_id, offset):
+            self.note_provisional(f"{topic}@{group}", queue_id, since_ms)
+
+    def note_provisional(self, key: str, queue_id: int, since_ms: int) -> None:
+        """Mark the start in this queue as provisional, unless it is marked already. `since_ms` is the time that gave the start."""
+        queues = self.provisional.setdefault(key, {})
+        if queue_id not in queues:
+            queues[queue_id] = since_ms
+            self._save_and_log(key, (queue_id,))
+
+    def settle(self, key: str, queue_ids: Iterable[int]) -> bool:
+        """Make the start final in these queues: what the group has skipped there stays skipped. Returns whether one was provisional."""
+        queues = self.provisional.get(key, {})
+        settled = [queue_id for queue_id in dict.fromkeys(queue_ids) if queue_id in queues]
+        for queue_id in settled:
+            del queues[queue_id]
+        if settled:
+            if not queues:
+                del self.provisional[key]
+            self._save_and_log(key, settled)
+        return bool(settled)
+
+    # --- roles, and a slave's copy of its master's table
+
+    def become_master(self) -> None:
+        """Drop the state that only a slave needs. The committed offsets stay."""
+        self.slave_commits = None
+        self.supplement.log_end = None
+        self.master_offsets = {}
+        self.unconfirmed = {}
+        if self.owed:
+            # The table has these commits. Left in the file, they would be handed back when this broker is a slave again, however old.
+            self.owed = {}
+            self.dirty = True
+
+    def become_slave(self) -> SlaveCommits:
+        """Begin to track the commits that this slave owes, and drop what only a master needs. A second call changes nothing."""
+        if self.slave_commits is None:
+            self.slave_commits = SlaveCommits(self.owed, self.changed)
+            self.unconfirmed = {}
+            self._announcements = ResetAnnouncements()
+            self.chosen_at = {}
+            self.lose_master()
+        return self.slave_commits
+
+    def lose_master(self) -> None:
+        """Drop a slave's pending resets. It would send their consumers to a master that is gone, and they could read nothing.
+
+        Under elections they stay, because this slave may be the master in a moment."""
+        if not self.elects:
+            self.follow_resets({})
+
+    def follow_resets(self, master: dict[str, dict[int, int]]) -> None:
+        """Copy the master's pending resets to this slave."""
+        if self.supplement.in_use and master != self.resets:  # a small table saves them with its next change
+            self.dirty = True
+        self.resets = master
+
     def follow_rewinds(self, master: dict[str, int]) -> Steps[None]:
         """Copy the times of the master's rewinds to this slave."""
         pace = Pace()
@@ -324,211 +509,8 @@ class OffsetTable(Table):
             # would undo that, and the group would skip the messages that it should get again.
             self.owed.pop(key, None)
 
-    def since_ms(self, group: str, topic: str) -> int | None:
-        """When the group began to consume the topic. 0 if the time is unknown, None if it never did."""
-        key = f"{topic}@{group}"
-        return self.began.get(key, 0 if key in self.table else None)
-
-    def begin(self, group: str, topic: str, ms: int | None = None) -> None:
-        """Record that the group consumes the topic since `ms`, or since now. The earliest time wins. Otherwise the group would skip new
-        messages after the clock is set back."""
-        if ms is None:
-            ms = self._now_ms()
-        known_ms = self.since_ms(group, topic)
-        is_first = known_ms is None and len(self.began) < BEGAN_MAX
-        is_earlier = known_ms is not None and ms < known_ms
-        if is_first or is_earlier:
-            self.began[key := f"{topic}@{group}"] = ms
-            self.changed(key)
-            self._soon()
-            self.on_change(BeganEntry, key)
-
-    def start_provisionally(self, group: str, topic: str, queue_id: int, offset: int, since_ms: int) -> None:
-        """Start a group at the offset for `since_ms`. It may go back later, when a broker that was down knows an earlier time."""
-        if self.commit(group, topic, queue_id, offset):
-            self.note_provisional(f"{topic}@{group}", queue_id, since_ms)
-
-    def note_provisional(self, key: str, queue_id: int, since_ms: int) -> None:
-        """Mark the start in this queue as provisional, unless it is marked already. `since_ms` is the time that gave the start."""
-        if queue_id not in (queues := self.provisional.setdefault(key, {})):
-            queues[queue_id] = since_ms
-            self._moved(key, (queue_id,))
-
-    def settle(self, key: str, queue_ids: Iterable[int]) -> bool:
-        """Make the start final in these queues: what the group has skipped there stays skipped. Returns whether one was provisional."""
-        queues = self.provisional.get(key, {})
-        if settled := [queue_id for queue_id in queue_ids if queues.pop(queue_id, None) is not None]:
-            if not queues:
-                del self.provisional[key]
-            self._moved(key, settled)
-        return bool(settled)
-
-    @property
-    def count_max(self) -> int:
-        return QUEUES_MAX + self._at_start
-
-    def count(self) -> int:
-        """The number of offsets. This visits all keys."""
-        return sum(map(len, self.table.values()))
-
-    def _has_room(self, count: int = 1) -> bool:
-        """Reserve room for `count` more offsets. The table is recounted at intervals, because many operations remove offsets."""
-        if self._room < count:
-            self._refusals += 1
-            if self._refusals % COUNTED_EVERY == 1:
-                self._room = self.count_max - self.count()
-                if self._room < count and self._refusals == 1:
-                    logger.error(
-                        "there is no room for more consumer offsets: new groups cannot save their progress. Delete groups and topics that "
-                        "are unused, or restart the broker"
-                    )
-            if self._room < count:
-                return False
-        self._refusals = 0
-        self._room -= count
-        return True
-
-    def forget(self, key: str, *, as_new: bool) -> None:
-        """Remove a group's offsets in a topic, and all else that the table has for the key.
-
-        With `as_new`, the group counts as a new one when it returns. Otherwise it gets the start time 0, and so begins each queue with the
-        first message.
-        """
-        queue_ids = list(self.table.get(key, ()))
-        # The topic may be removed next, and begin at offset 0 again. So the table's file must not keep higher offsets.
-        self.dirty |= as_new and any(self.table.get(key, {}).values())
-        for table in self._tables():
-            table.pop(key, None)
-        if not as_new:
-            self.began[key] = 0
-        self._room += len(queue_ids)
-        self._moved(key, queue_ids)
-        # The log gets the latest change first. So a slave learns the start time before it loses the offsets, and never lacks both.
-        self.on_change(BeganEntry, key)
-
-    def become_slave(self) -> SlaveCommits:
-        """Begin to track the commits that this slave owes, and drop what only a master needs. A second call changes nothing."""
-        if self.slave_commits is None:
-            self.slave_commits = SlaveCommits(self.owed, self.changed)
-            self.unconfirmed = {}
-            self._resets_told = {}
-            self.chosen_at = {}
-            self.lose_master()
-        return self.slave_commits
-
-    def lose_master(self) -> None:
-        """Drop a slave's pending resets. It would send their consumers to a master that is gone, and they could read nothing.
-
-        Under elections they stay, because this slave may be the master in a moment."""
-        if not self.elects:
-            self.follow_resets({})
-
-    def become_master(self) -> None:
-        """Drop the state that only a slave needs. The committed offsets stay."""
-        self.slave_commits = None
-        self.supplement.log_end = None
-        self.master_offsets = {}
-        self.unconfirmed = {}
-        if self.owed:
-            # The table has these commits. Left in the file, they would be handed back when this broker is a slave again, however old.
-            self.owed = {}
-            self.dirty = True
-
-    def _moved(self, key: str, queue_ids: Iterable[int]) -> None:
-        """Have a change of these queues saved as one that is no plain step forward, and have it written into the log."""
-        self.changed(key)
-        self.on_change(OffsetEntry, key, queue_ids)
-
-    def end_with(self, end_of: Callable[[str, int], int | None], at_least: Offsets, only: Iterable[str] | None = None) -> Steps[int]:
-        """Lower each offset that is beyond the end of its queue, in steps. Returns how many offsets were lowered.
-
-        A power cut or a truncation has shortened the log. An offset beyond a queue's end would skip the next messages stored there. This
-        concerns committed offsets, pending resets and owed commits.
-
-        `end_of(topic, queue_id)` returns the end, or None if that is unknown. `at_least` has lower bounds of the ends, by topic and queue
-        id: for an offset up to these, `end_of` is not called. `only` limits the committed offsets that are compared to these keys.
-        """
-        lowered = 0
-        pace = Pace()
-        committed = self.table if only is None else {key: self.table[key] for key in only if key in self.table}
-        for table in (committed, self.resets, self.owed):
-            for key, queues in list(table.items()):
-                topic = key.rpartition("@")[0]
-                known = at_least.get(topic, {})
-                for queue_id, offset in queues.items():
-                    if offset > known.get(queue_id, 0) and (end := end_of(topic, queue_id)) is not None and offset > end:
-                        queues[queue_id] = end  # adds no key, so the iteration is safe
-                        lowered += 1
-                        self._lowered.setdefault(key, set()).add(queue_id)
-                if pace.due():
-                    yield
-        self.dirty = self.dirty or lowered > 0
-        return lowered
-
-    def query(self, group: str, topic: str, queue_id: int) -> int | None:
-        """The pending reset, or else the committed offset. None if the group never committed."""
-        key = f"{topic}@{group}"
-        if self.resets and (reset := self.resets.get(key, {}).get(queue_id)) is not None:
-            return reset
-        return None if (queues := self.table.get(key)) is None else queues.get(queue_id)
-
-    @property
-    def pulled(self) -> dict[str, dict[int, int]]:
-        """The next offset of the last answer to a pull. For statistics only."""
-        if self.catch_up is not None:
-            self.catch_up()
-        return self._pulled
-
-    def commit_pull(self, key: str, queue_id: int, offset: int) -> None:
-        """Note the next offset of an answer to a pull, for statistics. At `PULLED_MAX` keys, a new key replaces the oldest."""
-        if self.catch_up is not None:  # the kernel's older offset would replace this one
-            self.catch_up()
-        queues = self._pulled.get(key)
-        if queues is None:
-            if len(self._pulled) >= PULLED_MAX:
-                del self._pulled[next(iter(self._pulled))]
-            queues = self._pulled[key] = {}
-        queues[queue_id] = offset
-
-    def limit_pulled(self) -> None:
-        """Clear the pulled offsets if there are too many. Active consumers restore theirs with the next pull."""
-        if sum(map(len, self.pulled.values())) > QUEUES_MAX + self._at_start:
-            self.pulled.clear()
-
-    def query_pull(self, group: str, topic: str, queue_id: int) -> int | None:
-        return self.pulled.get(f"{topic}@{group}", {}).get(queue_id)
-
-    def reset(self, group: str, topic: str, queue_id: int, offset: int) -> None:
-        """Move a group: its next pull of the queue is told to go to `offset`."""
-        self.reset_all(group, topic, {queue_id: offset})
-
-    def reset_all(self, group: str, topic: str, moved: dict[int, int]) -> None:
-        """Reset a group's offsets in several queues."""
-        key = f"{topic}@{group}"
-        told = self._resets_told.get(key, {})
-        for queue_id in told.keys() & moved.keys():
-            del told[queue_id]
-        for table in (self.table, self.pulled, self.resets):
-            table.setdefault(key, {}).update(moved)
-        self.settle(key, moved)
-        self.note_rewind(key)
-        self._moved(key, moved)
-        self._soon()
-        self.on_back(group, topic, moved)
-
-    def reserve_room(self, group: str, topic: str, queues: dict[int, int]) -> bool:
-        """Reserve room for these offsets. Returns False if the table is full."""
-        new = len(queues.keys() - self.queues_of(group, topic).keys())
-        return not new or self._has_room(new)
-
-    def follow_resets(self, master: dict[str, dict[int, int]]) -> None:
-        """Copy the master's pending resets to this slave."""
-        if self.supplement.in_use and master != self.resets:  # a small table saves them with its next change
-            self.dirty = True
-        self.resets = master
-
     def follow_start_times(self, master: OffsetsAndResets) -> Steps[None]:
-        """Copy the master's start times to this slave, also for groups whose offsets are not copied yet."""
+        """Copy the master's start times and provisional starts to this slave, also for groups whose offsets are not copied yet."""
         pace = Pace()
         for key in [*self.began, *master.began, *master.offset_table]:
             # The master has offsets but no time, and this slave has not copied those offsets yet. The time 0 says that the group is not
@@ -543,73 +525,29 @@ class OffsetTable(Table):
             if pace.due():
                 yield
         differs = False
-        for some in _parts(master.provisional):
-            differs |= any(queues != self.provisional.get(key) for key, queues in some.items())
+        for some in in_parts(master.provisional):
+            if any(queues != self.provisional.get(key) for key, queues in some.items()):
+                differs = True
             yield
-        self.dirty |= differs or len(self.provisional) != len(master.provisional)
+        if differs or len(self.provisional) != len(master.provisional):
+            self.dirty = True
         self.provisional = dict(master.provisional)
 
-    def reset_pending(self, group: str, topic: str, queue_id: int) -> bool:
-        return queue_id in self.resets.get(f"{topic}@{group}", ())
-
-    def tell_reset(self, group: str, topic: str, queue_id: int, at: int | None, *, only_once: bool = False) -> int | None:
-        """Return the offset of the pending reset for a consumer that pulls from `at`, and count that announcement.
-
-        Returns None if this pull completes the reset. `at` is None for a pull that is older than the reset. `only_once` is for an
-        application that chooses its offsets: as at Apache, one answer completes the reset. The queue must have a pending reset.
-        """
-        key = f"{topic}@{group}"
-        offset = self.resets[key][queue_id]
-        if only_once and at is not None:
-            return self.take_reset(group, topic, queue_id)
-        told = self._resets_told.setdefault(key, {})
-        count = told.get(queue_id, 0)
-        # The reset is complete when a consumer pulls from its offset after it was announced. A pull that is there by chance does not
-        # count, because that consumer may still commit its old position. A consumer that never follows must not block commits for ever.
-        if at is not None and count and (at == offset or count >= TOLD_MAX):
-            self.take_reset(group, topic, queue_id)
-            return None
-        told[queue_id] = count + 1
-        return offset
-
-    def end_told_reset(self, group: str, topic: str, queue_id: int) -> None:
-        """End the queue's pending reset if it was announced, so that a newer choice of an offset can replace it.
-
-        The consumer that was told of the reset may have stopped before it followed.
-        """
-        if self._resets_told.get(f"{topic}@{group}", {}).get(queue_id):
-            self.take_reset(group, topic, queue_id)
-
-    def take_reset(self, group: str, topic: str, queue_id: int) -> int | None:
-        """Remove and return the pending reset of a queue. None if there is none."""
-        if not self.resets:
-            return None
-        key = f"{topic}@{group}"
-        queues = self.resets.get(key)
-        if queues is None:
-            return None
-        offset = queues.pop(queue_id, None)
-        if not queues:
-            del self.resets[key]
-            self._resets_told.pop(key, None)
-        if offset is not None:
-            self._moved(key, (queue_id,))  # slaves need not send the consumer here any more
-            self._soon()
-        return offset
+    # --- finding and removing keys
 
     def topics_of(self, group: str) -> Steps[list[str]]:
         """The topics a group has committed offsets of, sorted."""
         mark = f"@{group}"
-        keys = yield from self.chosen(lambda some: [key for key in some if key.endswith(mark)])
+        keys = yield from self.select_keys(lambda some: [key for key in some if key.endswith(mark)])
         return sorted(key.removesuffix(mark) for key in keys)
 
     def groups_of(self, topic: str) -> Steps[list[str]]:
         """The groups that have committed offsets of a topic, sorted."""
         mark = f"{topic}@"
-        keys = yield from self.chosen(lambda some: [key for key in some if key.startswith(mark)])
+        keys = yield from self.select_keys(lambda some: [key for key in some if key.startswith(mark)])
         return sorted(key.removeprefix(mark) for key in keys)
 
-    def chosen(self, choice: Choice) -> Steps[list[str]]:
+    def select_keys(self, choice: Choice) -> Steps[list[str]]:
         """Return the keys that `choice` selects, in steps. `choice` gets `LOOKS_A_STEP` keys at a time."""
         keys = list(self.table)
         found = []
@@ -618,23 +556,24 @@ class OffsetTable(Table):
             yield
         return found
 
-    def queues_of(self, group: str, topic: str) -> dict[int, int]:
-        return self.table.get(f"{topic}@{group}", {})
+    def forget(self, key: str, *, as_new: bool) -> None:
+        """Remove a group's offsets in a topic, and all else that the table has for the key.
 
-    def clone(self, source: str, target: str, topic: str) -> bool:
-        """Give `target` the offsets `source` has committed of `topic`; False if there is no room for them."""
-        queues = self.table.get(f"{topic}@{source}")
-        if queues and self.reserve_room(target, topic, queues):
-            key = f"{topic}@{target}"
-            former = self.queues_of(target, topic)
-            self.table[key] = dict(queues)
-            self.settle(key, former)
-            self._moved(key, former | queues)
-            self.note_rewind(key)
-            self.on_back(target, topic, {queue_id: offset for queue_id, offset in queues.items() if offset < former.get(queue_id, 0)})
-            self.on_first(target, topic, queues.keys() - former.keys())
-            return True
-        return not queues
+        With `as_new`, the group counts as a new one when it returns. Otherwise it gets the start time 0, and so begins each queue with the
+        first message.
+        """
+        queue_ids = list(self.table.get(key, ()))
+        # The topic may be removed next, and begin at offset 0 again. So the table's file must not keep higher offsets.
+        if as_new and any(self.table.get(key, {}).values()):
+            self.dirty = True
+        for table in self._tables():
+            table.pop(key, None)
+        if not as_new:
+            self.began[key] = 0
+        self.quota.release(len(queue_ids))
+        self._save_and_log(key, queue_ids)
+        # The log gets the latest change first. So a slave learns the start time before it loses the offsets, and never lacks both.
+        self.on_change(BeganEntry, key)
 
     def removal(self, choice: Choice) -> Steps[Callable[[], None]]:
         """Prepare the removal of the keys that `choice` selects. This searches in steps, and changes nothing.
@@ -661,21 +600,76 @@ class OffsetTable(Table):
 
         return removal
 
+    def _remove(self, choices: Sequence[Callable[[dict[str, Any]], list[str]]]) -> None:
+        """Remove the selected keys. `choices` has one function for each dictionary of `_tables`."""
+        for table, choice in zip(self._tables(), choices, strict=True):
+            for key in choice(table):
+                del table[key]
+                self.dirty = True
+                self.touched.add(key)
+                self.quota.count_again()
+
+    def _tables(self) -> tuple[dict[str, Any], ...]:
+        """All dictionaries with keys `topic@group`. A deletion must clear each, or a new topic of that name would inherit the entry."""
+        merged = self.slave_commits.last_merged if self.slave_commits else {}
+        return (
+            self.table,
+            self.pulled.table,
+            self.resets,
+            self._announcements.counts,
+            self.owed,
+            merged,
+            self.master_offsets,
+            self.began,
+            self.rewound,
+            self.provisional,
+            self.chosen_at,
+        )
+
+    # --- the records of the log
+
     def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
         yield from (((OffsetEntry, key), set(self.table.get(key, ()))) for key in list(self.table))
         yield from (((BeganEntry, key), WHOLE) for key in list(self.began))
 
     def take_lowered(self) -> Iterator[tuple[Key, Iterable[Any]]]:
+        """The offsets that `end_with` has lowered since the last call. They count as chosen, so that they cancel owed commits."""
         while self._lowered:
             key, queue_ids = self._lowered.popitem()
             yield (OffsetEntry, key), map(Chosen, queue_ids)
 
     def entries_at_start(self) -> Iterator[tuple[Key, Collection[Any]]]:
+        """Each key, with the queues in which its offset is 0."""
         for key in list(self.table):
             yield (OffsetEntry, key), [queue_id for queue_id, offset in self.table.get(key, {}).items() if not offset]
 
+    def _save_and_log(self, key: str, queue_ids: Iterable[int]) -> None:
+        """Have a change of these queues saved as one that is no plain step forward, and have it written into the log."""
+        self.changed(key)
+        self.on_change(OffsetEntry, key, queue_ids)
+
+    # --- the file
+
+    def changed(self, key: str, forward: bool = False, *, from_log: bool = False) -> None:
+        """Have the entries of this key saved: in the supplement if that is safe, and otherwise with the whole table.
+
+        `forward` says that existing offsets have grown, and nothing else has changed. `from_log` says that the change comes from a record.
+        """
+        self.touched.add(key)
+        if self.uncompared is not None:
+            self.uncompared.keys.add(key)
+        # Under elections, a restart applies the change from the log again, so the whole table need not be written at once. The master of a
+        # manual group does not replay its own records.
+        is_replayed = self.elects and (from_log or self.slave_commits is None)
+        if self.supplement.in_use and (forward or is_replayed):
+            self.supplement.note(key, is_jump=not forward)
+        else:
+            self.dirty = True
+
     def prepare_save(self) -> bool:
-        self.dirty |= self.supplement.has_jumps
+        """Whether a file must be written. This save is asked for, so any change but a step forward goes into the whole table."""
+        if self.supplement.has_jumps:
+            self.dirty = True
         return self.supplement.is_due()
 
     def files(self) -> dict[str, Callable[[bytes | None], None]]:
@@ -694,7 +688,14 @@ class OffsetTable(Table):
             self.owed.update(found.owed)
             self.version = found.data_version or self.version
             self.supplement.table_loaded(found.trmq_serial)
-            self._at_start = sum(map(len, self.table.values()))
+            self.quota.at_start = self.count()
+
+    def encode(self, log_end: Callable[[], int] | None = None) -> Iterator[bytes]:
+        """The text of the file. A slave passes `log_end`, which is called after the last offset. Clears `dirty`."""
+        if self.dirty or self.supplement.in_use:
+            self.version = next_version(self.version, self._now_ms())
+            self.dirty = False
+        return self.pieces("file", log_end, self.supplement.begin_anew(self.count()))
 
     def pieces(
         self, reader: Literal["apache", "slave", "file"] = "apache", log_end: Callable[[], int] | None = None, serial: int | None = None
@@ -702,10 +703,11 @@ class OffsetTable(Table):
         """Encode the table in Apache's format (unquoted integer keys), `KEYS_MAX` keys at a time.
 
         The file and a trmq slave also get trmq's own fields, which Apache ignores. The slave gets standard JSON, which is decoded much
-        faster."""
+        faster. `log_end` is called after the last offset. `serial` ties the file to its file of changes.
+        """
         complete = reader != "apache"
         quoted_keys = reader == "slave"
-        parts = self._saved_parts if reader == "file" else _parts
+        parts = self._saved_parts if reader == "file" else in_parts
         yield b'{"dataVersion":' + encode_body(self.version) + b',"offsetTable":{'
         yield from joined(entries_of(parts(self.table), quoted_keys))
         for name, table in (b"resets", self.resets), (b"owed", self.owed), (b"provisional", self.provisional):
@@ -716,38 +718,21 @@ class OffsetTable(Table):
             if complete and times:
                 yield b'},"%b":{' % name
                 yield from joined(msgspec.json.encode(part)[1:-1] for part in parts(times))
-        last = b"}" if serial is None else b',"trmqSerial":%d}' % serial
-        yield b"}" + last if log_end is None else b'},"logEnd":%d' % log_end() + last
+        end = b"}"
+        if log_end is not None:
+            end += b',"logEnd":%d' % log_end()
+        if serial is not None:
+            end += b',"trmqSerial":%d' % serial
+        yield end + b"}"
 
     def _saved_parts(self, table: dict[str, T]) -> Iterator[dict[str, T]]:
-        """`_parts` without the topics and groups that are being deleted."""
-        for part in _parts(table):
+        """`in_parts` without the topics and groups that are being deleted."""
+        for part in in_parts(table):
             if self.unwritten:
-                count = len(part)
-                part = {key: part[key] for key in part if self.unwritten.isdisjoint((key[: key.rfind("@")], key[key.rfind("@") :]))}
+                deleted = set(of_any(self.unwritten)(part))
+                part = {key: part[key] for key in part if key not in deleted}
                 # If the deletion fails, the keys that are left out must return to the file. Only a write of the whole table does that.
-                self.dirty |= self.supplement.in_use and len(part) < count
+                if deleted and self.supplement.in_use:
+                    self.dirty = True
             if part:
                 yield part
-
-    def encode(self, log_end: Callable[[], int] | None = None) -> Iterator[bytes]:
-        """The text of the file. A slave passes `log_end`, which is called after the last offset. Clears `dirty`."""
-        if self.dirty or self.supplement.in_use:
-            self.version = next_version(self.version, self._now_ms())
-            self.dirty = False
-        return self.pieces("file", log_end, self.supplement.begin_anew(self.count()))
-
-    def _tables(self) -> tuple[dict[str, Any], ...]:
-        """All dictionaries with keys `topic@group`. A deletion must clear each, or a new topic of that name would inherit the entry."""
-        merged = self.slave_commits.last_merged if self.slave_commits else {}
-        times = self.began, self.rewound, self.provisional, self.chosen_at
-        return self.table, self.pulled, self.resets, self._resets_told, self.owed, merged, self.master_offsets, *times
-
-    def _remove(self, choices: Sequence[Callable[[dict[str, Any]], list[str]]]) -> None:
-        """Remove the selected keys. `choices` has one function for each dictionary of `_tables`."""
-        for table, chosen in zip(self._tables(), choices, strict=True):
-            for key in chosen(table):
-                del table[key]
-                self.dirty = True
-                self.touched.add(key)
-                self._refusals = 0  # count again

@@ -181,7 +181,7 @@ async def test_the_commit_flag_commits(autojump_clock: MockClock) -> None:
         assert lab.broker.offsets.query("g", "T", 0) is None
         await client.pull(offset=3, sys_flag=4 | 1, commit_offset=2)
         assert lab.broker.offsets.query("g", "T", 0) == 2
-        assert lab.broker.offsets.query_pull("g", "T", 0) == 5
+        assert lab.broker.offsets.pulled.query("g", "T", 0) == 5
 
 
 async def test_a_reset_is_told_until_somebody_goes_there(autojump_clock: MockClock) -> None:

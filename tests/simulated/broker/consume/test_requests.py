@@ -283,7 +283,7 @@ async def test_a_group_whose_offsets_were_forgotten_goes_on_where_it_was(
 ) -> None:
     """The group continues at the beginning of its queues, although those messages are older than the group."""
     monkeypatch.setattr("trmq.broker.serving.handlers.consume.offset.YOUNG_BYTES", -1)
-    monkeypatch.setattr("trmq.broker.tables.offsets.QUEUES_MAX", 2)
+    monkeypatch.setattr("trmq.broker.tables.offset_quota.QUEUES_MAX", 2)
     async with running() as lab:
         client, offsets = await lab.client(), lab.broker.offsets
         await client.send("T", queue_id=1)

@@ -135,7 +135,7 @@ async def test_nothing_is_kept_of_held_pulls_that_were_answered(autojump_clock: 
 
 async def test_what_is_remembered_of_pulls_is_limited_for_all_together(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trmq.broker.services.clients.housekeeping.HISTORIES_MAX", 25, raising=False)
-    monkeypatch.setattr("trmq.broker.tables.offsets.QUEUES_MAX", 25)
+    monkeypatch.setattr("trmq.broker.tables.offset_quota.QUEUES_MAX", 25)
     async with running() as lab:
         lab.broker.topics.create("T", 20)
         clients = {count: await lab.client(f"c{count}") for count in (2, 20, 15, 19)}
@@ -145,7 +145,7 @@ async def test_what_is_remembered_of_pulls_is_limited_for_all_together(autojump_
                 await client.pull(consumer_group=client.name, queue_id=queue_id)
         await trio.sleep(11)
         assert [count for count, client in clients.items() if not client.conn.closed] == [2, 15]
-        assert sum(map(len, lab.broker.offsets.pulled.values())) <= 25
+        assert sum(map(len, lab.broker.offsets.pulled.table.values())) <= 25
 
 
 async def test_few_queries_by_key_keep_large_messages_at_a_time(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -182,7 +182,7 @@ async def test_a_timer_in_a_batch_is_refused(autojump_clock: MockClock) -> None:
 
 
 async def test_a_clone_of_offsets_without_room_is_refused(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trmq.broker.tables.offsets.QUEUES_MAX", 1)
+    monkeypatch.setattr("trmq.broker.tables.offset_quota.QUEUES_MAX", 1)
     async with running() as lab:
         lab.broker.topics.create("T", 1)
         lab.broker.offsets.commit("g", "T", 0, 0)

@@ -32,7 +32,7 @@ from trmq.wire.fastjson import run
 
 @pytest.mark.slow
 async def test_a_reset_of_many_queues_is_short_and_needs_room(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trmq.broker.tables.offsets.QUEUES_MAX", 15_000)
+    monkeypatch.setattr("trmq.broker.tables.offset_quota.QUEUES_MAX", 15_000)
     async with running() as lab:
         client, codes = await lab.client(), []
         lab.broker.topics.create("T", 10_000)

@@ -245,7 +245,7 @@ async def test_a_removed_group_keeps_its_offsets_until_they_expire_and_then_skip
 
 
 async def test_expired_offsets_of_stopped_groups_make_room_in_a_full_table(autojump_clock, monkeypatch):
-    monkeypatch.setattr("trmq.broker.tables.offsets.QUEUES_MAX", 5)
+    monkeypatch.setattr("trmq.broker.tables.offset_quota.QUEUES_MAX", 5)
     async with running(**SMALL) as lab:
         client, offsets = await lab.client(), lab.broker.offsets
         await client.send("T")

@@ -77,7 +77,7 @@ async def test_many_deletions_are_noted_by_turns(autojump_clock: MockClock) -> N
 
 
 async def test_room_for_offsets_is_made_by_turns(autojump_clock: MockClock, monkeypatch) -> None:
-    monkeypatch.setattr("trmq.broker.tables.offsets.QUEUES_MAX", 10_000)
+    monkeypatch.setattr("trmq.broker.tables.offset_quota.QUEUES_MAX", 10_000)
     costly_items(monkeypatch, 5)
     async with running() as lab:
         lab.broker.offsets.table = {f"T@g{number}": dict.fromkeys(range(100), 0) for number in range(100)}

@@ -213,8 +213,8 @@ def test_groups_and_topics_of_offsets() -> None:
 
 
 def test_offsets_have_a_limit_and_what_is_known_moves_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trmq.broker.tables.offsets.QUEUES_MAX", 3)
-    monkeypatch.setattr("trmq.broker.tables.offsets.COUNTED_EVERY", 2)
+    monkeypatch.setattr("trmq.broker.tables.offset_quota.QUEUES_MAX", 3)
+    monkeypatch.setattr("trmq.broker.tables.offset_quota.COUNTED_EVERY", 2)
     table = OffsetTable(lambda: 0)
     assert [table.commit("g", "T", queue, 1) for queue in range(5)] == [True, True, True, False, False]
     assert table.commit("g", "T", 0, 2)
@@ -249,7 +249,7 @@ def test_what_was_there_at_the_start_takes_no_room_of_others(monkeypatch: pytest
     table = OffsetTable(lambda: 0)
     for queue in range(5):
         table.commit("g", "T", queue, 1)
-    monkeypatch.setattr("trmq.broker.tables.offsets.QUEUES_MAX", 3)
+    monkeypatch.setattr("trmq.broker.tables.offset_quota.QUEUES_MAX", 3)
     again = OffsetTable(lambda: 0)
     again.load(b"".join(table.pieces()))
     assert [again.commit("h", "T", queue, 1) for queue in range(5)] == [True, True, True, False, False]

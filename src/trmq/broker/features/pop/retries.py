@@ -122,7 +122,7 @@ class GroupRetries:
         """
         wanted = dict[str, bool]()
         pace = Pace()
-        for key in (yield from self._offsets.chosen(of_any(names))):
+        for key in (yield from self._offsets.select_keys(of_any(names))):
             name, _, group = key.rpartition("@")
             prefix = real_topic("", group, RETRY_V1)
             wanted[name] = wanted.get(name, True) and name.startswith(prefix) and is_wanted(group, name.removeprefix(prefix))
