@@ -21,7 +21,11 @@ PRODUCT = Path("src/trmq")
 SUBJECTS = {
     "acks": ("replica/quorum.py", "replica/write_policy.py", "broker/base/commit/pending_acks.py"),
     "flushes": ("log/durability/durability.py", "log/durability/flush_schedule.py", "log/durability/marks.py"),
-    "votes": ("raft/election.py", "replica/standing/voter.py", "controller/elect.py"),
+    "votes": (
+        *(f"raft/{name}.py" for name in ("election", "ballot", "survey", "timing", "transfer")),
+        "replica/standing/voter.py",
+        "controller/elect.py",
+    ),
     "commits": ("raft/core.py", "raft/entries.py", "replica/commit.py", "replica/sync_state_set.py"),
     "truncation": ("replica/epochs.py", "replica/epoch_session.py", "replica/divergence.py", "log/durability/index_truncation.py"),
     "offsets": ("broker/serving/positions/offset_rule.py", "broker/tables/slave_commits.py", "broker/membership/roles/offset_fit.py"),
@@ -30,7 +34,10 @@ SUBJECTS = {
     "progress": ("client/values/process_queue.py",),
     "locks": ("broker/tables/locks.py", "broker/tables/log/lock_journal.py"),
     "transactions": tuple(f"broker/features/transactions/{name}.py" for name in ("ledger", "recovery", "service")),
-    "pops": tuple(f"broker/features/pop/{name}.py" for name in ("progress", "journal", "search", "service")),
+    "pops": tuple(
+        f"broker/features/pop/{name}.py"
+        for name in ("progress", "journal", "search", "service", "loading", "states", "journal_writer", "snapshots", "dead_letters")
+    ),
     "access": ("broker/services/access/policy.py", "broker/services/access/guard.py", "remoting/authenticator.py"),
     "timers": (
         "broker/features/timers/pending.py",

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from support.seeded import Patch, bug
 from trmq.broker.features.pop.journal import Replay
 from trmq.broker.features.pop.progress import Lease, Progress
-from trmq.broker.features.pop.service import Pops
+from trmq.broker.features.pop.states import PopStates
 
 
 @bug("P-POP-1")
@@ -53,4 +53,4 @@ def a_slave_serves_no_pops(patch: Patch) -> None:
 
 @bug("P-POP-7")
 def a_visible_message_wakes_no_pop(patch: Patch) -> None:
-    patch.setattr(Pops, "wake", lambda pops, place: None)
+    patch.setattr(PopStates, "wake", lambda states, place: None)

@@ -14,7 +14,8 @@ from property.decisions.broker_pair import STORES, BrokerPair
 from property.decisions.pop_groups import PopGroup
 from property.machine import SEEDS
 from trmq.broker.features.pop.journal import SPAN_LEASES
-from trmq.broker.features.pop.service import HAND_BACK_S, SNAPSHOT_S
+from trmq.broker.features.pop.service import HAND_BACK_S
+from trmq.broker.features.pop.snapshots import SNAPSHOT_S
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode

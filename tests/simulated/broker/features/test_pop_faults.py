@@ -120,7 +120,7 @@ async def test_a_broken_journal_causes_no_second_dead_letter(autojump_clock: Moc
         lab.broker.groups.update(SubscriptionGroupConfig("g", retry_max_times=0))
         client = await lab.client()
         await fill(client, 1)
-        monkeypatch.setattr(lab.broker.pops.journal, "append", Mock(side_effect=Unreadable("a bad sector")))
+        monkeypatch.setattr(lab.broker.pops.writer.journal, "append", Mock(side_effect=Unreadable("a bad sector")))
         await pop(client, invisibleTime=500)
         await trio.sleep(5)
         assert (lab.broker.offsets.query("g", "T", 0), (await client.pull("%DLQ%g")).ext["maxOffset"]) == (1, "1")
@@ -358,22 +358,22 @@ async def test_a_damaged_log_offset_in_a_spent_message_does_not_stop_the_broker(
 
 @pytest.mark.parametrize("end", ["ack", "time", "stop"])
 async def test_the_deferred_pop_of_a_push_consumer_reaches_the_next_master(autojump_clock: MockClock, monkeypatch, end: str) -> None:
-    monkeypatch.setattr("trmq.broker.features.pop.service.DEFERRED_S", 3)
+    monkeypatch.setattr("trmq.broker.features.pop.journal_writer.DEFERRED_S", 3)
     world = World(3)
     async with running(world) as lab:
         client = await lab.client()
         await fill(client, 3)
         await ack(client, (await pop(client, maxMsgNums=1))[0])
         await trio.sleep(1)
-        before = lab.broker.pops.journal.end
+        before = lab.broker.pops.writer.journal.end
         popped = await pop(client, trmqHolder=7, invisibleTime=60_000)
-        assert lab.broker.pops.journal.end == before
+        assert lab.broker.pops.writer.journal.end == before
         if end == "ack":
             assert await ack(client, popped[1]) == 0
         elif end == "time":
             await trio.sleep(4)
         if end != "stop":
-            assert lab.broker.pops.journal.end == before + 1
+            assert lab.broker.pops.writer.journal.end == before + 1
             world.host("broker").crash("kill")
     async with running(world) as lab:
         client = await lab.client()
@@ -383,7 +383,7 @@ async def test_the_deferred_pop_of_a_push_consumer_reaches_the_next_master(autoj
 
 
 async def test_an_ack_is_recorded_behind_more_deferred_pops_than_a_segment_holds(autojump_clock, no_snapshots, monkeypatch) -> None:
-    monkeypatch.setattr("trmq.broker.features.pop.service.DEFERRED_S", 30)
+    monkeypatch.setattr("trmq.broker.features.pop.journal_writer.DEFERRED_S", 30)
     world, group, small = World(3), "g" * 100, {"mapped_file_size_commit_log": 4096, "max_message_size": 2000}
     async with running(world, **small) as lab:
         client = await lab.client()
@@ -400,7 +400,7 @@ async def test_an_ack_is_recorded_behind_more_deferred_pops_than_a_segment_holds
 @pytest.fixture
 def no_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
     """One would close a gap."""
-    monkeypatch.setattr("trmq.broker.features.pop.service.Pops._take_snapshots", lambda _: trio.sleep_forever())
+    monkeypatch.setattr("trmq.broker.features.pop.snapshots.Snapshots.run", lambda _: trio.sleep_forever())
 
 
 @asynccontextmanager
@@ -436,7 +436,7 @@ async def test_pops_behind_a_blocked_write_and_their_ack_survive_a_kill(autojump
 
 
 async def test_a_pop_waits_when_many_spans_wait_for_a_blocked_write(autojump_clock, monkeypatch) -> None:
-    monkeypatch.setattr("trmq.broker.features.pop.service.BLOCKED_SPANS_MAX", 2)
+    monkeypatch.setattr("trmq.broker.features.pop.journal_writer.BLOCKED_SPANS_MAX", 2)
     async with running() as lab, blocked_log(lab) as client:
         await pop(client, maxMsgNums=1)
         assert lab.broker.store.log.blocked is not None
@@ -454,8 +454,8 @@ async def test_a_span_that_has_waited_is_not_written_behind_its_groups_deletion(
 
 async def test_settling_behind_a_blocked_write_waits_for_a_visible_record(autojump_clock) -> None:
     async with running() as lab, blocked_log(lab):
-        await lab.broker.pops.settle([])
-        assert lab.broker.pops.journal.visible.value == 1
+        await lab.broker.pops.writer.settle([])
+        assert lab.broker.pops.writer.journal.visible.value == 1
 
 
 async def test_a_dead_letter_whose_span_was_blocked_is_not_repeated_after_a_kill(autojump_clock, monkeypatch) -> None:

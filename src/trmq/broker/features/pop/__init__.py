@@ -2,7 +2,10 @@
 
     progress      what one group has been given of one queue; plain code
     journal       the changes of all `Progress`, as records of the log
-    service       `Pops`: the state of a master, and its tasks for deadlines, dead letters and snapshots
+    journal_writer   when those records are written
+    states        the `Progress` of all groups, in line with the consumer offsets
+    snapshots, dead_letters   two tasks of a master
+    service, loading   `Pops`: when a broker serves pops; it connects the other parts
     decisions     what a master remembers of a pop that is repeated; plain code
     search        one request's look through the queues of a topic
     retries       where a group's retries are, and its policy; plain code

@@ -1,6 +1,6 @@
 """The pop journal: leases and acks as records of the log, so that a restarted or new master knows them.
 
-`Journal` writes it, and `Replay` reads it. `Pops` uses both.
+`Journal` writes it, and `Replay` reads it. `JournalWriter` decides when to write, and `Pops` when to read.
 
 A record is a JSON list of `Span`s. Each states the present value of some offsets of one queue. **A missing record never loses a message:**
 a reader ignores a span that would leave a gap, so the offsets in the gap are delivered again. The journal is therefore written where

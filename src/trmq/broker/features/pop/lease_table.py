@@ -22,6 +22,11 @@ class LeaseTable(dict[Place, Progress]):
     __slots__ = ("_sooner", "_wakes", "leased")
 
     def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Make the table empty. No task may be waiting in `next_due`."""
+        self.clear()
         self.leased = 0
         self._wakes: list[tuple[float, Place]] = []
         self._sooner = Signal()

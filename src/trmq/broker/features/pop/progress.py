@@ -100,7 +100,7 @@ class Progress:
         self.dropped = False
         """It has left its table."""
         self.found_at = -1
-        """The value of `Store.queues_dropped` when its queue was last found."""
+        """The value of `OpenQueues.dropped` when its queue was last found."""
         self.number = number
         """The `Queue.number` of its queue. A topic that is created again has other numbers."""
         self.next = start

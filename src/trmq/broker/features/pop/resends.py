@@ -28,7 +28,7 @@ from .progress import Place
 class Resends:
     """Redirects resent dead letters to the retry topic that pops read, and wakes the held pops.
 
-    The three functions are those of `Pops`. `settle` commits the appended records and waits until they are visible, `wake` lets the held
+    The three functions come from `Pops`. `settle` commits the appended records and waits until they are visible, `wake` lets the held
     pops look again, and `note` adds spans to the journal.
     """
 

@@ -132,7 +132,7 @@ class Search:
                     raise
                 break
             if progress is None and place in pops.table:
-                pops.locate(cursor)
+                pops.states.locate(cursor)
             if recent is not None and (self._misses or self._full):
                 recent = None
         if self.count and terms.invisible_ms is not None:
@@ -164,10 +164,10 @@ class Search:
         # The group has finished this queue. Do not create a `Progress` only to find that out.
         if place not in pops.table and pops.offsets.query(*place) == end and not pops.offsets.reset_pending(*place):
             return
-        progress = pops.progress(place, queue) or self._begin(place, queue)
+        progress = pops.states.progress(place, queue) or self._begin(place, queue)
         if progress is None or (pops.stands_in and progress.floor < queue.index.min_offset):
             return  # the master may have the messages that this slave lacks, and would skip them at the slave's commit
-        pops.finish_below(progress, queue.index.min_offset)  # the lease of a purged message would lock an orderly queue
+        pops.states.finish_below(progress, queue.index.min_offset)  # the lease of a purged message would lock an orderly queue
         locked = terms.orderly and progress.locked
         found = Taken(progress, [], [])
         if progress.leases and not self._full:
@@ -204,7 +204,7 @@ class Search:
                 pops.broker.start_times.before_skip(*place)
         if pops.stands_in and start == index.min_offset > 0:
             return None
-        return Progress(place, start) if self._terms.invisible_ms is None else pops.begin(place, queue, start)
+        return Progress(place, start) if self._terms.invisible_ms is None else pops.states.begin(place, queue, start)
 
     def _read_again(self, found: Taken, offset: int, *, counts: bool) -> None:
         """Take a message that has a lease, with its retry count raised. If the message has expired, finish it.
@@ -213,7 +213,7 @@ class Search:
         """
         progress = found.progress
         if (record := record_at(self._store, progress.place.topic, progress.place.queue_id, offset)) is None:
-            self._pops.finish(progress, (offset,))
+            self._pops.states.finish(progress, (offset,))
             self.unfinished = True
             return
         lease = progress.leases[offset]
@@ -251,7 +251,7 @@ class Search:
             # The filter has rejected all these messages. A pop finishes them, so that no later one reads them again.
             if terms.invisible_ms is not None:
                 progress.next = at
-                self._pops.moved(progress)
+                self._pops.states.moved(progress)
         found.end = at
 
     def _add(self, found: Taken, offsets: list[int], records: Sequence[Buffer], size: int) -> None:
@@ -274,7 +274,7 @@ class Search:
         first = Lease(pop_ms, now + invisible_ms / 1000, 1, attempt, holder=holder, lender=pops.lender)
         if holder:
             pops.broker.holders.lent(self.taken[0].progress.place.group, holder, now)
-        may_defer = pops.defers and holder != 0 and attempt is None
+        may_defer = pops.writer.defers and holder != 0 and attempt is None
         spans: list[Span] = []
         for found in self.taken:
             progress = found.progress
@@ -290,13 +290,13 @@ class Search:
                 lent = InFlight(new, pop_ms, invisible_ms + 1, 1, attempt, False, holder)
                 spans.append(Span(progress.place, progress.stated, found.end, [lent]))
                 progress.stated = progress.next = found.end
-                pops.offsets.commit_pull(progress.name, progress.place.queue_id, found.end)
+                pops.offsets.pulled.note(progress.name, progress.place.queue_id, found.end)
             if not (may_defer and progress.used):  # else neither the group's offset nor the journal has moved
-                pops.moved(progress)
+                pops.states.moved(progress)
         if may_defer:
-            pops.defer(spans)
+            pops.writer.defer(spans)
         else:
-            pops.note(spans)
+            pops.writer.note(spans)
 
     def _lend_again(self, found: Taken, first: Lease, now: float) -> list[Span]:
         """Lend the messages that come again, and return their spans. Each gets the lease `first` with its own count of deliveries."""

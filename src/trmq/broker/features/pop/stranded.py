@@ -24,7 +24,6 @@ from trmq.broker.services.write.put_hooks import PutRequest
 from trmq.common import client_times
 from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, MessageIllegal, RemoteProtocolError
-from trmq.log import Queue
 from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import RETRY_PREFIX, RETRY_TOPIC, StoredMessage
@@ -34,10 +33,12 @@ from trmq.wire.names import dlq_topic, retry_topic
 from trmq.wire.pop import asked_topic
 from trmq.wire.retry_policy import with_reason
 
-from .journal import Span, record_at
-from .progress import Place, Progress
+from .journal import record_at
+from .journal_writer import JournalWriter
+from .progress import Place
 from .resends import Resends
 from .retries import GroupRetries
+from .states import PopStates
 
 logger = logging.getLogger("trmq.broker")
 
@@ -46,15 +47,14 @@ GRACE_S = client_times.NEXT_HEARTBEAT_S
 """Each living member sends a heartbeat within this time."""
 
 
-class PopState(Protocol):
+class PopFeature(Protocol):
     """The part of `Pops` that this module uses."""
 
     retries: GroupRetries
+    states: PopStates
+    writer: JournalWriter
 
     def check(self) -> None: ...
-    def progress(self, place: Place, queue: Queue) -> Progress | None: ...
-    def begin(self, place: Place, queue: Queue, start: int) -> Progress: ...
-    async def settle(self, spans: list[Span]) -> None: ...
 
 
 @attrs.define
@@ -75,7 +75,7 @@ class StrandedRetries:
     Only a master calls `run`, which does the moving.
     """
 
-    def __init__(self, broker: BrokerServices, pops: PopState, resends: Resends) -> None:
+    def __init__(self, broker: BrokerServices, pops: PopFeature, resends: Resends) -> None:
         self._broker = broker
         self._pops = pops
         self._resends = resends
@@ -187,7 +187,7 @@ class StrandedRetries:
         if queue is None or max(offsets.query(*place) or 0, queue.index.min_offset) >= queue.index.max_offset:
             return
         pops.check()
-        progress = pops.progress(place, queue) or pops.begin(place, queue, queue.index.min_offset)
+        progress = pops.states.progress(place, queue) or pops.states.begin(place, queue, queue.index.min_offset)
         committed = offsets.query(*place)
         offset = max(progress.floor, queue.index.min_offset)
         if progress.locked or offset >= queue.index.max_offset:  # a former member may still be at work
@@ -196,7 +196,7 @@ class StrandedRetries:
         if record is not None:
             if not self._copy(place, decode_record(record)):
                 return
-            await pops.settle([])
+            await pops.writer.settle([])
         # During the wait, the topic may have been deleted or the group moved. A commit would undo that.
         is_unmoved = store.opened_queue(place[1:]) is queue and offsets.query(*place) == committed
         if is_unmoved and offsets.commit(*place, offset + 1):
