@@ -283,7 +283,7 @@ class Rounds:
         if broker.rounds.closes_store:
             await write_last_entry(broker, partial(find_unfinished, broker))
             await broker.registration.unregister()
-        broker.pops.stop_deferring()
+        broker.pops.writer.stop_deferring()
         await role.hand_over()
 
 

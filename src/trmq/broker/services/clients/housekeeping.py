@@ -86,7 +86,7 @@ class ClientHousekeeping:
             await trio.sleep(CLIENT_SCAN_S)
             await close_by_turns(self._clients.silent(trio.current_time()), "no heartbeat")
             await close_by_turns(self._largest_histories(), "it has asked for too many different queues")
-            self._offsets.limit_pulled()
+            self._offsets.pulled.limit(self._offsets.quota.count_max)
             self.on_scan()
             for _ in self.offset_watch.sample(trio.current_time()):
                 await trio.lowlevel.checkpoint()

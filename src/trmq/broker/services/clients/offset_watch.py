@@ -151,7 +151,7 @@ class OffsetWatch:
         if not self._times or len(self._tracks) <= FEW_TRACKS:
             yield from (list(offsets.table), list(offsets.began), list(self._tracks))
         else:
-            yield from (list(touched), list(offsets.pulled))
+            yield from (list(touched), list(offsets.pulled.table))
             yield from (list(self._keys_of.get(group, ())) for group in list(self._clients.consumers))
 
     def _drop(self, key: str) -> None:
@@ -164,7 +164,7 @@ class OffsetWatch:
     def _rests(self, key: str) -> bool:
         """Whether the group is offline, and another sample would equal its last."""
         track = self._tracks.get(key)
-        pulled = self._offsets.pulled.get(key)
+        pulled = self._offsets.pulled.table.get(key)
         if track is None or self._offsets.table.get(key, {}) != track.offsets or key.rpartition("@")[2] in self._clients.consumers:
             return False
         last = track.totals[-1]
@@ -187,5 +187,5 @@ class OffsetWatch:
 
     def _totals(self, key: str, now: float) -> Totals:
         committed = self._offsets.table.get(key, {})
-        fetched = committed | self._offsets.pulled.get(key, {})  # a restart forgets how far a queue was fetched
+        fetched = committed | self._offsets.pulled.table.get(key, {})  # a restart forgets how far a queue was fetched
         return Totals(now, sum(committed.values()), sum(fetched.values()))

@@ -37,7 +37,7 @@ def topic_usage(config: BrokerConfig, topics: TopicTable) -> Usage:
 
 
 def offset_usage(offsets: OffsetTable) -> Usage:
-    return Usage("offsets", offsets.count(), offsets.count_max, f"new groups cannot save their progress: {DELETE_GROUPS}")
+    return Usage("offsets", offsets.count(), offsets.quota.count_max, f"new groups cannot save their progress: {DELETE_GROUPS}")
 
 
 class Limited(Protocol):

@@ -154,7 +154,7 @@ class StateReader:
         if its.popped is not None:
             _add_oldest_lease(state, its.popped, broker.clients.consumers.get(group), broker.now_ms())
         elif state.owner:
-            state.owner_only_commits = broker.offsets.query_pull(group, topic, queue_id) is None
+            state.owner_only_commits = broker.offsets.pulled.query(group, topic, queue_id) is None
         if its.oldest < its.end:
             state.age_ms = yield from self._age_ms(track, queue, its.oldest, is_unfetched=False, may_read=may_read)
         if its.unfetched == its.oldest:

@@ -128,7 +128,7 @@ def owed(broker: LagSource, group: str, topic: str, queue: Queue) -> Owed:
         unfetched = min(end, popped.next)
         due = len(popped.due)
         return Owed(oldest, unfetched, end, len(popped.leases) - due, due + end - unfetched, popped)
-    unfetched = min(end, max(oldest, broker.offsets.query_pull(group, topic, queue_id) or 0))
+    unfetched = min(end, max(oldest, broker.offsets.pulled.query(group, topic, queue_id) or 0))
     may_shrink = False
     if oldest < unfetched and (unwanted := _unwanted(broker, group, queue, range(oldest, unfetched))) is not None:
         oldest = min(unwanted.offsets.stop, unfetched)

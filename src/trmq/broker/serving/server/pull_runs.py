@@ -80,7 +80,7 @@ class PullRuns:
         if broker.is_slave or broker.rounds.between or (broker.failover is not None and not broker.replica.may_serve_reads):
             return None
         tables = broker.topics.version, broker.groups.version, broker.clients.changes, broker.deleted.changes
-        facts = broker.config, broker.handlers, tables, broker.store.queues_dropped, broker.divergences.added
+        facts = broker.config, broker.handlers, tables, broker.store.open_queues.dropped, broker.divergences.added
         if facts != self._facts:
             self._facts = facts
         return self._facts
@@ -153,15 +153,15 @@ class PullRuns:
         if self._held.tally_count >= TALLIES_MAX or broker.stats.is_idle:
             self._record_tallies()
         elif broker.stats.catch_up is None:
-            broker.stats.catch_up = broker.offsets.catch_up = self._record_tallies
+            broker.stats.catch_up = broker.offsets.pulled.catch_up = self._record_tallies
 
     def _record_tallies(self) -> None:
-        self.broker.stats.catch_up = self.broker.offsets.catch_up = None
+        self.broker.stats.catch_up = self.broker.offsets.pulled.catch_up = None
         self._record(self._held.take_tallies())
 
     def _record(self, delivered: list[Delivered[KnownPull]]) -> None:
         """Add the kernel's tallies to the statistics, and note how far each group has pulled."""
-        commit_pull = self.broker.offsets.commit_pull
+        commit_pull = self.broker.offsets.pulled.note
         pulled = self.broker.stats.pulled
         for known, next_offset, answers, messages, size in delivered:
             commit_pull(known.name, known.queue_id, next_offset)

@@ -266,7 +266,7 @@ def handlers(refusal: Callable[[Request], Handler] | None = None) -> dict[int, H
 
 def _has_large_tables(broker: BrokerState) -> bool:
     offsets = broker.offsets
-    tables = broker.topics.table, broker.groups.table, broker.clients.producers, offsets.table, offsets.began, offsets.pulled
+    tables = broker.topics.table, broker.groups.table, broker.clients.producers, offsets.table, offsets.began, offsets.pulled.table
     return any(len(table) > SMALL_TABLE_MAX for table in tables)
 
 

@@ -317,10 +317,10 @@ class _Inquiry:
         since_ms = reads_since_ms(broker.topics, offsets, one.group, place.topic) or 0
         one.began_later = not from_first and since_ms > message.store_ms > 0
         progress = broker.pops.table.get(place)
-        if progress is not None and queue is not None and broker.pops.is_unmoved(progress, queue):
+        if progress is not None and queue is not None and broker.pops.states.is_unmoved(progress, queue):
             one.pops = True
             return self._by_leases(one, progress, offset, first)
-        pulled = (offsets.query_pull(*place) or 0) if one.online and not one.pops else 0
+        pulled = (offsets.pulled.query(*place) or 0) if one.online and not one.pops else 0
         one.state, one.behind = by_offsets(offset, first, offsets.query(*place), pulled)
         # The group's offset stays at its oldest lease. So a message that seems to wait may be popped or finished already.
         if one.pops and not self._knows_leases and one.state == "waiting":

@@ -134,7 +134,7 @@ def change_invisible_time(broker: Acknowledging, conn: Connection, command: Comm
         lease = replace(lease, until=now, failure=as_reason(header.trmq_failure))
     end = _record(broker, [span(progress.place, offset, offset + 1, [(offset, lease)], now)])
     broker.pops.table.lend(progress, (offset,), lease)
-    broker.pops.moved(progress)
+    broker.pops.states.moved(progress)
     # In a handle, the invisible time counts from `pop_ms`. An orderly handle keeps its old `pop_ms`, so add the time since then.
     fields = ChangeInvisibleTimeResponse(pop_ms, invisible_ms + max(0, now_ms - pop_ms), broker.pops.lender or handle.revive_qid)
     frame = encode_response(command, ResponseCode.SUCCESS, fields)
@@ -159,7 +159,7 @@ def batch_ack(broker: Acknowledging, conn: Connection, command: Command) -> Hand
         # Other requests may change the leases during the yield. So apply the entries that were found valid before it.
         if pace is not None and pace.due():
             gathered.apply()
-            pops.commit_soon()
+            pops.writer.commit_soon()
             yield
             _check_state(broker)
         topic = one.topic if one.flag == PLAIN else real_topic(one.topic, one.group, one.flag)
@@ -168,10 +168,10 @@ def batch_ack(broker: Acknowledging, conn: Connection, command: Command) -> Hand
                 _check_unordered(broker, one.revive_qid)
             offsets = _offsets(one)
             place = (one.group, topic, one.queue_id)
-            progress = (pops.unchanged(place) or _find_progress(broker, Place(*place))) if topic in broker.topics.table else None
+            progress = (pops.states.unchanged(place) or _find_progress(broker, Place(*place))) if topic in broker.topics.table else None
         except Exception:
             gathered.apply()
-            pops.commit_soon()  # a refusal does not commit the records of the earlier entries
+            pops.writer.commit_soon()  # a refusal does not commit the records of the earlier entries
             raise
         valid = [] if progress is None else gathered.add(progress, offsets, one)
         stale += len(offsets) - len(valid)
@@ -273,10 +273,10 @@ def _finished(entries: list[Acked]) -> list[Span]:
 def current_progress(broker: Leases, place: Place) -> Progress | None:
     """Return the group's pop state in a queue, or None if the topic, the queue or the group's offset is missing.
 
-    Raises like `_check_state`, and like `Pops.progress`.
+    Raises like `_check_state`, and like `PopStates.progress`.
     """
     _check_state(broker)
-    return (broker.pops.unchanged(place) or _find_progress(broker, place)) if place.topic in broker.topics.table else None
+    return (broker.pops.states.unchanged(place) or _find_progress(broker, place)) if place.topic in broker.topics.table else None
 
 
 def _check_state(broker: Leases) -> None:
@@ -287,12 +287,12 @@ def _check_state(broker: Leases) -> None:
 
 
 def _find_progress(broker: Leases, place: Place) -> Progress | None:
-    """Look up the queue, and return `Pops.progress` for it. This is the slow way, for when `Pops.unchanged` has no result."""
+    """Look up the queue, and return `PopStates.progress` for it. This is the slow way, for when `PopStates.unchanged` has no result."""
     pops = broker.pops
     find = broker.store.find_queue
     _, topic, queue_id = place
     queue = find(topic, queue_id) if place in pops.table else read_nowait(broker.store.disk, partial(find, topic, queue_id))
-    return None if queue is None else pops.progress(place, queue)
+    return None if queue is None else pops.states.progress(place, queue)
 
 
 def _named(broker: Acknowledging, header: PoppedMessage) -> tuple[Progress, Handle]:
@@ -347,7 +347,7 @@ def _record(broker: Acknowledging, spans: list[Span]) -> int | None:
     """
     if broker.is_slave:
         return None
-    journal = broker.pops.journal
+    journal = broker.pops.writer.journal
     try:
         return journal.append(spans)
     except UNWRITABLE:
@@ -361,10 +361,10 @@ def _finish(broker: Acknowledging, entries: list[Acked]) -> None:
     most = leases_max(broker.config)
     for progress, offsets, revive_qid in entries:
         was_full = len(progress.leases) >= most
-        pops.finish(progress, offsets)
+        pops.states.finish(progress, offsets)
         # The queue was at its limit of leases, or an orderly queue is unlocked now. No arrival would wake the pops that wait for that.
         if was_full or (revive_qid == ORDERLY and not progress.locked):
-            pops.wake(progress.place)
+            pops.states.wake(progress.place)
 
 
 def _answer(broker: Acknowledging, command: Command, frame: bytes, end: int | None) -> bytes | Stored:
@@ -373,7 +373,7 @@ def _answer(broker: Acknowledging, command: Command, frame: bytes, end: int | No
     Under elections, a success code means that every later master knows the ack. So this raises `RemoteProtocolError` there if the journal
     lacks this record or an earlier one.
     """
-    if broker.failover is not None and (end is None or broker.pops.journal.gaps):
+    if broker.failover is not None and (end is None or broker.pops.writer.journal.gaps):
         broker.batcher.commit_soon()
         remark = "the ack is in effect, but a failover may undo it, because the log did not take a record: repeat the request"
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)

@@ -155,5 +155,5 @@ class Keeping:
         for offset, lease in leases:
             (self._broker.lite.loans if lite else pops.table).lend(progress, (offset,), lease)
         if not lite:  # loans of lite topics have no journal
-            pops.note([span(progress.place, offset, offset + 1, [(offset, lease)], now) for offset, lease in leases])
-            pops.moved(progress)
+            pops.writer.note([span(progress.place, offset, offset + 1, [(offset, lease)], now) for offset, lease in leases])
+            pops.states.moved(progress)

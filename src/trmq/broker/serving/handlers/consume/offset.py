@@ -322,7 +322,7 @@ def _note_owner(broker: BrokerState, conn: Connection, header: UpdateConsumerOff
     if online is None or online.broadcasting or conn not in online.members:
         return
     # What a former member has fetched still counts as in flight. Its successor would be blamed for a message that it never got.
-    if broker.clients.pullers.get(*place) is None and broker.offsets.query_pull(*place) is None:
+    if broker.clients.pullers.get(*place) is None and broker.offsets.pulled.query(*place) is None:
         broker.clients.pullers.note(*place, conn)
 
 

@@ -309,7 +309,7 @@ class Poll:
         if broker.is_slave or broker.unsure():
             decision = self._decide()
         else:
-            facts = broker.config, broker.topics.version, broker.groups.version, broker.clients.changes, broker.store.queues_dropped
+            facts = broker.config, broker.topics.version, broker.groups.version, broker.clients.changes, broker.store.open_queues.dropped
             if facts != pops.decisions.facts:
                 pops.decisions = Decisions(facts)
             shape = type(self), _shape_of(header)
@@ -342,7 +342,7 @@ class Poll:
         return Decision(
             terms=terms,
             name=f"{topic}@{group}",
-            cursors=[broker.pops.locate(Cursor(place)) for place in places],
+            cursors=[broker.pops.states.locate(Cursor(place)) for place in places],
             by_priority=config.attributes.get("message.type") == "PRIORITY" and not header.order,
             has_retry_queues=not header.order and broker.pops.retries.has_pop_topic(group, topic),
             lacks_retry_topic=retry_topic(group) not in broker.topics.table,

@@ -508,7 +508,7 @@ def answer(broker: BrokerState, conn: Connection, command: Command, header: Pull
     if header.consumer_group in conn.states[ConnectionHistory].trail_groups or in_doubt(broker, header.topic):
         mark_served(broker, conn, header)
     key = f"{header.topic}@{header.consumer_group}"
-    broker.offsets.commit_pull(key, header.queue_id, pull.next_offset)
+    broker.offsets.pulled.note(key, header.queue_id, pull.next_offset)
     if pull.count:
         broker.stats.pulled(key, pull.count, pull.size)
     else:
