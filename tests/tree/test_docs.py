@@ -201,7 +201,8 @@ def test_each_task_is_in_the_index_and_is_short_and_needs_no_page_of_the_interna
 
 def test_examples_name_only_loopback_addresses_and_install_from_the_clone() -> None:
     pages = [*ROOT.glob("README*.md"), *written_pages()]
-    pages += [*ROOT.glob("examples/*.md"), *ROOT.glob("integrations/*/README.md"), *SOURCE.glob("trmq/cli/**/*.py")]
+    pages += [*ROOT.glob("examples/*.md"), *ROOT.glob("integrations/*/README.md")]
+    pages += [source for package in ("cli", "cluster_ops", "store_ops") for source in SOURCE.glob(f"trmq/{package}/**/*.py")]
     elsewhere = re.compile(r"(?<![\d.])(?!127\.|0\.0\.0\.0)\d{1,3}(?:\.\d{1,3}){3}(?!\.?\d|\.Final)")  # "Final" ends a version
     from_an_index = re.compile(r"pip install[^`\n]*? ['\"]?(?:\w+-)?trmq(?![\w,\[\]]* @ git\+)(?:\[|['\"]?(?:\s|`|$))", re.MULTILINE)
     assert [(page.name, found) for page in pages for found in elsewhere.findall(page.read_text())] == []

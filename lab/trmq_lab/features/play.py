@@ -27,6 +27,7 @@ from trmq_lab.group_clients.official import POLL_S, LoneConsumer, keep_sending
 from trmq_lab.grpc_client import GrpcClient
 from trmq_lab.testbed.cluster import Testbed, running
 from trmq_lab.testbed.plan import MODES, Plan
+from trmq_lab.testbed.servers import raise_bug
 from trmq_lab.testbed.settings import ENDPOINT, GRPC_PORT, NAMES
 from trmq_specs import pages
 from trmq_specs.clause import Verdict
@@ -232,7 +233,7 @@ class Run:
         async def keep() -> None:
             while True:
                 host = world.host(f"{name}-proxy", ip)
-                self.nursery.start_soon(host.run, lambda host: Proxy(host, config).run())
+                self.nursery.start_soon(host.run, lambda host: Proxy(host, config, on_bug=raise_bug).run())
                 await self.stage.began.wait()
                 await trio.sleep(self.rng.uniform(1, 15))
                 if not self.striking:

@@ -50,6 +50,11 @@ def log_spans(brokers: Mapping[str, Broker]) -> list[LogSpans]:
     return sorted(spans, key=lambda one: not one.is_master)
 
 
+def raise_bug(work: str, error: Exception) -> None:
+    """End a gRPC endpoint at a bug, so that the run fails. A real one would only log it, and the searches switch the log off."""
+    raise AssertionError(f"{work} has failed") from error
+
+
 class WatchedBroker(Broker):
     on_round: Callable[[], None]
     before_master: Callable[[], None]
@@ -77,7 +82,7 @@ class BrokerWithEndpoint(WatchedBroker):
         from trmq.grpc.proxy import Proxy  # it needs an extra
 
         await self.rounds.began.wait()
-        await Proxy(self.host, self.config, self.local_port).run()
+        await Proxy(self.host, self.config, self.local_port, on_bug=raise_bug).run()
 
 
 class GroupEvents(list[Event]):

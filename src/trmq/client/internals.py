@@ -140,7 +140,7 @@ class Internals:
 
     def send_header(self, producer_group: str, message: Message, queue: MessageQueue) -> dict[str, str]:
         """The header of a SEND_MESSAGE_V2 for this uncompressed message."""
-        return Sender(self._instance, producer_group).fields(message, queue, 0)
+        return Sender(self._instance, producer_group).fields(message, queue, sys_flag=0)
 
     # --- consumer groups
 
@@ -158,7 +158,7 @@ class Internals:
 
     async def move_offsets(self, group: str, route: TopicRoute, targets: Mapping[MessageQueue, int]) -> None:
         """Move a consumer group to these offsets in the queues of the route's topic, forward or back."""
-        await OffsetReset(self._instance, group, route, -1, True).move(targets)
+        await OffsetReset(self._instance, group, route, ms=-1, force=True).move(targets)
 
     # --- users
 

@@ -88,8 +88,8 @@ class Part(NamedTuple):
 
 REBUILT = "the next start builds it again from the log"
 
-# Backup and resync both work in the order of these rows. A backup needs the tables before the indexes. A resync takes the id and the
-# vote first, so that the broker is not elected without a log. It takes the log last, so that a second run completes an interrupted one.
+# Backup and resync take the top parts in the order of these rows. A backup needs the tables before the indexes. A resync takes the id and
+# the vote first, so that the broker is not elected without a log. It takes the log last, so that a second run completes an interrupted one.
 #
 # A backup skips the files that make a broker a member of its broker group. A restored store has forgotten records and votes, so it must
 # not count as the old member.

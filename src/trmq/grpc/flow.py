@@ -10,7 +10,8 @@ raised there:
 There is no scheduler and no queue: `resume` runs the flow at once, up to its next step. So the task that reads a broker's connection runs
 the flows of all answers in one read, and their responses leave in one write. A broker in this process runs them as it writes its answers.
 
-Each flow has an *owner*, which gets an exception that escapes it. That is its call (`service`), or its client's `Background`.
+Each flow has an *owner*, which gets an exception that escapes it. That is its call (`service`), its client's `Background`, or the
+`gather` that has started it.
 
 A flow has no timeout, and cannot be cancelled. After a wait it must check itself whether its call is still open. A flow cannot `await`
 either: `Tasks.wait` starts a task for the rare wait that needs Trio, such as a connect or a sleep.
@@ -35,6 +36,13 @@ Resume: TypeAlias = Callable[[Any], None]
 Flow: TypeAlias = Generator[Callable[[Resume], None], Any, T]
 Owner: TypeAlias = Callable[[Exception], None]
 """Gets the exception that has ended a flow. It must not raise."""
+BugHandler: TypeAlias = Callable[[str, Exception], None]
+"""Gets the name of the work that has failed, and the exception that nobody expected."""
+
+
+def log_bug(work: str, error: Exception) -> None:
+    """The `BugHandler` of a server: it goes on for its other clients."""
+    logger.error("%s has failed", work, exc_info=error)
 
 
 def run(flow: Flow[None], owner: Owner, result: object = None) -> None:
@@ -44,8 +52,13 @@ def run(flow: Flow[None], owner: Owner, result: object = None) -> None:
     clients share.
     """
     try:
-        # Several flows may get the same exception object. Its traceback would else collect the frames of them all.
-        step = flow.throw(result.with_traceback(None)) if isinstance(result, Exception) else flow.send(result)
+        if not isinstance(result, Exception):
+            step = flow.send(result)
+        elif isinstance(result, TrmqError):
+            # Several flows may get the same error of a connection. Its traceback would else collect the frames of them all.
+            step = flow.throw(result.with_traceback(None))
+        else:
+            step = flow.throw(result)
     except StopIteration:
         return
     except Exception as error:
@@ -61,18 +74,19 @@ def run(flow: Flow[None], owner: Owner, result: object = None) -> None:
 class Background:
     """The owner of the flows that run for one client, and for which no call waits: reports, renewals and answers to brokers.
 
-    It logs a bug in such a flow, and ends nothing else: the work is repeated at a later tick, or its lease or request runs out.
+    It reports a bug in such a flow, and ends nothing else. Most such work is repeated at a later tick, or its lease or request runs out.
     """
 
-    def __init__(self, client_id: str) -> None:
+    def __init__(self, client_id: str, on_bug: BugHandler) -> None:
         self._client_id = client_id
+        self._on_bug = on_bug
 
     def start(self, flow: Flow[object]) -> None:
         """Run `flow` up to its first wait, and let it go on by itself. A `TrmqError`, as from a broker that is down, is dropped."""
-        run(ignoring_errors(flow), self._log_bug)
+        run(ignoring_errors(flow), self._report)
 
-    def _log_bug(self, error: Exception) -> None:
-        logger.error("background work for client %.100r has failed", self._client_id, exc_info=error)
+    def _report(self, error: Exception) -> None:
+        self._on_bug(f"background work for client {self._client_id!r:.100}", error)
 
 
 def ignoring_errors(flow: Flow[object]) -> Flow[None]:

@@ -198,7 +198,8 @@ class Channel:
 
     * A call is `open` exactly while it is in `_calls`, and `_call_bytes` is the memory of those calls.
     * The service must report each request that it got to `finished`, also if the call was cancelled.
-    * The work on a request may outlast the connection. So the public methods also work on a `closed` channel, and then send nothing.
+    * The work on a request may outlast the connection. So `finished`, `complete` and the methods of `Call` also work on a `closed`
+      channel, and then send nothing.
     """
 
     # These exist only while `run` is running.

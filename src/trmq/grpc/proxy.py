@@ -27,7 +27,7 @@ from trmq.runtime.signals import Broadcast, paced
 from trmq.tls import grpc_host
 
 from .access import Access
-from .flow import Tasks
+from .flow import BugHandler, Tasks, log_bug
 from .health import ASK_AGAIN_S, Health
 from .http2 import Channel, Method
 from .meter import Meter
@@ -69,13 +69,23 @@ class Proxy:
     """One gRPC endpoint. Raises `ConfigError` for a configuration that it cannot serve.
 
     `host` connects to the other servers. If a broker runs in the same process, it is reached through `local`, and shares its `budget`.
+    `on_bug` gets each exception that escapes a flow. A search for bugs raises it there, which ends the endpoint.
+
     `service` and `health` exist after `run` has started.
     """
 
     service: Service
     health: Health
 
-    def __init__(self, host: Host, config: BrokerConfig, local: LocalPort | None = None, budget: Budget[Any] | None = None) -> None:
+    def __init__(
+        self,
+        host: Host,
+        config: BrokerConfig,
+        local: LocalPort | None = None,
+        budget: Budget[Any] | None = None,
+        *,
+        on_bug: BugHandler = log_bug,
+    ) -> None:
         if not config.namesrv_addr:
             raise ConfigError("the gRPC port finds the brokers through their name servers: give --namesrv")
         if config.signature_nonce_required:
@@ -84,6 +94,7 @@ class Proxy:
         self._host = host
         self._config = config
         self._local = local
+        self._on_bug = on_bug
         self._port_host = grpc_host(host, config)
         self._budget: Budget[Any] = budget or server_budget(host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
         self.meter = Meter()
@@ -107,7 +118,8 @@ class Proxy:
             instance.remoting.credentials = own_user(config)
             topics = Topics(instance, tasks, create=config.grpc_auto_create_topic)
             access = Access(config, instance, tasks, None if local is None else local.address)
-            self._shared = shared = Shared(config, instance, tasks, topics, access, self._host_for, self.meter)
+            shared = Shared(config, instance, tasks, topics, access, host_for=self._host_for, on_bug=self._on_bug, meter=self.meter)
+            self._shared = shared
             self.service = Service(shared, max(1, self._budget.connections_max // 2))
             self.health = Health(instance, self._stop)
             nursery.start_soon(instance.run)

@@ -171,7 +171,7 @@ class Service:
                     serve(call, data)
 
     def _begin(self, rpc: Rpc, call: Call, data: bytes) -> None:
-        run(self._serve(rpc, call, data), partial(_abort, rpc, call, len(data)))
+        run(self._serve(rpc, call, data), partial(self._abort, rpc, call, len(data)))
 
     def _go_on(self, rpc: Rpc, call: Call, request: object, size: int, rest: Flow[Proto | None]) -> None:
         """Finish a call that a fast path has begun: run the flow `rest`, and send its response or its error as `_serve` does."""
@@ -183,7 +183,7 @@ class Service:
                 yield from self._fail(rpc, call, request, error)
             call.channel.finished(size)
 
-        run(serve(), partial(_abort, rpc, call, size))
+        run(serve(), partial(self._abort, rpc, call, size))
 
     def _permit(self, rpc: Rpc, session: ClientSession, call: Call, user: User, topic: str, group: str) -> None:
         """Raise `Refused` unless the user may call this method on the topic and the group. For `SUB`, the session records the result."""
@@ -242,6 +242,12 @@ class Service:
             yield from self._shared.tasks.wait(partial(trio.sleep, RETRY_PAUSE_S), "pause")
         _refuse(rpc, call, request, error)
 
+    def _abort(self, rpc: Rpc, call: Call, size: int, error: Exception) -> None:
+        """The owner of a call's flow: end the call after a bug in the handling of an error. `size` is that of its request."""
+        self._shared.on_bug(rpc.name, error)
+        call.end(GrpcStatus.INTERNAL, "this endpoint has a bug: its log has the details")
+        call.channel.finished(size)
+
     def _note_denied(self, call: Call, topic: str) -> None:
         """Tell the client's session that a broker has denied its user the right to read the topic.
 
@@ -285,13 +291,6 @@ class Service:
         """The task of one session: run it until its client has gone, then remove and close it."""
         await self.sessions[key].run()
         await self.sessions.pop(key).aclose()
-
-
-def _abort(rpc: Rpc, call: Call, size: int, error: Exception) -> None:
-    """The owner of a call's flow: end the call after a bug in the handling of an error. `size` is that of its request."""
-    log.error("%s failed", rpc.name, exc_info=error)
-    call.end(GrpcStatus.INTERNAL, "this endpoint has a bug: its log has the details")
-    call.channel.finished(size)
 
 
 def _refuse(rpc: Rpc, call: Call, request: object, error: Exception) -> None:

@@ -43,7 +43,7 @@ from trmq.wire.pop import LIMITS_ATTEMPTS
 from . import schema as pb
 from .access import Access, User
 from .broker_requests import BrokerRequests
-from .flow import Background, Flow, Tasks
+from .flow import Background, BugHandler, Flow, Tasks
 from .http2 import Call, Channel
 from .keeper import Keeper, holder_of
 from .leases import ALIVE_S, ALIVE_S_OF, Leases
@@ -95,6 +95,7 @@ class Shared:
     topics: Topics
     access: Access
     host_for: Callable[[Address], Host]
+    on_bug: BugHandler
     meter: Meter = attrs.Factory(Meter)
     ticker: Ticker = attrs.Factory(Ticker)
     groups: dict[tuple[str, str], KnownGroup] = attrs.Factory(dict)
@@ -129,7 +130,7 @@ class ClientSession:
     def __init__(self, shared: Shared, call: Call, user: str) -> None:
         self.shared = shared
         self.client_id = call.text(b"x-mq-client-id")
-        self.background = Background(self.client_id)
+        self.background = Background(self.client_id, shared.on_bug)
         """Owns the flows that no call of the client waits for."""
         self.heard = call.channel.now
         """When the client's last request arrived, in Trio's time."""

@@ -45,9 +45,10 @@ class Ballot:
 
     def is_won(self, members: Sequence[str], majority: int, now: float) -> bool:
         """Whether the votes so far elect the candidate. Only those of the present `members` count."""
-        rebooted = [self._granted[member] for member in members if member in self._granted]
-        if len(rebooted) < majority:
+        voters = self._granted.keys() & members
+        if len(voters) < majority:
             return False
+        rebooted = [self._granted[voter] for voter in voters]
         return not self._needs_all_votes(rebooted, len(members), majority, now)
 
     def _needs_all_votes(self, rebooted: list[bool], member_count: int, majority: int, now: float) -> bool:

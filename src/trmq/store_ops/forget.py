@@ -20,10 +20,10 @@ from trmq.real_host import RealDisk
 
 from .aside import set_aside
 
-ROLE = "role"
+ROLE_PART = "role"
 """The only part that is no file. It stands for `ROLE_KEYS` among the settings that admin commands have saved."""
 ROLE_KEYS = ("brokerRole", "brokerId")
-EFFECTS = {ROLE: "the role from `trmq ha promote` or `demote` ends, and the configuration decides"}
+EFFECTS = {ROLE_PART: "the role from `trmq ha promote` or `demote` ends, and the configuration decides"}
 """The parts that have a consequence of their own, which the operator is shown. For other tables, that is `OF_A_TABLE`."""
 EFFECTS |= {part.path: part.if_forgotten for part in PARTS if part.if_forgotten}
 OF_A_TABLE = "the broker starts with the table's .bak if that stays, or else without the table; a slave copies its master's"
@@ -47,26 +47,28 @@ class ForgetPlan:
         self._disk = disk
         self._store = store
         self._settings: updates.Updates = {}
-        """The settings that admin commands have saved. They are read only for the part `ROLE`."""
+        """The settings that admin commands have saved. They are read only for the part `ROLE_PART`."""
         self._files: dict[str, list[str]] = {}
         """The existing files of each other part."""
         for part in parts:
-            if part == ROLE:
+            if part == ROLE_PART:
                 self._settings = updates.read_updates(load_json_text(disk, updates.PATH))
             else:
                 self._files[part] = _files(store, part)
 
     def has(self, part: str) -> bool:
         """Whether the store has anything to forget of this part."""
-        if part == ROLE:
+        if part == ROLE_PART:
             return any(key in self._settings for key in ROLE_KEYS)
         return bool(self._files[part])
 
     def carry_out(self, now: datetime, *, note: Callable[[str], None]) -> Path:
         """Forget the parts, and return the folder for their files. It exists only if a file has moved there. `note`: see `set_aside`."""
-        if self.has(ROLE):
+        if self.has(ROLE_PART):
             kept = {key: one for key, one in self._settings.items() if key not in ROLE_KEYS}
-            trio.run(persist, self._disk, updates.PATH, msgspec.json.encode(kept))
+            # The first write makes the old content the `.bak`. If the file were lost later, the role would return from there.
+            for _ in range(2):
+                trio.run(persist, self._disk, updates.PATH, msgspec.json.encode(kept))
         aside = f"{ASIDE_PREFIX}{now:%Y%m%d-%H%M%S-%f}"
         # A file comes twice if the operator has named both a part and its spare file.
         moves = dict.fromkeys(name for names in self._files.values() for name in names)

@@ -19,8 +19,8 @@ from typing import Any
 
 import attrs
 
-from trmq.common.remedies import forget
-from trmq.common.store_layout import ASIDE_PREFIX, COMMIT_LOG, MIXED_FOLDERS, PARTS, ROLE, Resync, part_of
+from trmq.common.remedies import forget_table
+from trmq.common.store_layout import ASIDE_PREFIX, COMMIT_LOG, MIXED_FOLDERS, PARTS, ROLE, VOTE, Resync, part_of
 from trmq.errors import ConfigError
 from trmq.real_host.space import bytes_on_disk
 
@@ -60,13 +60,21 @@ def _moves_before_the_log(store: Path) -> Iterator[str]:
         if not part.is_top or part.resync is Resync.KEEPS or part.path == COMMIT_LOG:
             continue
         if part.path in MIXED_FOLDERS and (store / part.path).is_dir():
-            for entry in sorted((store / part.path).iterdir()):
-                path = f"{part.path}/{entry.name}"
-                if (part_of(path) or part).resync is Resync.MOVES:
-                    yield path
+            yield from (path for path in _entries(store, part.path) if (part_of(path) or part).resync is Resync.MOVES)
         else:
             # The spare file moves first. If it stayed, the next start would take the old id or the old epochs from it.
             yield from (path for path in reversed(part.paths) if (store / path).exists())
+
+
+def _entries(store: Path, folder: str) -> list[str]:
+    """The paths in a folder of the store, in the order in which they would move: the vote first, and each spare file before its file."""
+    paths = sorted((f"{folder}/{entry.name}" for entry in (store / folder).iterdir()), reverse=True)
+    # The power fails during the resync, and the broker starts at the boot. With its vote but without lost.json, it could be elected
+    # although its log lacks records.
+    if VOTE in paths:
+        paths.remove(VOTE)
+        paths.insert(0, VOTE)
+    return paths
 
 
 def on_disk(path: Path) -> int:
@@ -82,9 +90,9 @@ def read_role(folder: Path) -> dict[str, Any]:
     except FileNotFoundError:
         return {}
     except (OSError, ValueError) as error:
-        raise ConfigError(f"{folder / ROLE} cannot be read ({error}): {forget(ROLE)}, then add --master-too") from None
+        raise ConfigError(f"{folder / ROLE} cannot be read ({error}): {forget_table(ROLE)}, then add --master-too") from None
     if not isinstance(found, dict) or not isinstance(found.get("role"), str):
-        raise ConfigError(f"{folder / ROLE} names no role: {forget(ROLE)}, then add --master-too")
+        raise ConfigError(f"{folder / ROLE} names no role: {forget_table(ROLE)}, then add --master-too")
     return found
 
 

@@ -52,3 +52,4 @@ def test_the_role_goes_and_the_other_settings_stay(server):
     path.write_text(json.dumps(dict.fromkeys(("brokerRole", "brokerId", "fileReservedTime"), update)))
     assert trmq("store", "forget", server.store, "role", "--yes").code == 0
     assert json.loads(path.read_text()) == {"fileReservedTime": update}
+    assert "brokerRole" not in path.with_suffix(".json.bak").read_text()

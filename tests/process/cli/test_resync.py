@@ -77,6 +77,14 @@ def test_the_bak_of_a_file_that_stays_stays_too(store: Path, name: str) -> None:
     assert f"trmq/{name}.json.bak" not in plan_resync(store, "commitlog", datetime(2026, 1, 1)).moves
 
 
+def test_an_interrupted_resync_leaves_no_vote_without_its_warnings_and_no_bak_alone(store: Path) -> None:
+    for name in ("lost.json", "vote.json", "users.json", "users.json.bak", "written-by-a-later-release"):
+        (store / "trmq" / name).write_text("{}")
+    moves = plan_resync(store, "commitlog", datetime(2026, 1, 1)).moves
+    assert moves[0] == "trmq/vote.json"
+    assert moves.index("trmq/users.json.bak") < moves.index("trmq/users.json")
+
+
 def test_an_interrupted_resync_is_completed_by_the_next(store: Path) -> None:
     """The commit log moves last, so an interrupted resync still shows that it is needed."""
     found = plan_resync(store, "commitlog", datetime(2026, 1, 1))

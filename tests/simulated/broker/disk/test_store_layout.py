@@ -13,7 +13,7 @@ import trio
 from simulated.client.lab import ClusterRig, pair
 from simulated.failover.group import MODES, group
 from support.source_tree import ROOT, read
-from trmq.common.store_layout import PARTS, UNFINISHED_ENDING, part_of
+from trmq.common.store_layout import CONFIG, PARTS, UNFINISHED_ENDING, Backup, Resync, part_of
 from trmq.log.truncate import UNFINISHED as UNFINISHED_TAIL
 from trmq.sim.disk import SimDisk
 
@@ -123,6 +123,12 @@ def test_a_new_file_has_no_row() -> None:
     new = {"attic", "attic/box", "trmq/attic.json", "trmq/attic.new", "config/attic.json", "trmq/vote.json.bak", "groups/2/trmq/attic"}
     known = {"trmq", "trmq/role.json.bak", "trmq/vote.json.new", "consumequeue/T/0/0", "groups/2", "groups/2/trmq/checksums/0"}
     assert without_row(new | known) == new
+
+
+def test_no_row_has_a_rule_that_its_tool_would_ignore() -> None:
+    """A backup compares paths and not patterns. A resync does not look into a folder that it keeps."""
+    assert {part.backup for part in PARTS if "*" in part.path} == {Backup.COPIES}
+    assert {part.resync for part in PARTS if part.path.startswith(CONFIG)} == {Resync.KEEPS}
 
 
 def test_no_row_hides_another() -> None:

@@ -13,8 +13,8 @@ from trmq.wire.fastjson import Steps
 class Loans(LeaseTable):
     __slots__ = ("_by_group",)
 
-    def __init__(self) -> None:
-        super().__init__()
+    def reset(self) -> None:
+        super().reset()
         self._by_group: dict[str, int] = {}
 
     def leased_by(self, group: str) -> int:

@@ -28,7 +28,9 @@ class JournalWriter:
 
     * Spans reach the log in the order of the calls, because each record begins with the deferred ones.
     * A span that cannot be written is counted in `journal.gaps`. The next snapshot makes up for it.
-    * A slave writes nothing: it may call only `note` and `commit_soon`, which do nothing there.
+    * A slave writes nothing: `note` and `commit_soon` do nothing there, and it never calls `defer` or `settle`.
+
+    Acks, new starts and snapshots call `journal.append` themselves, only on a master, because they need its errors.
     """
 
     def __init__(self, broker: BrokerServices, topic: str, loading: Loading) -> None:

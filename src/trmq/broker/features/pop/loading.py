@@ -33,7 +33,7 @@ class Loading:
         return trio.current_time() < self._wait_until
 
     async def wait(self) -> None:
-        """Wait until the journal has been read, or until `may_wait` ends. The caller must look at `is_done` again."""
+        """Wait until the journal has been read, for at most `LOADING_S` after `expect`. The caller must look at `is_done` again."""
         with trio.move_on_at(self._wait_until):
             await self._ended.wait()
 
@@ -60,4 +60,5 @@ class Loading:
         self._wait_until = 0.0
 
     def wake_requests(self) -> None:
+        """End each `wait`."""
         self._ended.set()

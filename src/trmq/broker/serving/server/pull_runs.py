@@ -161,10 +161,10 @@ class PullRuns:
 
     def _record(self, delivered: list[Delivered[KnownPull]]) -> None:
         """Add the kernel's tallies to the statistics, and note how far each group has pulled."""
-        commit_pull = self.broker.offsets.pulled.note
+        note_pull = self.broker.offsets.pulled.note
         pulled = self.broker.stats.pulled
         for known, next_offset, answers, messages, size in delivered:
-            commit_pull(known.name, known.queue_id, next_offset)
+            note_pull(known.name, known.queue_id, next_offset)
             pulled(known.name, messages, size, answers)
 
     def _decide(self, run: FrameRun, facts: Facts) -> bool:
