@@ -140,7 +140,7 @@ class Player:
         id = 0 if node == self.injector.master(node) else next(id for id in range(1, 9) if id not in taken)
         try:
             broker = await self.lab.start_broker(node, broker_id=id)
-            self.sometimes["recovery cut a torn record"] += broker.store_service.report.cut is not None
+            self.sometimes["recovery cut a torn record"] += broker.opened.store_service.report.cut is not None
         except Interrupted:
             self.sometimes["killed while it started"] += 1
         except (TrmqError, OSError):

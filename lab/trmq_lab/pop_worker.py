@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 import trio
 
 import trmq
-from trmq.broker.state import BrokerState
+from trmq.broker.service import Broker
 from trmq.client.pop.simple_consumer import SimpleConsumer
 from trmq.client.values.delivery import Delivery
 from trmq.wire.bodies import encode_body
@@ -28,9 +28,9 @@ DRAIN_RECEIVES_MAX = 1000
 """Far more than a run has jobs. A broker that repeats acknowledged messages would keep the worker busy for hours."""
 
 
-def slave_has_served(brokers: Iterable[BrokerState], since: float) -> bool:
+def slave_has_served(brokers: Iterable[Broker], since: float) -> bool:
     """Whether an ack that was sent at this time may have gone to a slave. Its answer does not say who has confirmed it."""
-    return any(broker.pops.stands_in or broker.pops.stood_in_at >= since for broker in brokers)
+    return any(broker.opened.pops.stands_in or broker.opened.pops.stood_in_at >= since for broker in brokers)
 
 
 class PopWorker:

@@ -194,7 +194,6 @@ LAB_ALLOWED = {
 }
 """These modules of the laboratory start, measure or record its searches. All of its modules may import `random`, for seeded generators."""
 FUNCTION_LINES_MAX = 75
-BROKER_STATE_IMPORTERS_MAX = 25
 Rule = Callable[[list[Source]], Iterator[str]]
 
 
@@ -320,13 +319,6 @@ def no_arithmetic_on_conditions(sources: list[Source]) -> Iterator[str]:
                     yield f"{source.path}:{node.lineno} calculates with a condition: use `if`"
 
 
-def few_files_take_the_whole_broker(sources: list[Source]) -> Iterator[str]:
-    """The others receive the parts that they use, as arguments or through a narrow protocol."""
-    paths = [source.path for source in under(sources, "src") if any(name.endswith(".BrokerState") for name in source.imports)]
-    if len(paths) > BROKER_STATE_IMPORTERS_MAX:
-        yield f"{len(paths)} files import BrokerState (limit {BROKER_STATE_IMPORTERS_MAX}): {', '.join(paths)}"
-
-
 def the_architecture_page_names_every_room(sources: list[Source]) -> Iterator[str]:
     page = (ROOT / "docs/internals/architecture.md").read_text()
     for room in sorted({source.room for source in under(sources, "src")} - {"__init__", "__main__"}):
@@ -370,7 +362,6 @@ RULES: dict[Rule, dict[str, dict[str, str]]] = {
     functions_are_short: {"f has 76": {A: "def f():\n" + " x\n" * 75}},
     an_assignment_has_one_value: {"a.py:2 assigns 2": {A: "a, b = b, a\na, b = b, 0\na, b = pair"}},
     no_arithmetic_on_conditions: {"a.py:1": {A: "count += a > b"}, "b.py:2": {B: "a |= b > c\nsize = a * (not b)"}},
-    few_files_take_the_whole_broker: {"26 files": {f"src/trmq/broker/a{n}.py": "from .state import BrokerState" for n in range(26)}},
     the_architecture_page_names_every_room: {"`attic`": {"src/trmq/attic/a.py": ""}},
     the_store_page_names_every_file_of_our_own: {"trmq/attic": {A: "PATH = 'trmq/attic'"}},
 }

@@ -1,4 +1,4 @@
-"""One round as an elected master. It connects the shipped classes as `ElectedMaster` and `BrokerState` do."""
+"""One round as an elected master. It connects the shipped classes as `ElectedMaster` and `Round` do."""
 
 from __future__ import annotations
 

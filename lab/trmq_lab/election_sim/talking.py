@@ -75,7 +75,7 @@ class Talking(ControllerSession):
         self._node = node
         self._beat_now = Wake()
         self.calls = Calls(node, controller)
-        super().__init__(node.config(1), node, node.failover, cast(ControllerClient, self.calls), node.world.clock)
+        super().__init__(node.config(1), node, node.store, node.failover, cast(ControllerClient, self.calls), node.world.clock)
 
     async def own_id(self) -> int:
         node = self._node

@@ -49,7 +49,7 @@ class Story:
         servers = self.servers
         if not (masters := servers.masters()):
             return -1
-        if (mark := servers.serving[masters[0]].replication) not in self.terms:
+        if (mark := servers.serving[masters[0]].round.replication) not in self.terms:
             self.terms.append(mark)
         return self.terms.index(mark)
 
@@ -61,7 +61,7 @@ class Story:
             if run.rng.random() < 0.05:
                 for name in self.servers.masters():
                     broker = self.servers.serving[name]
-                    broker.timers.roll(run.rng.randrange(broker.store.max_phy + 1))
+                    broker.opened.timers.roll(run.rng.randrange(broker.store.max_phy + 1))
 
     async def send(self, delay_s: float, recalled: bool, calm: bool = False, key: str = "") -> None:
         """The born time numbers the sends, because the window compares everything else."""

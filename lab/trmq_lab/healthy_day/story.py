@@ -8,7 +8,6 @@ from contextlib import suppress
 import trio
 
 import trmq
-from trmq.broker.serving.switching.hand_over import drain
 from trmq_lab.features.play import Feature, Run
 from trmq_lab.healthy_day.consumers import KINDS, TOPIC, Application
 from trmq_lab.healthy_day.tap import ConsumerTap
@@ -120,7 +119,7 @@ class Day:
         """As `trmq serve` does at SIGTERM."""
 
         async def restart() -> None:
-            await drain(self._bed.serving[node])
+            await self._bed.serving[node].drain()
             self._bed.stop(node, self._rng.choice(DOWN_S))
 
         node = self._rng.choice([*self._servers.masters(), *self._servers.brokers])

@@ -10,9 +10,12 @@ import trio
 
 from trmq.broker.round import Role
 from trmq.broker.service import Broker
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.config import BrokerConfig
 from trmq.controller.state import BrokerGroup
 from trmq.host import Address
+from trmq.remoting import RemotingClient
 from trmq.replica.epochs import EpochList
 from trmq.replica.standing.assignment import PATH as EPOCHS
 from trmq.sim.disk import Call
@@ -54,10 +57,11 @@ class WatchedBroker(Broker):
     on_round: Callable[[], None]
     before_master: Callable[[], None]
 
-    def begin_round(self) -> None:
-        super().begin_round()
+    def _begin_round(self, opened: OpenStore, nursery: trio.Nursery, remoting: RemotingClient) -> Round:
+        round_ = super()._begin_round(opened, nursery, remoting)
         if not self.is_slave:
             self.before_master()
+        return round_
 
     def _round_started(self, role: Role) -> None:
         super()._round_started(role)
@@ -220,8 +224,8 @@ class Servers:
         self.bed.serving[host.name] = broker
         if self.bed.observer:
             self.bed.observer.recovered(host.name, broker.store.max_phy)
-        if self.plan.busy_slaves and broker.replication.slave is not None:
-            broker.replication.slave.deferral.burst_reads = 0
+        if self.plan.busy_slaves and broker.round.replication.slave is not None:
+            broker.round.replication.slave.deferral.burst_reads = 0
         if broker.is_slave:
             return
         if broker.failover is not None:
@@ -288,7 +292,7 @@ class Servers:
         masters = self.masters()
         if len(brokers) < len(self.brokers) or len(masters) != 1 or not all(map(self.bed.is_running, self.nodes)):
             return None
-        if sum(broker.replication.link_is_up for broker in brokers) != len(brokers) - 1:
+        if sum(broker.round.replication.link_is_up for broker in brokers) != len(brokers) - 1:
             return None
         end = self.bed.serving[masters[0]].store.max_phy
         if self.plan.manual:  # each start of the master stands for an epoch

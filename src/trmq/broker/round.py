@@ -25,6 +25,7 @@ import trio
 from trmq.errors import DiskFull
 from trmq.remoting import RemotingClient
 
+from .base.latest import Latest
 from .base.transitions import STOP_GRACE_S, RoleChange
 from .features.dedup.duplicates import window_tasks
 from .features.timers.handing_back import hand_back
@@ -43,7 +44,8 @@ from .serving.switching.hand_over import successor_registered
 from .serving.switching.role_change import apply_change
 from .serving.upkeep.leftovers import Leftovers
 from .serving.upkeep.sweep import Sweep, may_sweep
-from .state import BrokerState, RoleHandlers
+from .state.open_store import OpenStore
+from .state.round import RoleHandlers, Round
 from .tables.log.change_reader import ChangeReader
 from .tables.log.changes import log_topic
 
@@ -87,7 +89,8 @@ class Roles(Protocol):
     async def fit_tables(self) -> None:
         """The log is ready for the next round: apply the changes in it that this round needs."""
 
-    def role(self) -> Role: ...
+    def role(self, round_: Round) -> Role:
+        """Make the role of this new round."""
 
     async def listening(self) -> None:
         """Called in each round when the ports are open, so that the broker's address is known."""
@@ -99,15 +102,24 @@ class Roles(Protocol):
 class Rounds:
     """Runs one round after the other on one open store.
 
-    `broker.rounds` is another object: it has the requests to end a round (`Transitions`), which this class carries out. `started` is called
-    in each round as soon as clients can connect.
+    `broker.rounds` is another object: it has the requests to end a round (`Transitions`), which this class carries out. `begin` makes
+    each round, and puts it into `latest_round`. `started` is called in each round as soon as clients can connect.
     """
 
     _ports: Ports
     _roles: Roles
 
-    def __init__(self, broker: BrokerState, started: Callable[[Role], None]) -> None:
-        self._broker = broker
+    def __init__(
+        self,
+        opened: OpenStore,
+        latest_round: Latest[Round],
+        begin: Callable[[OpenStore, trio.Nursery, RemotingClient], Round],
+        started: Callable[[Role], None],
+    ) -> None:
+        self._broker = opened.broker
+        self._opened = opened
+        self._latest_round = latest_round
+        self._begin = begin
         self._started = started
         self._role: Role | None = None
         """The role that has not been released yet. If the store closes, it gets `finish`."""
@@ -118,12 +130,12 @@ class Rounds:
         try:
             with broker.rounds.grace as grace:
                 async with _running(broker.stats.run, broker.metadata.run, broker.offset_writer.run) as nursery:
-                    await nursery.start(broker.store_service.run)
+                    await nursery.start(self._opened.store_service.run)
                     await self._serve_all()
                     await broker.metadata.write_last()
                     # Apache's broker may open this store next. Without its timer log, it would deliver timers again.
                     if broker.rounds.stopping.is_set():
-                        await hand_back(broker.store_service, broker.config)
+                        await hand_back(self._opened.store_service, broker.config)
             if grace.cancelled_caught:
                 text = "the last writes did not end within %g s, so consumers may repeat messages as after a crash: check the disk's speed"
                 logger.warning(text, STOP_GRACE_S)
@@ -140,19 +152,20 @@ class Rounds:
         names = self._broker.registration
         first = True
         async with _running() as nursery:
-            broker.remoting = RemotingClient(
+            remoting = RemotingClient(
                 broker.host,
                 nursery,
                 on_request=names.notified,
                 on_closed=names.connection_lost,
                 credentials=broker.config.inner_credentials,
             )
-            self._ports = Ports(broker, nursery)
-            self._roles = _new_roles(broker, nursery)
+            self._ports = Ports(self._opened, self._latest_round, nursery)
+            self._roles = _new_roles(self._opened, self._latest_round, nursery, remoting)
             while not broker.rounds.closes_store:
+                await broker.housekeeping.drop_holds()
                 change = await self._carry_out_requests(first=first)
                 if not broker.rounds.closes_store:
-                    await self._round(change)
+                    await self._round(remoting, change)
                 first = False
             if broker.rounds.failure is None:
                 await self._roles.save()
@@ -166,55 +179,59 @@ class Rounds:
         `first`: no round has run on this open store. Returns the requested change of the role, which `_serve` reports as done.
         """
         broker = self._broker
-        requests = self._broker.rounds
+        opened = self._opened
+        requests = broker.rounds
         change = requests.change
         truncation = requests.truncation
         requests.truncation = None
         requests.leaving.clear()
         if truncation is not None:
-            note_damage(broker, truncation)
+            note_damage(opened, truncation)
         if change is not None:
-            await apply_change(broker, change)
+            await apply_change(opened, self._latest_round.value, change)
         await self._roles.take_role()
         # Only a slave truncates. A broker that has become the master meanwhile keeps the tail that only it has.
         if truncation is not None and broker.is_slave:
-            await truncate_log(broker, truncation)
+            await truncate_log(opened, truncation)
         # The skipped truncation would have removed records that could not be dispatched. A master needs their indexes, so recovery must
         # repair the store.
-        if truncation is not None and broker.store.follows and not broker.is_slave:
+        if truncation is not None and opened.store.follows and not broker.is_slave:
             requests.repair()
         if not requests.closes_store:
             await broker.reserve.with_descriptors(self._roles.fit_tables)
         if (change or truncation or not first) and not requests.closes_store:
-            await broker.reserve.with_descriptors(partial(refit_tables, broker))
+            await broker.reserve.with_descriptors(partial(refit_tables, opened))
         return change
 
-    async def _round(self, change: RoleChange | None) -> None:
+    async def _round(self, remoting: RemotingClient, change: RoleChange | None) -> None:
         """Run one round: prepare the role, serve in it, and release it unless the store is to be closed."""
         broker = self._broker
-        broker.begin_round()
-        role = self._role = self._roles.role()
-        broker.use_handlers(role.handlers())
-        await role.prepare()
-        services = broker.acks, broker.batcher, broker.holds, broker.notices, broker.housekeeping
-        window = await window_tasks(broker.duplicates, master=not broker.is_slave)
-        async with _running(*(service.run for service in services), broker.housekeeping.watch, *window) as broker.nursery:
-            with Leftovers(broker, partial(usages, broker), partial(may_sweep, broker), partial(Sweep, broker)).watching():
-                await self._serve(role, change)
+        opened = self._opened
+        async with _running() as nursery:
+            round_ = self._begin(opened, nursery, remoting)
+            role = self._role = self._roles.role(round_)
+            round_.use_handlers(role.handlers())
+            await role.prepare()
+            services = round_.acks, opened.batcher, broker.holds, broker.notices, broker.housekeeping
+            window = await window_tasks(opened.duplicates, master=not broker.is_slave)
+            for task in (*(service.run for service in services), broker.housekeeping.watch, *window):
+                nursery.start_soon(task)
+            with Leftovers(round_, partial(usages, round_), partial(may_sweep, opened), partial(Sweep, round_)).watching():
+                await self._serve(round_, role, change)
             # The next role must find no record that is appended but not written.
-            while len(broker.batcher) and not broker.rounds.closes_store:
+            while len(opened.batcher) and not broker.rounds.closes_store:
                 with suppress(DiskFull):
-                    await broker.commit()
+                    await opened.commit()
         if not broker.rounds.closes_store:
             await role.release()
             self._role = None
-            broker.last_stop = "clean"
+            opened.last_stop = "clean"
 
-    async def _serve(self, role: Role, change: RoleChange | None) -> None:
+    async def _serve(self, round_: Round, role: Role, change: RoleChange | None) -> None:
         """Start the role, open the ports and register. Serve until the end of the round is requested, and then leave the role."""
         broker = self._broker
         # The blocks end from right to left: the ports, the role's tasks, and last the registration and `role.run`.
-        async with _running() as outward, _running() as tasks, self._closing_ports(tasks):
+        async with _running() as outward, _running() as tasks, self._closing_ports(round_, tasks):
             await role.start(tasks)
             broker.rounds.serves_since = trio.current_time()
             await self._ports.open()
@@ -224,7 +241,7 @@ class Rounds:
                 broker.rounds.change = None
                 change.done.set()
             if broker.registration.links:
-                outward.start_soon(self._register, outward)
+                outward.start_soon(self._register, round_, outward)
             outward.start_soon(role.run)
             broker.rounds.serving = broker.rounds.count = broker.rounds.count + 1
             broker.reserve.keep_descriptors()
@@ -233,45 +250,46 @@ class Rounds:
             finally:
                 broker.rounds.serving = 0
             broker.reserve.lend_for_role()
-            await self._leave(role)
+            await self._leave(round_, role)
 
     @asynccontextmanager
-    async def _closing_ports(self, tasks: trio.Nursery) -> AsyncIterator[None]:
+    async def _closing_ports(self, round_: Round, tasks: trio.Nursery) -> AsyncIterator[None]:
         """Close the ports at the end of the block, and cancel the role's `tasks` in the same step.
 
         The exception is a broker that forwards sends and has answered all that it stored. It keeps its listeners and its producers.
         """
         broker = self._broker
+        opened = self._opened
         kept = False
-        rule = None if broker.failover is None else broker.failover.serving.rule
+        rule = None if opened.failover is None else opened.failover.serving.rule
         try:
             yield
             # This elected master has lost its role after it began a transfer. The time for which it forwards sends counts from now.
             if rule is not None and rule.over and rule.began_transfer:
                 rule.set_draining(True)
                 broker.rounds.handed_over_at = trio.current_time()
-            if forwards(broker) and not broker.rounds.closes_store:
+            if forwards(opened) and not broker.rounds.closes_store:
                 await self._ports.keep_senders(also_consuming=rule is not None)
-                kept = not len(broker.batcher) and not len(broker.acks.pending)
+                kept = not len(opened.batcher) and not len(round_.acks.pending)
         finally:
             if not kept:
                 tasks.cancel_scope.cancel()
                 with trio.CancelScope(shield=True):
                     await self._ports.close()
 
-    async def _register(self, nursery: trio.Nursery) -> None:
+    async def _register(self, round_: Round, nursery: trio.Nursery) -> None:
         """Register at the name servers for the rest of the round, and run the tasks that go with the registration."""
         broker = self._broker
         # A master that has just handed over waits briefly until no name server shows it as the master. Registering as a slave before its
         # successor has registered would leave the routes without a master.
         if broker.is_slave:
-            await successor_registered(broker.config, broker.remoting, broker.rounds, broker.public_address)
-        beside = partial(beside_registration, broker, partial(find_unfinished, broker), partial(follow_names, broker))
+            await successor_registered(broker.config, round_.remoting, broker.rounds, broker.public_address)
+        beside = partial(beside_registration, round_, partial(find_unfinished, self._opened), partial(follow_names, self._opened))
         if broker.config.await_users_of:
-            await nursery.start(await_users, broker)
-        await broker.registration.run(broker.remoting, broker.public_address, beside)
+            await nursery.start(await_users, round_)
+        await broker.registration.run(round_.remoting, broker.public_address, beside)
 
-    async def _leave(self, role: Role) -> None:
+    async def _leave(self, round_: Round, role: Role) -> None:
         """Take the last steps of a round, while its connections are still open. Raises `DiskFailed` if the disk has failed.
 
         The broker unregisters only if it closes the store. After a role change, the next registration replaces this one. So a silent name
@@ -281,25 +299,28 @@ class Rounds:
         if broker.rounds.failure is not None:
             raise broker.rounds.failure
         if broker.rounds.closes_store:
-            await write_last_entry(broker, partial(find_unfinished, broker))
+            await write_last_entry(round_, partial(find_unfinished, self._opened))
             await broker.registration.unregister()
-        broker.pops.stop_deferring()
+        self._opened.pops.stop_deferring()
         await role.hand_over()
 
 
-def _new_roles(broker: BrokerState, nursery: trio.Nursery) -> Roles:
+def _new_roles(opened: OpenStore, latest_round: Latest[Round], nursery: trio.Nursery, remoting: RemotingClient) -> Roles:
     """Create the `Roles` of the broker's mode, with their `ChangeReader`. Start the task that saves that reader's position."""
+    broker = opened.broker
     reader = ChangeReader(
         log_topic(broker.config),
-        broker.store,
+        opened.store,
         broker.tables,
         broker.offsets,
         broker.deleted,
         broker.metadata,
-        from_apache=broker.last_stop.startswith("apache"),
+        from_apache=opened.last_stop.startswith("apache"),
     )
     nursery.start_soon(reader.run)
-    return ManualRoles(broker, reader) if broker.failover is None else ElectedRoles(broker, broker.failover, reader, nursery)
+    if opened.failover is None:
+        return ManualRoles(opened, reader)
+    return ElectedRoles(opened, latest_round, opened.failover, reader, nursery, remoting)
 
 
 @asynccontextmanager

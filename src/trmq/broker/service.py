@@ -6,40 +6,78 @@ A failed write, sync or read ends `run` with `DiskFailed`. The broker never retr
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 from functools import partial
 
 import trio
 
+from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, StoreMismatch, Unreadable
-from trmq.host import Address
-from trmq.log import open_store
+from trmq.host import Address, Host
+from trmq.log import Store, StoreService, open_store
 from trmq.log.durability.durability import ReopenNeeded
+from trmq.remoting import RemotingClient
+from trmq.replica.standing.assignment import Failover
+from trmq.replica.standing.group_file import GroupFile
 from trmq.replica.standing.identity import load_identity
 from trmq.runtime.nursery import first_cause, unless
 from trmq.runtime.pacing import step_clock
 from trmq.runtime.progress_log import ProgressLog
 
+from .base.latest import Latest
 from .base.own_name import check_own_name
 from .base.reading_rule import remedy, stopping_at_a_failed_read
 from .base.settings import store_config
 from .base.transitions import STOP_GRACE_S, RoleChange
 from .membership.failover.roles import prepare_store
-from .membership.failover.vote import broker_ids, configured_group
+from .membership.failover.vote import broker_ids, configured_group, forget_vote
 from .membership.naming.addresses import find_own_ip
 from .membership.roles.loading import load_tables
 from .round import Role, Rounds
 from .services.cluster.cluster_lookup import refuse_duplicate_broker
+from .serving.switching.hand_over import drain
 from .serving.switching.role_change import NO_ROOM, request_change
-from .state import BrokerState
+from .state.open_store import OpenStore
+from .state.process import BrokerProcess
+from .state.round import Round
 
 logger = logging.getLogger("trmq.broker")
 
 
-class Broker(BrokerState):
-    """A broker that can be run and stopped. It adds the life cycle to `BrokerState`. Handlers and services never see this class."""
+class Broker(BrokerProcess):
+    """A broker that can be run and stopped. It adds the life cycle to `BrokerProcess`. Handlers and services never see this class.
 
-    role: Role
-    """The role of the current round."""
+    Code beside a broker, such as its metrics or a test, reaches the open store and the round from here.
+    """
+
+    def __init__(self, host: Host, config: BrokerConfig, origins: Mapping[str, str] | None = None, *, zone: str = "") -> None:
+        super().__init__(host, config, origins, zone=zone)
+        self.latest_store = Latest[OpenStore]()
+        self.latest_round = Latest[Round]()
+        self.role: Role | None = None
+        """The role of the last round in which clients could connect. None before the first."""
+        self._task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED
+
+    @property
+    def opened(self) -> OpenStore:
+        """`latest_store`, for a caller that knows that `run` has started."""
+        return self.latest_store.require()
+
+    @property
+    def round(self) -> Round:
+        """`latest_round`, for a caller that knows that `run` has started."""
+        return self.latest_round.require()
+
+    @property
+    def store(self) -> Store:
+        """The log and the queues of `opened`."""
+        return self.opened.store
+
+    @property
+    def failover(self) -> Failover | None:
+        """The state of the elections. None without elections, and until the store is open."""
+        opened = self.latest_store.value
+        return None if opened is None else opened.failover
 
     async def change_role(self, role: str, broker_id: int = 0) -> None:
         """Make the running broker a SYNC_MASTER, an ASYNC_MASTER, or a SLAVE with `broker_id`. Returns when it serves in that role.
@@ -48,11 +86,11 @@ class Broker(BrokerState):
         full, or this broker stops first.
         """
         change = RoleChange(role, broker_id)
-        await request_change(self, change)
+        await request_change(self, self.latest_round.value, change)
         await unless(self.rounds.stopping, change.done.wait)
         if not change.done.is_set():
             raise ConfigError(f"the broker stopped before it served as {role}")
-        if self.config.broker_role != role and (refusal := self.replica.refusal_to_lead):
+        if self.config.broker_role != role and (refusal := self.opened.replica.refusal_to_lead):
             raise ConfigError(refusal)
         if (self.config.broker_role, self.config.broker_id) != (role, broker_id):
             raise ConfigError(NO_ROOM)
@@ -63,6 +101,10 @@ class Broker(BrokerState):
         check_own_name(config)
         if config.enable_dleger_commit_log:
             broker_ids(configured_group(config))
+
+    async def drain(self) -> None:
+        """Prepare a stop: hand an elected master's role over, and forward the sends of producers until they have moved."""
+        await drain(self.latest_store, self.latest_round)
 
     def stop(self) -> None:
         """Begin an orderly stop; `run` returns when it is done."""
@@ -76,7 +118,7 @@ class Broker(BrokerState):
         """
         check_own_name(self.config)
         step_clock.set(self.host.step_clock)
-        self._task_status: trio.TaskStatus[Address] = task_status
+        self._task_status = task_status
         self._log_updates()
         if warning := self.config.election_warning:
             logger.warning("%s", warning)
@@ -111,12 +153,30 @@ class Broker(BrokerState):
         finally:
             self.stop()
 
+    def _begin_round(self, opened: OpenStore, nursery: trio.Nursery, remoting: RemotingClient) -> Round:
+        """Make the next round, and put it in the place of the former one."""
+        round_ = Round(opened, nursery, remoting, former=self.latest_round.value)
+        self.latest_round.value = round_
+        return round_
+
     def _round_started(self, role: Role) -> None:
         """Note that clients can connect. Only the first round reports that to the caller of `run`."""
         self.role = role
         self.rounds.began.set()
         self._task_status.started(self.address)
         self._task_status = trio.TASK_STATUS_IGNORED
+
+    async def _attach(self, service: StoreService) -> OpenStore:
+        """Make the parts for a store that was just opened, and put them in the place of the former store's. Raises `StoreMismatch`."""
+        group_file = GroupFile(service.store)
+        identity = load_identity(self.host)
+        if warning := identity.renamed(self.config):
+            logger.warning("%s", warning)
+        if not self.config.enable_dleger_commit_log:
+            await forget_vote(self.host.disk)  # it may leave a marker, which `Failover` reads
+        opened = OpenStore(self, service, group_file, identity)
+        self.latest_store.value = opened
+        return opened
 
     async def _open_and_serve(self) -> None:
         """Open the store, load the tables, serve rounds until the store must be closed, and close it."""
@@ -134,20 +194,17 @@ class Broker(BrokerState):
         try:
             with stopping_at_a_failed_read(service, self.rounds.stop):
                 progress.tell("starting: the store is open, and has %d queues", len(service.store.indexes))
-                self.attach(service)
-                self.identity = load_identity(self.host)
-                if warning := self.identity.renamed(self.config):
-                    logger.warning("%s", warning)
-                await prepare_store(self)
-                if not self.is_slave and (refusal := self.replica.refusal_to_lead):
+                opened = await self._attach(service)
+                await prepare_store(opened)
+                if not self.is_slave and (refusal := opened.replica.refusal_to_lead):
                     raise StoreMismatch(refusal)
-                if not await load_tables(self):
-                    service.durability.stays_unclean = self.last_stop != "clean"  # the next start must still learn of a crash
+                if not await load_tables(opened):
+                    service.durability.stays_unclean = opened.last_stop != "clean"  # the next start must still learn of a crash
                     return
                 progress.tell("starting: %d topics and %d groups are loaded", len(self.topics.table), len(self.groups.table))
                 async with trio.open_nursery() as nursery:
-                    await nursery.start(self.clock_keeper.follow)
-                    await Rounds(self, self._round_started).run()
+                    await nursery.start(opened.clock_keeper.follow)
+                    await Rounds(opened, self.latest_round, self._begin_round, self._round_started).run()
                     nursery.cancel_scope.cancel()
         except* ReopenNeeded as group:
             logger.warning("the store is opened again: %s", first_cause(group))

@@ -14,12 +14,12 @@ from trmq.broker.features.delay.delay_level import Level
 from trmq.broker.features.delay.service import DelayService
 from trmq.broker.features.pop import retries
 from trmq.broker.membership.roles.master_role import MasterRole
-from trmq.broker.service import Broker
 from trmq.broker.services.clients.registry import Clients
 from trmq.broker.services.write.put_hooks import PutRequest
 from trmq.broker.serving.handlers.consume import pull as pull_handler
 from trmq.broker.serving.handlers.produce import sendback
 from trmq.broker.serving.server.requests import REQUESTS
+from trmq.broker.state.round import Round
 from trmq.broker.tables import metadata
 from trmq.broker.tables.locks import QueueLocks as BrokerLocks
 from trmq.broker.tables.offsets import PATH, OffsetTable
@@ -127,8 +127,8 @@ def offsets_not_written_at_a_stop(patch: Patch) -> None:
 def beyond_the_end_waits(patch: Patch) -> None:
     """A pull beyond the queue's end is held like a pull at the end."""
 
-    def look(original: Any, broker: Any, header: Any, subscription: Any, offset: int) -> Any:
-        pull, code = original(broker, header, subscription, offset)
+    def look(original: Any, round_: Any, header: Any, subscription: Any, offset: int) -> Any:
+        pull, code = original(round_, header, subscription, offset)
         return (replace(pull, next_offset=offset), pull_handler.EMPTY) if offset > pull.max_offset else (pull, code)
 
     wrap(patch, pull_handler, "look", look)
@@ -239,17 +239,17 @@ def retry_waits_a_level_more(patch: Patch) -> None:
 def with_put(patch: Patch, change: Any) -> None:
     """Change the message of a send-back before it is stored."""
 
-    def send_back(original: Any, broker: Broker, conn: Any, command: Any) -> Any:
-        put = broker.put
+    def send_back(original: Any, round_: Round, conn: Any, command: Any) -> Any:
+        put = round_.opened.appender.put
 
         def changed(request: PutRequest) -> Any:
             return change(put, request)
 
-        broker.put = changed  # type: ignore[method-assign]
+        round_.opened.appender.put = changed  # type: ignore[method-assign]
         try:
-            return original(broker, conn, command)
+            return original(round_, conn, command)
         finally:
-            del broker.put
+            del round_.opened.appender.put
 
     replace_handler(patch, sendback.send_back, lambda *request: send_back(sendback.send_back, *request))
 

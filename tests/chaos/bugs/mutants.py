@@ -300,7 +300,7 @@ def late_record_dropped(patch: Patch) -> None:
     """A message that is answered with SLAVE_NOT_AVAILABLE is not stored."""
 
     def finish(original: Any, self: MainPort, conn: Any, deferred: Any) -> Any:
-        if self.broker.replication.policy.quorum().size > 1 and not self.broker.replication.replicas.connected:
+        if self.broker.round.replication.policy.quorum().size > 1 and not self.broker.round.replication.replicas.connected:
             self.broker.store.rollback()
         return original(self, conn, deferred)
 

@@ -12,10 +12,10 @@ from support.seeded import Patch, bug
 from trmq import kernel
 from trmq.broker.membership.copies.table_follower import TableFollower
 from trmq.broker.membership.roles import slave_role
-from trmq.broker.service import Broker
 from trmq.broker.services.cluster.replication import Replication
 from trmq.broker.serving.handlers.consume import pull as pull_handler
-from trmq.broker.state import BrokerState
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.broker.tables import topics
 from trmq.broker.tables.log.change_reader import ChangeReader
 from trmq.client.consume.puller import Puller
@@ -48,8 +48,8 @@ def nobody_is_suggested(patch: Patch) -> None:
 
 @bug("P-SLV-2", stories=("consumer_lags",))
 def slave_keeps_consumers(patch: Patch) -> None:
-    def suggestion(original: Any, broker: Broker, header: Any, pull: Any) -> int:
-        return broker.config.broker_id if broker.is_slave else int(original(broker, header, pull))
+    def suggestion(original: Any, round_: Round, header: Any, pull: Any) -> int:
+        return round_.broker.config.broker_id if round_.broker.is_slave else int(original(round_, header, pull))
 
     wrap(patch, pull_handler, "suggestion", suggestion)
 
@@ -72,8 +72,8 @@ def slave_accepts_writes(patch: Patch) -> None:
 
 @bug("P-SLV-5", stories=("slave_is_asked",))
 def slave_corrects_offsets(patch: Patch) -> None:
-    def look(broker: Broker, header: Any, subscription: Any, offset: int) -> Any:
-        found = pull_handler.read(broker, header, subscription, offset)
+    def look(round_: Round, header: Any, subscription: Any, offset: int) -> Any:
+        found = pull_handler.read(round_.opened, header, subscription, offset)
         return found, pull_handler.code_of(found, offset)
 
     patch.setattr(pull_handler, "look", look)
@@ -95,7 +95,7 @@ def switch_skips(patch: Patch) -> None:
 
 @bug("P-SLV-6", stories=("consumer_switches",))
 def slave_refuses_pulls(patch: Patch) -> None:
-    wrap(patch, BrokerState, "use_config", lambda original, self, config: original(self, attrs.evolve(config, slave_read_enable=False)))
+    wrap(patch, BrokerProcess, "use_config", lambda original, self, config: original(self, attrs.evolve(config, slave_read_enable=False)))
 
 
 @bug("P-META-1", stories=("consumer_switches",))

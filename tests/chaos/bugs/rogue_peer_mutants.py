@@ -48,7 +48,7 @@ def strange_requests_are_dropped(patch: Patch) -> None:
 
     def handle(original: Any, self: MainPort, conn: Any, command: Any) -> Any:
         answer = original(self, conn, command)
-        return None if command.code not in self.broker.handlers else answer
+        return None if command.code not in self.broker.round.handlers else answer
 
     wrap(patch, MainPort, "handle", handle)
 

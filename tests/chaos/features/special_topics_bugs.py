@@ -11,7 +11,7 @@ from trmq.broker.serving.handlers.consume import static_pull
 from trmq.broker.serving.handlers.consume.static_offsets import LogicalQueue
 from trmq.broker.serving.handlers.produce import static_send
 from trmq.broker.serving.static_topics.parts import forward
-from trmq.broker.state import BrokerState
+from trmq.broker.state.round import Round
 from trmq.log.consumequeue import unpacking
 from trmq.wire.bodies.mapping import Part
 from trmq.wire.command import Command
@@ -19,8 +19,8 @@ from trmq.wire.command import Command
 
 @bug("P-SPT-1")
 def a_part_ends_one_message_early(patch: Patch) -> None:
-    async def early(broker: BrokerState, topic: str, part: Part, code: int, fields: dict[str, str]) -> Command:
-        answer = await forward(broker, topic, part, code, fields | {"maxMsgNums": "1"})
+    async def early(round_: Round, topic: str, part: Part, code: int, fields: dict[str, str]) -> Command:
+        answer = await forward(round_, topic, part, code, fields | {"maxMsgNums": "1"})
         if not answer.code and answer.ext["nextBeginOffset"] == answer.ext["maxOffset"]:
             answer.body = b""
         return answer

@@ -86,7 +86,9 @@ async def test_after_the_whole_set_is_forgotten_the_status_names_the_command_tha
 async def test_a_transfer_from_apaches_master_names_the_command_that_works(autojump_clock):
     async with group("controller", 2) as made, made.lab.connect() as mq:
         master = made[name := await made.master()]
-        master.handlers = {code: handler for code, handler in master.handlers.items() if code != RequestCode.TRMQ_TRANSFER_MASTER}
+        master.round.handlers = {
+            code: handler for code, handler in master.round.handlers.items() if code != RequestCode.TRMQ_TRANSFER_MASTER
+        }
         with pytest.raises(ConfigError, match="trmq ha elect"):
             await mq.admin.elections.transfer(master.public_address, made[made.others(name)[0]].public_address)
 

@@ -198,18 +198,19 @@ async def test_a_returning_broker_is_ready_only_with_the_log_that_it_missed(mode
         await brokers.send(second, *[bytes(5000)] * 20)
         found = await scrape(master.source)
         assert [found(f"trmq_{name}") for name in ("master", "elections_total", "replicas_in_sync")] == [1, 2, 2]
-        end, seen, attach = master.store.max_phy, [], Broker.attach
+        end, seen, attach = master.store.max_phy, [], Broker._attach
 
         class Watch(trio.abc.Instrument):
             def after_task_step(self, task):
                 seen.append((self.broker.store.max_phy >= end, self.broker.source.problem()))
 
-        def watched(broker, service):
-            attach(broker, service)
+        async def watched(broker, service):
+            opened = await attach(broker, service)
             Watch.broker = broker
             trio.lowlevel.add_instrument(Watch())
+            return opened
 
-        monkeypatch.setattr(Broker, "attach", watched)
+        monkeypatch.setattr(Broker, "_attach", watched)
         await brokers.start(first)
         await until(lambda: (True, "") in seen, 30)
         assert (False, "") not in seen
@@ -233,7 +234,7 @@ async def test_the_probe_for_the_master_fails_from_the_first_step_of_a_hand_over
 
         trio.lowlevel.add_instrument(watch := Watch())
         await trio.sleep(0.1)
-        brokers[old].nursery.start_soon(transfer, brokers[old], brokers[old].replication.slaves()[0].broker_id)
+        brokers[old].round.nursery.start_soon(transfer, brokers[old].round, brokers[old].round.replication.slaves()[0].broker_id)
         new = await brokers.master(but=old)
         await brokers.settled()
         trio.lowlevel.remove_instrument(watch)

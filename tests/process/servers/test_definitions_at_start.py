@@ -77,7 +77,7 @@ async def test_only_the_first_elected_master_applies_the_file(autojump_clock: Mo
     file = written(tmp_path, {"topics": {"orders": {"queues": 3}}})
     async with group(mode, seed=seed, definitions_file=file) as made, trio.open_nursery() as nursery:
         for name in made.names:
-            nursery.start_soon(StartFile(made[name].config).apply_if_elected, made[name], partial(forwards, made[name]))
+            nursery.start_soon(StartFile(made[name].config).apply_if_elected, made[name], partial(forwards, made[name].opened))
         old = await made.master()
         await until(lambda: all("orders" in made[name].topics for name in made.names), 10)
         assert (await (await made.client(old)).ask(215, {"topic": "orders"})).code == 0
@@ -95,7 +95,7 @@ async def test_a_start_names_a_limit_that_it_removes_and_a_topic_that_it_leaves_
         fields = {"topic": "T", "readQueueNums": "1", "writeQueueNums": "1", "perm": "6", "attributes": "+trmq.send.rate=5"}
         fields |= {"defaultTopic": "TBW102", "topicFilterType": "SINGLE_TAG", "order": "false"}
         assert (await (await made.client(master)).ask(17, fields)).code == 0
-        await StartFile(made[master].config).apply(made[master], partial(forwards, made[master]))
+        await StartFile(made[master].config).apply(made[master], partial(forwards, made[master].opened))
     warnings = "\n".join(record.getMessage() for record in caplog.records if record.levelname == "WARNING")
     assert "has replaced a rate limit" in warnings
     assert "trmq.send.rate 5 -> none" in warnings

@@ -72,13 +72,13 @@ def skips_offsets(patch: Patch) -> None:
     """Each pull returns one message, and every third message is replaced by the next one."""
     original = pull.read
 
-    def read(broker: Any, header: Any, subscription: Any, offset: int) -> Any:
+    def read(opened: Any, header: Any, subscription: Any, offset: int) -> Any:
         if not header.topic.startswith("verify_"):
-            return original(broker, header, subscription, offset)
+            return original(opened, header, subscription, offset)
         one = msgspec.structs.replace(header, max_msg_nums=1)
-        found = original(broker, one, subscription, offset)
+        found = original(opened, one, subscription, offset)
         skip = offset % 3 == 1 and found.status is PullStatus.FOUND
-        return original(broker, one, subscription, offset + 1) if skip else found
+        return original(opened, one, subscription, offset + 1) if skip else found
 
     patch.setattr(pull, "read", read)
 
@@ -88,8 +88,8 @@ def withholds_from_groups(patch: Patch) -> None:
     """A tool reads everything; consumer groups are told that one queue is empty."""
     original = pull.read
 
-    def read(broker: Any, header: Any, subscription: Any, offset: int) -> Any:
-        found = original(broker, header, subscription, offset)
+    def read(opened: Any, header: Any, subscription: Any, offset: int) -> Any:
+        found = original(opened, header, subscription, offset)
         if header.consumer_group.startswith("verify_") and header.queue_id == 1 and not header.topic.startswith("%"):
             return replace(found, status=PullStatus.OFFSET_OVERFLOW_ONE, next_offset=offset, slices=[], size=0, count=0, last_phy=-1)
         return found

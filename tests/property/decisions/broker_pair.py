@@ -100,7 +100,7 @@ class BrokerPair(SimulatedMachine):
 
     async def secure(self):
         """Flush and copy all that the master has stored."""
-        await self.broker.store_service.flush()
+        await self.broker.opened.store_service.flush()
         await self.catch_up()
 
     async def read_queue(self, client, topic):
@@ -123,7 +123,7 @@ class BrokerPair(SimulatedMachine):
         await self.secure()
         later_ms = self.broker.now_ms() + (self.broker.config.file_reserved_time + 1) * 3_600_000
         for node in self.nodes:
-            await self.lab.brokers[node].store_service.cleaner.clean(later_ms, due=True)
+            await self.lab.brokers[node].opened.store_service.cleaner.clean(later_ms, due=True)
 
     # --- the slave
 
@@ -135,14 +135,14 @@ class BrokerPair(SimulatedMachine):
         if self.slave not in self.lab.brokers or self.slave in self.stopped:
             await self.start_broker(self.slave)
         slave = self.lab.brokers[self.slave]
-        has_copy = await until(lambda: slave.replication.link_is_up and slave.store.max_phy == self.broker.store.max_phy, JOINS_S)
+        has_copy = await until(lambda: slave.round.replication.link_is_up and slave.store.max_phy == self.broker.store.max_phy, JOINS_S)
         assert has_copy, "the slave does not catch up"
         self.slave_has_joined = True
 
     async def begin_a_tail(self):
         """Flush the master's log, and cut its link. What it stores from now on is not copied, and is flushed only as its settings say."""
         await self.catch_up()
-        await self.broker.store_service.flush()
+        await self.broker.opened.store_service.flush()
         if self.slave:
             self.lab.nodes.part(f"broker-{self.master}", f"broker-{self.slave}")
 

@@ -11,7 +11,6 @@ from hypothesis.stateful import initialize, rule
 import trmq
 from property.machine import SEEDS, SimulatedMachine
 from simulated.failover.group import group
-from trmq.broker.serving.switching.hand_over import drain
 from trmq_specs.history import History
 from trmq_specs.once import CallEnded, CallMade, CallsListed
 
@@ -157,7 +156,7 @@ class RepeatingProducer(SimulatedMachine):
                 host.resume()  # a paused task cannot be cancelled
         elif fault == "stop":
             with trio.move_on_after(0.5):  # a master that is cut off cannot hand over
-                await drain(self.group[master])
+                await self.group[master].drain()
             self.group.crash(master)
         else:
             self.group.crash(master, fault)

@@ -91,7 +91,7 @@ class Timers(BrokerPair):
 
     @rule(share=st.sampled_from([1, 0.5]), pause_s=PAUSES_S)
     def roll(self, share, pause_s):
-        self.broker.timers.roll(int(self.broker.store.max_phy * share))
+        self.broker.opened.timers.roll(int(self.broker.store.max_phy * share))
         self.run(trio.sleep, pause_s)
 
     @rule()
@@ -108,10 +108,10 @@ class Timers(BrokerPair):
             for _ in range(4):
                 if broker.store.min_phy < end:
                     disk.capacity = disk.used * 100 // 88
-                    await broker.store_service.cleaner.expire()
+                    await broker.opened.store_service.cleaner.expire()
                     disk.capacity = None
                     await trio.sleep(0.3)
-            await broker.store_service.cleaner.expire()
+            await broker.opened.store_service.cleaner.expire()
             await self.secure()
 
         self.run(fill)
@@ -135,7 +135,7 @@ class Timers(BrokerPair):
             self.end_term()
             await self.begin_a_tail()
             if rolls:
-                self.broker.timers.roll(self.broker.store.max_phy)
+                self.broker.opened.timers.roll(self.broker.store.max_phy)
             await trio.sleep(tail_s)
             await (self.restart(self.master, how) if comes_back and how != "power" else self.replace_master(how, kept))
             await self.begin_term()

@@ -66,8 +66,8 @@ async def switch(old: Broker, new: Broker, role: str = "SYNC_MASTER") -> None:
 
 def as_apaches(master: Broker) -> None:
     """Make the master act like Apache's: it has no JOIN, and its tables do not identify their log."""
-    master.handlers = {code: handler for code, handler in master.handlers.items() if code != RequestCode.TRMQ_JOIN} | {
-        RequestCode.GET_ALL_DELAY_OFFSET: lambda _, __, command: encode_response(command, OK, body=master.delay.text()),
+    master.round.handlers = {code: handler for code, handler in master.round.handlers.items() if code != RequestCode.TRMQ_JOIN} | {
+        RequestCode.GET_ALL_DELAY_OFFSET: lambda _, __, command: encode_response(command, OK, body=master.opened.delay.text()),
         RequestCode.GET_ALL_CONSUMER_OFFSET: lambda _, __, command: encode_response(command, OK, body=b"".join(master.offsets.pieces())),
     }
 

@@ -135,7 +135,7 @@ async def test_everything_survives_a_clean_restart(autojump_clock: MockClock) ->
     text = world.host("broker").disk.peek("config/topics.json")
     assert "T" in json.loads(bytes(text))["topicConfigTable"]
     async with running(world) as lab:
-        assert lab.broker.store_service.report.how == "clean"
+        assert lab.broker.opened.store_service.report.how == "clean"
         assert lab.broker.offsets.query("g", "T", 0) == 1
         assert lab.broker.topics.table["T"].write_queue_nums == 4
         assert lab.broker.groups.get("g") is not None

@@ -134,7 +134,7 @@ async def test_the_picture_shows_tasks_of_a_running_master_in_their_nurseries(au
 async def test_append_flush_and_replication_happen_in_the_tasks_that_the_picture_marks(autojump_clock: MockClock, readme: str) -> None:
     marked = {found[1]: each.name for each in parse(picture_of(readme)).walk() if (found := re.match("([A-Z]+):", each.note))}
     async with synchronous_pair() as (master, _, client):
-        log, flushed, replicas = master.store.log, master.store_service.flushed, master.replication.replicas
+        log, flushed, replicas = master.store.log, master.opened.store_service.flushed, master.round.replication.replicas
         marks = {"APPEND": lambda: log.next_phy, "FLUSH": lambda: flushed.value, "REPLICATION": lambda: replicas.held(Quorum(2))}
         await master.metadata.write_or_wait()  # the writer of the new topic would flush too
         trio.lowlevel.add_instrument(movers := Movers(marks))

@@ -124,7 +124,7 @@ async def test_a_normal_user_learns_whether_a_message_has_arrived_and_gets_no_fa
 async def test_a_master_that_misses_the_search_of_the_topic_leaves_the_arrival_open(autojump_clock: Clock) -> None:
     async with running("a", "b") as lab, lab.connect() as mq:
         await mq.admin.create_topic("T", queues=1)
-        handlers = lab.brokers["b"].handlers
+        handlers = lab.brokers["b"].round.handlers
         query = handlers[RequestCode.QUERY_MESSAGE]
         handlers[RequestCode.QUERY_MESSAGE] = lambda broker, conn, asked: None if asked.ext["topic"] == "T" else query(broker, conn, asked)
         assert "broker group b" in await why_not(partial(mq.admin.message_by_unique_key, "T", "0" * 32))
@@ -169,7 +169,7 @@ async def test_a_reset_reaches_a_broker_at_which_no_member_is_online(autojump_cl
 
     async with running("a", "b") as lab, lab.connect() as mq:
         await fill(lab, mq)
-        monkeypatch.setitem(lab.brokers["b"].handlers, RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, offline)
+        monkeypatch.setitem(lab.brokers["b"].round.handlers, RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, offline)
         assert len(await mq.admin.reset_offset("g", "T", to_ms=0)) == 2
         assert [progress.lag for progress in await mq.admin.progress("g", "T")] == [10, 10]
 

@@ -12,8 +12,8 @@ import trio.testing
 
 import trmq
 from support.patching import replace_handler
-from trmq.broker.service import Broker
 from trmq.broker.serving.handlers.consume import offset
+from trmq.broker.state.round import Round
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.remoting import Answer, Connection
 from trmq.wire.codes import RequestCode
@@ -251,11 +251,11 @@ async def test_what_nobody_waited_for_does_not_undo_the_offset_of_a_handover(
     update, commit = offset.update_consumer_offset, OffsetTable.commit
     answered = False
 
-    def handle(broker: Broker, conn: Connection, command: Command) -> Answer:
+    def handle(round_: Round, conn: Connection, command: Command) -> Answer:
         nonlocal answered
         answered = not command.is_oneway
         try:
-            return update(broker, conn, command)
+            return update(round_, conn, command)
         finally:
             answered = False
 

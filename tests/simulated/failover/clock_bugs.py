@@ -30,4 +30,4 @@ def a_date_keeps_its_delay(patch: Patch) -> None:
 
 @bug(tests=(f"{TESTS}test_in_a_group_a_wrong_clock_that_calls_itself_synchronised_changes_nothing",))
 def a_group_believes_one_synchronised_clock(patch: Patch) -> None:
-    patch.setattr(keeper.ClockKeeper, "_is_vouched_for", property(lambda self: self.broker.host.clock_is_synchronised()))
+    patch.setattr(keeper.ClockKeeper, "_is_vouched_for", property(lambda self: self.broker.store_service.host.clock_is_synchronised()))

@@ -64,11 +64,11 @@ class Group:
 
         def has_slave(broker: Broker) -> bool:
             alone = self.mode == "controller" and len(broker.failover.serving.rule.members) == 1
-            return broker.replication.policy.size() > 1 and broker.replication.replicas.connected > 0 and not alone
+            return broker.round.replication.policy.size() > 1 and broker.round.replication.replicas.connected > 0 and not alone
 
         def found() -> list[str]:
             brokers = [(name, broker) for name, broker in self.lab.brokers.items() if name != but and not broker.is_slave]
-            return [name for name, broker in brokers if has_slave(broker) and broker.replica.may_serve_reads]
+            return [name for name, broker in brokers if has_slave(broker) and broker.opened.replica.may_serve_reads]
 
         await until(lambda: bool(found()), within)
         return found()[0]
@@ -121,7 +121,7 @@ def damaging(slave: Broker, then: Callable[[], object]) -> Iterator[None]:
         slave.store.log.blocks.last_write = -1, b""
         then()
 
-    with slave.store_service.written.watching(flip):
+    with slave.opened.store_service.written.watching(flip):
         yield
 
 

@@ -46,7 +46,7 @@ async def a_consumer_returns_two_masters_after_a_loss(run: Run) -> None:
     consumer = run.start_consumer(poll_s=1.0, handle_s=0.0)
     await clients.send(roles(run)[0])
     for broker in servers.serving.values():
-        await broker.store_service.flush()
+        await broker.opened.store_service.flush()
     await trio.sleep(61)  # a new group doubts all offsets
     for _ in range(3):
         await clients.send(roles(run)[0])

@@ -9,12 +9,13 @@ from msgspec.structs import replace
 
 from support.patching import after, nothing, pin
 from support.seeded import Patch, bug
-from trmq.broker import state
 from trmq.broker.membership.failover.master import ElectedMaster
 from trmq.broker.membership.failover.slave import ElectedJoining
 from trmq.broker.membership.failover.vote import GroupVote
 from trmq.broker.services.changes.elected import ElectedChanges
 from trmq.broker.serving.handlers.consume import offset
+from trmq.broker.state import round as round_module
+from trmq.broker.state.round import Round
 from trmq.broker.tables.log import change_reader
 from trmq.broker.tables.log.change_reader import ChangeReader
 from trmq.broker.tables.log.lock_journal import LockJournal
@@ -109,7 +110,7 @@ def a_master_resumes_its_epoch(patch: Patch) -> None:
 @bug("P-EL-4", "P-EL-11", stories=("the_master_dies_with_an_unconfirmed_record/controller",))
 def a_timeout_is_a_success(patch: Patch) -> None:
     """Apache's controller mode answers FLUSH_SLAVE_TIMEOUT."""
-    patch.setattr(state, "committed_frames", lambda rule, batch, flushed, held: batch.frames(flushed, held))
+    patch.setattr(round_module, "committed_frames", lambda rule, batch, flushed, held: batch.frames(flushed, held))
 
 
 @bug("P-EL-5", stories=("the_master_is_cut_off/vote",))
@@ -179,8 +180,8 @@ def offsets_are_answered_before_their_commit(patch: Patch) -> None:
 def slaves_confirm_offsets(patch: Patch) -> None:
     confirmed = offset._confirmed
 
-    def anywhere(broker: state.BrokerState, command: Command, *rest: Any) -> object:
-        return encode_response(command, 0) if broker.is_slave else confirmed(broker, command, *rest)
+    def anywhere(round_: Round, command: Command, *rest: Any) -> object:
+        return encode_response(command, 0) if round_.broker.is_slave else confirmed(round_, command, *rest)
 
     patch.setattr(offset, "_confirmed", anywhere)
 

@@ -24,7 +24,7 @@ async def expire(*brokers: Broker) -> None:
     for broker in brokers:
         with trio.fail_after(60):
             while len(broker.store.log.segments) > 1:
-                await broker.store_service.cleaner.clean(broker.now_ms(), at_once=True)
+                await broker.opened.store_service.cleaner.clean(broker.now_ms(), at_once=True)
                 await trio.sleep(1)
 
 

@@ -79,7 +79,7 @@ async def test_a_copy_of_a_running_slave_does_not_follow_in_its_name(autojump_cl
         copy = await made.start("copy")
         assert await made.send(master, b"1") == [OK]
         await trio.sleep(1)
-        assert (made[slave].replication.link_is_up, copy.replication.link_is_up) == (True, False)
+        assert (made[slave].round.replication.link_is_up, copy.round.replication.link_is_up) == (True, False)
         assert "if this store is a copy" in copy.failover.problem
 
 

@@ -56,7 +56,7 @@ async def test_after_a_power_cut_of_all_the_longest_log_wins_although_it_starts_
         names = await whole(made)
         assert await made.send(names[0], b"1") == [OK]
         await trio.sleep(0.1)
-        await made[names[2]].store_service.flush()
+        await made[names[2]].opened.store_service.flush()
         for name in names:
             made.crash(name, "power", kept="none")
         for name in names:

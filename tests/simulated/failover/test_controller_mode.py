@@ -18,7 +18,7 @@ from trmq.wire.codes import ResponseCode
 
 
 def waits_for(made: Group, master: str) -> int:
-    return made[master].replication.policy.size() - 1
+    return made[master].round.replication.policy.size() - 1
 
 
 async def test_sends_go_on_without_a_silent_slave_and_wait_for_it_again_when_it_is_back(autojump_clock, seed):
@@ -117,7 +117,9 @@ async def test_brokers_whose_promotions_all_take_long_get_a_master(autojump_cloc
         await until(lambda: waits_for(made, old) == 2, 2)
         monkeypatch.setattr(ElectedRoles, "fit_tables", slowly)
         made.crash(old)
-        await until(lambda: any(made[name].failover.assignment.rule and made[name].replication.master for name in made.others(old)), 60)
+        await until(
+            lambda: any(made[name].failover.assignment.rule and made[name].round.replication.master for name in made.others(old)), 60
+        )
 
 
 @pytest.mark.slow

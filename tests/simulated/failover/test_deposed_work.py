@@ -42,7 +42,7 @@ async def test_a_master_that_dies_in_a_deletion_agrees_with_its_group(autojump_c
         await client.commit("g", "T", 0, 1)
         await trio.sleep(12)
         assert made[old].offsets.query("g", "T", 0) == 1
-        append, records = made[old].changes.writer.append, []
+        append, records = made[old].round.changes.writer.append, []
 
         def cutting(texts):
             records.extend(texts[:1])
@@ -50,7 +50,7 @@ async def test_a_master_that_dies_in_a_deletion_agrees_with_its_group(autojump_c
                 made.cut(old)
             return append(texts)
 
-        monkeypatch.setattr(made[old].changes.writer, "append", cutting)
+        monkeypatch.setattr(made[old].round.changes.writer, "append", cutting)
         with trio.move_on_after(0.5), suppress(TrmqError):
             await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
         made.crash(old, "power", kept="all")
@@ -72,13 +72,13 @@ async def test_a_master_that_is_cut_off_in_a_deletion_keeps_the_topic(autojump_c
         old = await made.master()
         assert await made.send(old, b"1", b"2") == [OK, OK]
         await trio.sleep(2)
-        append = made[old].changes._append_deletion
+        append = made[old].round.changes._append_deletion
 
         async def cutting(topic):
             made.cut(old)
             return await append(topic)
 
-        monkeypatch.setattr(made[old].changes, "_append_deletion", cutting)
+        monkeypatch.setattr(made[old].round.changes, "_append_deletion", cutting)
         with suppress(TrmqError):
             assert (await (await made.client(old)).ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code != OK
         await made.master(but=old)

@@ -76,7 +76,7 @@ async def test_a_slow_slave_is_outside_the_set_unless_it_is_needed(autojump_cloc
         slave.host.disk.latency = 0.7
         assert await made.send(master, *[b"x"] * 16) == [OK] * 16
         assert len(rule.members) == members
-        points = replication_points(slave.config, slave.failover, slave.fitness, slave.replication, slave.store_service)
+        points = replication_points(slave.config, slave.failover, slave.opened.fitness, slave.round.replication, slave.opened.store_service)
         assert (UNFIT, ("slow_flush",), 1) in points
         slave.host.disk.latency = 0
         await until(lambda: len(rule.members) == size, 15)

@@ -119,7 +119,9 @@ async def test_a_master_whose_clock_steps_keeps_the_groups_and_is_reported(autoj
             (problem,) = describe(await ask_all(mq, await mq.admin.cluster()), true_ms(made))[0]["problems"]
         assert f"{made[master].public_address}: its clock is 28,800 s {'ahead' if skew_ms > 0 else 'behind'}" in problem
         leader = made[master]
-        points = replication_points(leader.config, leader.failover, leader.fitness, leader.replication, leader.store_service)
+        points = replication_points(
+            leader.config, leader.failover, leader.opened.fitness, leader.round.replication, leader.opened.store_service
+        )
         assert (CLOCK_SKEW, (), pytest.approx(skew_ms / 1000)) in points
 
 
@@ -258,7 +260,7 @@ async def test_a_date_follows_each_correction_whatever_its_born_time_and_its_cop
     async with brokers(mode) as made:
         date_ms, due = true_ms(made) + 2 * HOURS_MS, trio.current_time() + 100
         await (await made.client("0")).send("T", b"x", {"TIMER_DELIVER_MS": str(date_ms)}, born_timestamp=true_ms(made))
-        made["0"].timers.roll(made["0"].store.max_phy)
+        made["0"].opened.timers.roll(made["0"].store.max_phy)
         for now_ms in skew_ms, -2 * HOURS_MS, 2 * HOURS_MS - 100_000:
             await trio.sleep(12)
             set_clocks(made, now_ms)
@@ -316,7 +318,7 @@ async def test_a_promoted_slave_takes_neither_an_outage_nor_its_wrong_clock_for_
 async def test_one_timer_from_the_future_of_another_kind_of_master_hurries_no_other(autojump_clock):
     async with brokers("single") as made:
         broker, client, due = made["0"], await made.client("0"), trio.current_time() + 30
-        await broker.timers.stopped()
+        await broker.opened.timers.stopped()
         for skew_ms, seconds in (HOURS_MS, 100), (0, 30):
             broker._now_ms = broker.store.now_ms = lambda skew_ms=skew_ms: true_ms(made) + skew_ms
             await later(client, seconds)
@@ -370,9 +372,9 @@ async def test_a_rolled_timer_keeps_its_clock_when_the_correction_has_left_the_l
         await trio.sleep(12)
         for _ in range(2):
             await client.send("Other", bytes(40_000))
-        assert await made["0"].timers.copied_out(1 << 16)
-        await made["0"].store_service.flush()
-        assert await made["0"].store_service.cleaner.clean(None, at_once=True)
+        assert await made["0"].opened.timers.copied_out(1 << 16)
+        await made["0"].opened.store_service.flush()
+        assert await made["0"].opened.store_service.cleaner.clean(None, at_once=True)
         await restart(made, "0", skew_ms)
         assert await counts_around(made, "0", due) == (0, 1)
 
@@ -437,7 +439,7 @@ async def test_a_new_master_that_is_still_listed_as_a_slave_does_not_confirm_its
         set_clocks(made, HOURS_MS, "1")
         await make_master(made, "1")
         await trio.sleep(3)
-        made["1"].replication.policy.registered = {1: made["1"].public_address}
+        made["1"].round.replication.policy.registered = {1: made["1"].public_address}
         await trio.sleep(5)
         assert made["1"].now_ms() == pytest.approx(true_ms(made), abs=100)
 

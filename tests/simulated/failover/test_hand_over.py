@@ -10,7 +10,7 @@ import trio
 
 from simulated.failover.group import MODES, OK, group
 from trmq import SendStatus
-from trmq.broker.serving.switching.hand_over import drain, transfer
+from trmq.broker.serving.switching.hand_over import transfer
 from trmq.errors import ConfigError, RemoteRefused, SendFailed
 
 SYNC_S = 0.015
@@ -72,7 +72,7 @@ async def test_a_hand_over_of_the_only_group_refuses_no_send(autojump_clock, mod
                 nursery.start_soon(send, number * 0.004)
             await trio.sleep(0.015)
             if how == "drain":
-                await drain(made[old])
+                await made[old].drain()
             if how != "transfer":
                 made[old].stop()
             else:
@@ -124,12 +124,12 @@ async def test_a_transfer_that_cannot_succeed_says_why(autojump_clock, caplog):
         master = await made.master()
         await trio.sleep(1)
         away, stopping = made.others(master)
-        made[stopping].replica.stop_began()
+        made[stopping].opened.replica.stop_began()
         await trio.sleep(0.3)
         with pytest.raises(RemoteRefused, match=f"n{stopping} takes no transfer now"):
             await mq.admin.elections.transfer(made.lab.address(master), made.lab.address(stopping))
         assert await made.send(master, b"x") == [OK]
         made.cut(away)
-        await transfer(made[master], made[away].config.broker_id)
+        await transfer(made[master].round, made[away].config.broker_id)
         await trio.sleep(1.1)
         assert f"slave {made[away].config.broker_id} has not taken over" in caplog.text

@@ -29,8 +29,8 @@ async def fill(broker):
     """Each quiet queue has one message, which a group has consumed."""
     broker.topics.update(queues("quiet", QUIET))
     for queue_id in range(QUIET):
-        broker.put(PutRequest("quiet", queue_id, b"x", {}))
-    await broker.commit()
+        broker.opened.appender.put(PutRequest("quiet", queue_id, b"x", {}))
+    await broker.opened.commit()
     for queue_id in range(QUIET):
         broker.offsets.commit("g", "quiet", queue_id, 1)
     await trio.sleep(12)
@@ -116,7 +116,7 @@ async def test_a_truncation_opens_only_the_queues_of_its_tail(autojump_clock):
         at = lab.broker.store.queue("quiet", QUIET - 1).unit(0)[0]
         world.host("broker").crash("kill")
     async with running(world) as lab:
-        await truncation.end_tables(lab.broker, at)
+        await truncation.end_tables(lab.broker.opened, at)
         assert lab.broker.offsets.queues_of("g", "quiet") == dict.fromkeys(range(QUIET), 1) | {QUIET - 1: 0}
         assert opened(lab.broker) == [QUIET - 1]
 
@@ -157,7 +157,7 @@ async def test_many_transactions_without_producers_cost_no_disk_call_until_one_r
         lab.disk.trace = []
         await trio.sleep(30)
         assert [call for call in lab.disk.trace if call.op in ("read", "write")] == []
-        assert len(lab.broker.transactions._resting.waits) == 110
+        assert len(lab.broker.opened.transactions._resting.waits) == 110
         returned = await producer(lab, "returned")
         await trio.sleep(3)
         assert len({one.ext["transactionId"] for one in returned.told if one.code == RequestCode.CHECK_TRANSACTION_STATE}) == 110

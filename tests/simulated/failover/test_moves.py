@@ -147,7 +147,7 @@ async def test_a_log_that_comes_too_late_for_a_new_controller_is_not_truncated(a
         made.crash(master)
         await made.start(master)
         await trio.sleep(10)
-        assert "make this slave the master" in made[master].replication.slave.problem
+        assert "make this slave the master" in made[master].round.replication.slave.problem
         made.crash(short)
         await trio.sleep(1)
         await mq.admin.elections.forget([made.controller], "DefaultCluster", "a", 1)
@@ -168,4 +168,4 @@ async def test_a_store_from_an_earlier_vote_does_not_remove_what_a_manual_master
             await made.start(name)
         await trio.sleep(3)
         assert b"by hand" in made.log(master)
-        assert "written without elections" in made[master].replication.slave.problem
+        assert "written without elections" in made[master].round.replication.slave.problem

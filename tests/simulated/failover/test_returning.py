@@ -16,7 +16,7 @@ from trmq.replica.standing import lost_tail
 
 def is_copy(slave: Broker, master: Broker) -> bool:
     ends = [(one.store.min_phy, one.store.max_phy) for one in (slave, master)]
-    return slave.replication.link_is_up and ends[0] == ends[1] and slave.lost_tail.former is None
+    return slave.round.replication.link_is_up and ends[0] == ends[1] and slave.lost_tail.former is None
 
 
 def tails(broker: Broker) -> bytes:
@@ -142,11 +142,11 @@ async def test_a_slave_copies_again_at_once_if_its_own_master_has_deleted_what_i
 async def test_a_slave_gives_up_a_log_that_it_cannot_compare_only_when_that_has_expired(autojump_clock):
     async with pair(slave=SMALL, **SMALL) as two:
         await outlive_master(two)
-        two.lab.brokers["a"].identity.store_id = "as after a wipe"
+        two.lab.brokers["a"].opened.identity.store_id = "as after a wipe"
         slave = await two.slave(file_reserved_time=1, **SMALL)
         await trio.sleep(10)
         assert await bodies(two, "a1") == [b"old"]
-        assert "may have the only copy" in slave.replication.report()["haProblem"]
+        assert "may have the only copy" in slave.round.replication.report()["haProblem"]
         two.lab.crash("a1")
         slave = await two.slave(file_reserved_time=0, **SMALL)
         await until(lambda: is_copy(slave, two.lab.brokers["a"]), 10)
@@ -159,7 +159,7 @@ async def test_a_slave_keeps_its_log_at_the_master_of_another_group(autojump_clo
         address = f"{two.lab.world.host('broker-a').ip}:{two.lab.brokers['a'].address[1] + 1}"
         slave = await two.slave(broker_name="b", ha_master_address=address, file_reserved_time=0, **SMALL)
         await trio.sleep(10)
-        assert "its brokerName is b" in slave.replication.report()["haProblem"]
+        assert "its brokerName is b" in slave.round.replication.report()["haProblem"]
         assert await bodies(two, "a1") == [b"old"]
 
 
@@ -191,7 +191,7 @@ async def test_a_former_master_keeps_the_history_that_an_empty_master_lacks(auto
         await two.slave(broker_role="SYNC_MASTER", broker_id=0)
         await trio.sleep(10)
         assert await bodies(two, "a") == [b"history"]
-        assert "make this slave the master" in old.replication.report()["haProblem"]
+        assert "make this slave the master" in old.round.replication.report()["haProblem"]
         await put(await two.client("a1"), bytes(1000))
         await trio.sleep(60)
         assert await bodies(two, "a") == [b"history"], "the other log is longer now, but younger"
@@ -204,5 +204,5 @@ async def test_a_slave_with_less_than_its_master_is_not_advised_to_take_over(aut
         await two.master()
         await put(await two.client(), bytes(1000))
         await trio.sleep(30)
-        problem = two.lab.brokers["a1"].replication.report()["haProblem"]
+        problem = two.lab.brokers["a1"].round.replication.report()["haProblem"]
         assert ("trmq store resync" in problem, "make this slave the master" in problem) == (True, False)

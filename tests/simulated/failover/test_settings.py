@@ -95,7 +95,7 @@ async def test_a_setting_shares_no_record_with_changes_that_an_earlier_release_n
         master.offsets.commit("before", "T", 0, 1)
         master.updates.set_for_group(KEEP)
         master.offsets.commit("after", "T", 0, 1)
-        await master.changes.answer(None)
+        await master.round.changes.answer(None)
         decoder = ChangeDecoder(master.tables.by_kind)
         bodies = [one.body for one in decode_records(made.log(name)) if one.topic.startswith(MEMBER_TOPIC_PREFIX) and not one.queue_id]
         kinds = [[type(change) for change in decoder.decode(body)] for body in bodies]

@@ -55,23 +55,23 @@ async def test_only_a_slave_with_the_secret_or_a_listed_address_reads_and_acknow
         lab, two = empty.lab, Pair(empty.lab)
         master = await two.master(**SECURED, ha_trusted_addresses=lab.world.host("apache").ip)
         impostor = await two.slave(1)
-        assert "authentication failed" in impostor.replication.slave.problem
+        assert "authentication failed" in impostor.round.replication.slave.problem
         await two.slave(2, **SECURED)
         assert await send(lab) is SendStatus.SEND_OK
         assert impostor.store.max_phy == 0
         for first_word in 0, master.store.max_phy, -12345:
             assert await at_ha_port(lab, "a", "stranger", struct.pack(">qq", first_word, master.store.max_phy)) == b""
-        assert master.replication.master.refused == 3
+        assert master.round.replication.master.refused == 3
         assert b"private" in await at_ha_port(lab, "a", "apache", bytes(8))
 
 
 async def test_a_silent_stranger_is_no_replica_to_wait_for(autojump_clock):
     async with pair(slaves=0, **SECURED) as two:
         master = two.lab.brokers["a"]
-        master.replication.replicas.allow(None)  # as without a name server
+        master.round.replication.replicas.allow(None)  # as without a name server
         await two.lab.world.host("stranger").connect((two.lab.world.host("broker-a").ip, master.registration.ha_port))
         await trio.sleep(0.1)
-        assert master.replication.replicas.present == 0
+        assert master.round.replication.replicas.present == 0
 
 
 @pytest.mark.slow

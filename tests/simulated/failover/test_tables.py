@@ -45,7 +45,7 @@ async def commit(client: Client, offset: int, name: str = "g", topic: str = "T")
 async def begin(made: Group) -> tuple[str, Client]:
     """The master has three messages in topic T, and the group g."""
     master = await made.master()
-    await until(lambda: made[master].replication.replicas.connected == len(made.names) - 1, 5)
+    await until(lambda: made[master].round.replication.replicas.connected == len(made.names) - 1, 5)
     assert await made.send(master, b"1", b"2", b"3") == [OK] * 3
     client = await made.client(master)
     await done(client, Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, None, encode_body(SubscriptionGroupConfig("g", retry_max_times=3)))
@@ -222,8 +222,8 @@ async def consume_and_leave_behind(made: Group, properties: dict[str, str]) -> N
 async def start_without_the_queue(made: Group, name: str, *, learns_s: float) -> None:
     await made.start(name, sync_from_last_file=True, async_learner=True)
     await trio.sleep(learns_s)
-    made[name].group_file.note_whole()  # as if retention had deleted the queue's records; else this broker would serve no client
-    await made[name].group_file.save()
+    made[name].opened.group_file.note_whole()  # as if retention had deleted the queue's records; else this broker would serve no client
+    await made[name].opened.group_file.save()
     made.crash(name)
     await made.start(name)  # no longer a learner, so it can be elected
 
@@ -325,7 +325,7 @@ async def test_an_empty_slave_does_not_wait_for_a_commit_that_needs_it(autojump_
         made[slave].host.pause()
         made[new].failover.serving.rule.refusal = lambda: "too few replicas are connected"
         with pytest.raises(WouldBlock) as blocked:
-            made[new].changes.prepare_for_empty_slave(from_last_file=False)
+            made[new].round.changes.prepare_for_empty_slave(from_last_file=False)
         with trio.fail_after(NEW_SLAVE_S / 4):
             await blocked.value.over()
         made[slave].host.resume()

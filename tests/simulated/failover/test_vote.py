@@ -64,7 +64,9 @@ async def test_a_batch_that_is_half_committed_is_not_stored_again(autojump_clock
         await trio.sleep(0.1)
         client, store = await made.client(master), made[master].store
         start, body = store.max_phy, encode_batch([(7, bytes(20_000), b"UNIQ_KEY\x01k%d\x02" % number) for number in range(20)])
-        with made[slave].store_service.written.watching(lambda _: made.world.net.cut(f"broker-{master}", f"broker-{slave}", one_way=True)):
+        with made[slave].opened.store_service.written.watching(
+            lambda _: made.world.net.cut(f"broker-{master}", f"broker-{slave}", one_way=True)
+        ):
             await client.send("T", body, code=320, batch=True)
         assert start < store.confirm < store.max_phy
         await client.send("T", body, code=320, batch=True)
@@ -266,7 +268,7 @@ async def test_the_first_record_waits_for_a_held_write_at_the_end_of_a_segment(a
         assert await made.send(old, bytes(9000), bytes(9000)) == [OK, OK]
         await trio.sleep(2)
         for name in made.names:
-            assert await made[name].store_service.cleaner.clean(made[name].now_ms(), at_once=True, due=True)
+            assert await made[name].opened.store_service.cleaner.clean(made[name].now_ms(), at_once=True, due=True)
         written, before = await hand_over(old, new), made[new].store.max_phy
         await made.send(new, b"1")
         end = made[new].store.max_phy

@@ -138,9 +138,9 @@ async def test_another_broker_checks_the_user_while_one_changes_its_role(autojum
         for name in "a-0", "a-1", "a-2":
             await trio.sleep(3)  # the proxy forgets the signature
             broker = rig.cluster._nodes[name].server
-            usual, broker.handlers = broker.handlers, {**broker.handlers, RequestCode.AUTH_GET_USER: refuse_leaving}
+            usual, broker.round.handlers = broker.round.handlers, {**broker.round.handlers, RequestCode.AUTH_GET_USER: refuse_leaving}
             await client.call("Heartbeat")
-            broker.handlers = usual
+            broker.round.handlers = usual
 
 
 async def keep_guessing(client, refusals, numbers):

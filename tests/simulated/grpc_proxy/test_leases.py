@@ -201,7 +201,7 @@ async def test_a_lease_ends_after_three_hours(autojump_clock, seed):
         rig.nursery.start_soon(heartbeats, worker)
         broker = rig.cluster._nodes["a-0"].server
         now_ms = broker.now_ms
-        broker.pops.now_ms = lambda: now_ms() + KEPT_MS_MAX - JOB_S * 1000
+        broker.opened.pops.now_ms = lambda: now_ms() + KEPT_MS_MAX - JOB_S * 1000
         assert await comes_again(rival, JOB_S - 1) == []
         assert await comes_again(rival, 31) == [2]
 

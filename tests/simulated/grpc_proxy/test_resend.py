@@ -111,8 +111,8 @@ async def test_a_purge_takes_apaches_retry_topic_unless_it_is_another_groups(aut
         broker = await master_of(rig)
         broker.topics.create("%RETRY%G_T", 1)
         broker.offsets.commit(reader, "%RETRY%G_T", 0, 0)
-        broker.put(PutRequest("%RETRY%G_T", 0, b"retry", {}))
-        await broker.commit()
+        broker.opened.appender.put(PutRequest("%RETRY%G_T", 0, b"retry", {}))
+        await broker.opened.commit()
         await rig.admin.purge_topic("T")
         assert broker.store.pull("%RETRY%G_T", 0, 0, 9, 9999).count == left
 
@@ -169,8 +169,8 @@ async def leave_retry(rig, topic, body, properties):
     broker = await master_of(rig)
     broker.topics.create(topic, 1)
     broker.offsets.commit("G", topic, 0, 0)
-    broker.put(PutRequest(topic, 0, body, properties))
-    await broker.commit()
+    broker.opened.appender.put(PutRequest(topic, 0, body, properties))
+    await broker.opened.commit()
 
 
 async def received_within(client, seconds):

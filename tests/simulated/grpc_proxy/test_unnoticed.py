@@ -7,7 +7,6 @@ import trio
 
 from simulated.grpc_proxy.rig import bodies, running
 from trmq import kernel
-from trmq.broker.serving.switching.hand_over import drain
 from trmq.errors import TrmqError
 
 
@@ -18,7 +17,7 @@ async def strike(rig, name, fault):
     elif fault == "pause":
         cluster.world.hosts[name].pause()
     elif fault == "stop":
-        await drain(cluster._nodes[name].server)
+        await cluster._nodes[name].server.drain()
         cluster._nodes[name].server.stop()
     elif fault == "transfer":
         await rig.admin.elections.transfer(cluster.address(name), cluster.address("a-1" if name == "a-0" else "a-0"))
@@ -72,10 +71,10 @@ async def lose_an_answer(rig, client, outage_s):
     stored = {name: trio.Event() for name in brokers}
     for name, broker in brokers.items():
 
-        def add(batch, name=name, real=broker.acks.pending.add):
+        def add(batch, name=name, real=broker.round.acks.pending.add):
             return real(batch) if any(event.is_set() for event in stored.values()) else stored[name].set() or []
 
-        broker.acks.pending.add = add
+        broker.round.acks.pending.add = add
         rig.nursery.start_soon(die, name)
 
 

@@ -22,8 +22,8 @@ def a_clean_restart_counts_as_a_loss(patch: Patch) -> None:
 
 @bug("P-DAY-2", stories=("days",))
 def a_pull_waits_for_a_heartbeat(patch: Patch) -> None:
-    def check_pull(original, broker, conn, command, header):
-        is_known = broker.clients.member(header.consumer_group, conn) is not None
-        return original(broker, conn, command, header) if is_known or header.own_place else AWAIT_HEARTBEAT
+    def check_pull(original, opened, conn, command, header):
+        is_known = opened.broker.clients.member(header.consumer_group, conn) is not None
+        return original(opened, conn, command, header) if is_known or header.own_place else AWAIT_HEARTBEAT
 
     wrap(patch, pull, "check_pull", check_pull)

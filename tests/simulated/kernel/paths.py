@@ -43,8 +43,8 @@ class RawPeer:
         self.lab, self.stream = lab, None
         self.now_ms = 1_798_310_000_000
         lab.broker.host.wall_ms = lab.broker._now_ms = lab.broker.store.now_ms = lab.broker.store.index._wall_ms = lambda: self.now_ms
-        lab.broker.store_service.clock.now_ms = lab.broker.host.wall_ms
-        lab.broker.store_service.clock.skew_ms = lambda: 0  # or a single broker would correct its clock at each look
+        lab.broker.opened.store_service.clock.now_ms = lab.broker.host.wall_ms
+        lab.broker.opened.store_service.clock.skew_ms = lambda: 0  # or a single broker would correct its clock at each look
 
     async def ask(self, data: bytes, wait_s: float = 1.0) -> list[bytes]:
         """The frames that come back, sorted, and b"" if the broker closes the connection."""

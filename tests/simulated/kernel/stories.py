@@ -39,7 +39,14 @@ def counts_of(broker):
     of_groups = sorted((*item, stats._series[item[:2]].times) for item in stats.items() if item[0].startswith("GROUP_"))
     pulled = {key: dict(queues) for key, queues in offsets.pulled.items()}
     of_pulls = stats.found, stats.missed, stats.transferred, of_groups, repr(offsets.table), pulled, len(broker.holds.holds)
-    return of_sends, of_pulls, broker.guard.report(), broker.timers.report(), broker.timers.admitted, broker.transactions.report()
+    return (
+        of_sends,
+        of_pulls,
+        broker.guard.report(),
+        broker.opened.timers.report(),
+        broker.opened.timers.admitted,
+        broker.opened.transactions.report(),
+    )
 
 
 async def served(config, story, *arguments):

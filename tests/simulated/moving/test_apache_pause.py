@@ -86,10 +86,10 @@ async def test_a_late_message_reopens_the_broker_without_a_wait(autojump_clock, 
 
 
 async def test_a_drain_ends_although_the_broker_needs_seconds_for_its_runtime_info(autojump_clock, monkeypatch):
-    def slowly(broker, conn, command):
+    def slowly(round_, conn, command):
         async def answer():
             await trio.sleep(5)
-            return runtime_info(broker, conn, command)
+            return runtime_info(round_, conn, command)
 
         return Job(answer)
 

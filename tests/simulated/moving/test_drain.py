@@ -80,7 +80,7 @@ async def test_a_far_timer_moves_whole_and_a_recalled_one_does_not(autojump_cloc
         sent = await producer.send("orders", body, queue=OLD, delay=500, keys="kept", tag="paid", properties={"customer": "7"}, flag=3)
         due_at = trio.current_time() + 499.9
         await producer.recall(await producer.send("orders", b"x", queue=OLD, delay=500, keys="recalled"))
-        lab.brokers["a"].timers.roll(lab.brokers["a"].store.max_phy)
+        lab.brokers["a"].opened.timers.roll(lab.brokers["a"].store.max_phy)
         await mq.admin.update_broker_config(lab.address("a"), {"recallMessageEnable": recalls})
         (original,) = (await pending_timers(mq, "orders"))["rows"]
         await trio.sleep(1)
@@ -104,7 +104,7 @@ async def test_a_timer_whose_file_expires_between_scan_and_copy_still_moves(auto
         async def copy_after_the_disk_has_filled(*arguments):
             while not broker.store.min_phy:
                 disk.capacity = disk.used * 100 // 88
-                await broker.store_service.cleaner.expire()
+                await broker.opened.store_service.cleaner.expire()
                 await trio.sleep(1)
             disk.capacity = None
             await copy(*arguments)
@@ -123,7 +123,7 @@ async def test_a_timer_from_before_a_pause_of_a_single_broker_counts_the_pause_w
             lab.world.host(name).clock.skew_ms = 200_000
         await trio.sleep(11)
         assert (await drain(mq))[1]
-        assert lab.brokers["b"].timers.pending.earliest_ms == pytest.approx(due_ms, abs=1100)
+        assert lab.brokers["b"].opened.timers.pending.earliest_ms == pytest.approx(due_ms, abs=1100)
 
 
 @pytest.mark.slow
@@ -138,7 +138,7 @@ async def test_a_timer_from_before_a_correction_of_the_clock_keeps_its_delay_whe
         lab.world.host("broker-a").clock.skew_ms = 0
         await trio.sleep(11)
         assert (await drain(mq))[1]
-        assert lab.brokers["b"].timers.pending.earliest_ms == pytest.approx(due_ms, abs=1100)
+        assert lab.brokers["b"].opened.timers.pending.earliest_ms == pytest.approx(due_ms, abs=1100)
 
 
 @pytest.mark.slow
@@ -162,7 +162,7 @@ async def test_a_timer_is_not_early_at_a_target_whose_clock_is_a_little_ahead(au
         due_ms = lab.brokers["b"].now_ms() + DAY_S * 1000
         await producer.send("orders", b"x", queue=OLD, delay=DAY_S)
         assert (await drain(mq))[1]
-        assert lab.brokers["b"].timers.pending.earliest_ms > due_ms - 100
+        assert lab.brokers["b"].opened.timers.pending.earliest_ms > due_ms - 100
 
 
 @pytest.mark.slow

@@ -164,7 +164,7 @@ async def test_what_a_filter_rejects_is_kept_until_the_commit_but_is_no_lag(auto
         await producer.send("orders", b"x", queue=OLD, tag="shipped")
         async with mq.consumer("orders", group="audit", from_where="first", filter="paid"):
             await trio.sleep(30)
-            assert await lab.brokers["a"].retention.held_from() < lab.brokers["a"].store.max_phy
+            assert await lab.brokers["a"].opened.retention.held_from() < lab.brokers["a"].store.max_phy
             assert await lag_of(mq, "audit") == 0
             lines, _ = await drain(mq, ordered=Ordered.pause)
         assert "sends to orders go on" in lines.said
@@ -190,14 +190,14 @@ async def test_a_drain_waits_for_a_group_that_is_reset_backwards_meanwhile(autoj
 async def test_a_message_that_cannot_be_read_for_the_filter_is_lag(autojump_clock, monkeypatch):
     monkeypatch.setattr(ProcessQueue, "commit_offset", 0)
     async with two_groups() as (lab, mq, producer):
-        pull = lab.brokers["a"].compaction.pull
+        pull = lab.brokers["a"].opened.compaction.pull
 
         def damaged_for_the_lag(topic, queue_id, offset, *limits, **options):
             if limits[:2] == (1, 1):
                 raise CorruptRecord("damaged")
             return pull(topic, queue_id, offset, *limits, **options)
 
-        monkeypatch.setattr(lab.brokers["a"].compaction, "pull", damaged_for_the_lag)
+        monkeypatch.setattr(lab.brokers["a"].opened.compaction, "pull", damaged_for_the_lag)
         await producer.send("orders", b"x", queue=OLD, tag="shipped")
         async with mq.consumer("orders", group="billing", from_where="first", filter="paid"):
             assert (await drain(mq))[0].last_status.startswith("lag 1")

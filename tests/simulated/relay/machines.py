@@ -16,7 +16,6 @@ from simulated.client.lab import SMALL
 from simulated.failover.group import until
 from simulated.tls.certificates import Authority
 from trmq.broker.service import Broker
-from trmq.broker.serving.switching.hand_over import drain
 from trmq.config import BrokerConfig, NamesrvConfig
 from trmq.errors import ConfigError, TrmqError
 from trmq.grpc.proxy import Proxy
@@ -81,7 +80,7 @@ class Machines:
         if how == "stop":
             async with trio.open_nursery() as stopping:
                 stopping.start_soon(self.proxies[name].drain)
-                await drain(self.brokers[name])
+                await self.brokers[name].drain()
                 self.brokers[name].stop()
         self.world.host(name).crash("power" if how == "power" else "kill")
         if how == "kill":

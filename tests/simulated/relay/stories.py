@@ -12,7 +12,6 @@ from property.decisions.proxy_session import ProxySession
 from simulated.failover.stories import roles
 from simulated.relay.machines import a_machine_goes_down, strangers_call_an_own_proxy
 from simulated.relay.rig import PORT, ProxyRig, cluster
-from trmq.broker.serving.switching.hand_over import drain
 from trmq.errors import TrmqError
 from trmq.sim.determinism import run_seeded
 from trmq.sim.disk import SimDisk
@@ -40,7 +39,8 @@ FAULTS: dict[str, Callable[[Run, str], object]] = {
 async def hand_over_and_stop(run: Run, master: str) -> None:
     """As `trmq serve` does at SIGTERM."""
     run.servers.events.append(FaultBegan(master, "transfer", trio.current_time()))
-    await drain(broker := run.servers.serving[master])
+    broker = run.servers.serving[master]
+    await broker.drain()
     broker.stop()
 
 

@@ -15,7 +15,6 @@ from simulated.tls.certificates import Authority
 from simulated.tls.peers import is_closed
 from support.defects import known_defect
 from trmq.broker.features.dedup.origins import Origins
-from trmq.broker.serving.switching.hand_over import drain
 from trmq.errors import ConfigError
 from trmq.relay.kept_link import GREETING_S
 from trmq.relay.room import READ_BYTES
@@ -333,7 +332,7 @@ async def test_a_stop_does_not_wait_for_a_producer_whose_sends_the_proxy_has_mov
                     await raw(lab, announcement, port=port)
 
             with trio.move_on_after(15) as waiting:
-                await drain(group[old])
+                await group[old].drain()
     assert not waiting.cancelled_caught
 
 

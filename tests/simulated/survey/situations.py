@@ -13,7 +13,7 @@ def like_apache(lab: ClusterRig, patch: pytest.MonkeyPatch) -> None:
     """The brokers do not know trmq's requests."""
     for broker in lab.brokers.values():
         for code in RequestCode.TRMQ_GET_MESSAGE_FATE, RequestCode.TRMQ_GET_WAITING, RequestCode.TRMQ_COUNT_WAITING:
-            patch.delitem(broker.handlers, code)
+            patch.delitem(broker.round.handlers, code)
 
 
 async def undecided(message: trmq.Received) -> None:

@@ -32,7 +32,7 @@ async def causes(mq, group="g"):
 
 async def scraped(broker, family):
     points = {}
-    for item in lag_of(broker).points():
+    for item in lag_of(broker.round).points():
         if callable(item):
             await item()
         elif item is not None and item[0] is family:
@@ -172,7 +172,7 @@ async def test_a_queue_that_no_member_fetches(autojump_clock, monkeypatch):
 async def test_a_lock_of_a_dead_member_until_it_expires(autojump_clock):
     async with running() as lab, lab.connect() as mq, AsyncExitStack() as stack:
         await mq.admin.create_topic("T", queues=1)
-        lab.brokers["a"].locks.lock("g", (await mq.admin.route("T")).subscribe, "dead@1", lab.brokers["a"].clock_ms())
+        lab.brokers["a"].round.locks.lock("g", (await mq.admin.route("T")).subscribe, "dead@1", lab.brokers["a"].clock_ms())
         _, consumer = await member(stack, lab, "heir", orderly=True)
         lab.nursery.start_soon(work, consumer)
         await fill(mq, 2)

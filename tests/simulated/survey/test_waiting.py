@@ -61,7 +61,7 @@ async def test_a_rolled_timer_counts_once_and_stays_recalled(autojump_clock: Moc
         await mq.admin.create_topic("T", queues=1)
         await producer.send("T", "x", keys="kept", delay=3600)
         recalled = await producer.send("T", "x", keys="recalled", delay=3600)
-        service, before_recall = lab.brokers["a"].timers, lab.brokers["a"].store.max_phy
+        service, before_recall = lab.brokers["a"].opened.timers, lab.brokers["a"].store.max_phy
         await producer.recall(recalled)
         for below, rolled in (0, 0), (before_recall, 2), (lab.brokers["a"].store.max_phy, 3):
             service.roll(below)

@@ -102,8 +102,8 @@ async def test_a_slave_does_not_follow_a_master_that_it_cannot_verify(autojump_c
         keys = {"tls_enable": True, "tls_client_trust_path": ca.path, "namesrv_addr": ""}
         slave = await lab.start_slave(ha_master_address=f"{ip(lab, 'a')}:{master.registration.ha_port}", **keys)
         await trio.sleep(5)
-        assert "its certificate is not signed by a trusted authority" in slave.replication.slave.problem
-        assert not master.replication.slaves()
+        assert "its certificate is not signed by a trusted authority" in slave.round.replication.slave.problem
+        assert not master.round.replication.slaves()
 
 
 @pytest.mark.parametrize("trusted", [True, False])
@@ -118,8 +118,8 @@ async def test_a_slave_with_tls_follows_a_master_without_tokens_only_if_it_is_li
         monkeypatch.setattr(Joining, "find", find_apache)
         keys = {"tls_enable": True, "tls_client_trust_path": ca.path, "ha_master_address": f"{ip(lab, 'a')}:10912"}
         slave = await lab.start_slave(**keys, ha_trusted_addresses=ip(lab, "a") * trusted)
-        assert len(master.replication.slaves()) == trusted
-        assert trusted or f"haTrustedAddresses={ip(lab, 'a')}" in slave.replication.slave.problem
+        assert len(master.round.replication.slaves()) == trusted
+        assert trusted or f"haTrustedAddresses={ip(lab, 'a')}" in slave.round.replication.slave.problem
 
 
 async def test_only_the_ha_port_is_plain_for_a_listed_apache_slave(autojump_clock, ca):

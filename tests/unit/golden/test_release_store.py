@@ -19,7 +19,7 @@ import trmq
 from process.server import CLEAN_ENV
 from process.server import trmq as command
 from support.releases import LAST_RELEASE, unpack
-from trmq.broker.state import BrokerState
+from trmq.broker.state.process import BrokerProcess
 from trmq.broker.tables.log.changes import ChangeDecoder
 from trmq.common.record import decode_records
 from trmq.config import BrokerConfig
@@ -119,7 +119,7 @@ async def test_every_feature_goes_on(stores, tables, request):
 async def test_each_kind_of_change_is_read_from_the_log(stores):
     log = [path.read_bytes() for path in sorted((stores / "voter/commitlog").iterdir())]
     bodies = [each.body for file in log for each in records_of(file) if each.topic.startswith(MEMBER_TOPIC_PREFIX) and not each.queue_id]
-    decoder = ChangeDecoder(BrokerState(World(0).host("b"), BrokerConfig()).tables.by_kind)
+    decoder = ChangeDecoder(BrokerProcess(World(0).host("b"), BrokerConfig()).tables.by_kind)
     tags = {change.__struct_config__.tag for body in bodies for change in decoder.decode(body)}
     assert tags == {"topic", "group", "forbidden", "offset", "began", "delay", "mode", "user", "deletion"}
 

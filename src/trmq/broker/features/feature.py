@@ -1,4 +1,4 @@
-"""`Feature`: a part of the broker that keeps its state in a system queue. One line in `BrokerState._add_features` registers it.
+"""`Feature`: a part of the broker that keeps its state in a system queue. One line in `OpenStore._add_features` registers it.
 
     put ─▶ put_hook ─▶ the feature's topic ─▶ arrived ─▶ run ─▶ records in other queues
 
@@ -8,12 +8,14 @@ The log must be enough for `run` to find its state again: after a restart, a tru
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import Protocol, TypeVar
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from typing import NamedTuple, TypeVar
 
+import attrs
 import trio
 
 from trmq.broker.base.commit.batcher import WriteBatcher
+from trmq.broker.base.latest import Latest
 from trmq.broker.base.master_work import with_room
 from trmq.broker.services.access.guard import Guard
 from trmq.broker.services.clients.holders import Holders
@@ -45,36 +47,55 @@ READS_OF_A_RECORD = 4
 """For `give_head_start`, a record that leads to a queue or to the key index counts as this many records."""
 
 
-class BrokerServices(Protocol):
-    """What a feature may use of `BrokerState`. An admin command replaces `config`, so read it at each use."""
+class RoundServices(NamedTuple):
+    """What a feature may use of one round."""
 
-    config: BrokerConfig
-    is_slave: bool
-    group_file: GroupFile
-    store: Store
-    store_service: StoreService
+    start_times: StartTimes
+    kernel_writer: KernelWriter | None
+
+
+@attrs.frozen(kw_only=True, eq=False, repr=False)
+class BrokerServices:
+    """What a feature may use of the broker. All of it is valid as long as the store is open, except for what `round` holds."""
+
+    current_config: Callable[[], BrokerConfig]
+    now_ms: Callable[[], int]
+    """The group's clock, ms since 1970."""
     metadata: Metadata
     topics: TopicTable
     groups: GroupTable
     offsets: OffsetTable
-    start_times: StartTimes
     deleted: DeletedTopics
     clients: Clients[Connection]
     holds: HoldDriver[Connection]
     holders: Holders
     guard: Guard
     stats: BrokerStats
-    batcher: WriteBatcher
     disk_full: DiskFullReporter
+    group_file: GroupFile
+    store: Store
+    store_service: StoreService
+    batcher: WriteBatcher
     put_hooks: PutHooks
-    kernel_writer: KernelWriter | None
+    unsure: Callable[[], bool]
+    """Whether the queues may show records that a failover can remove."""
+    commit: Callable[[], Awaitable[None]]
+    """Writes all appended records. Raises `DiskFull`; then none of them is stored."""
+    put: Callable[[PutRequest], Put]
+    """This and the next two are the methods of the store's `Appender`."""
+    put_as_it_is: Callable[[PutRequest], Put]
+    put_encoded: Callable[[Encoded], Put]
+    round: Latest[RoundServices]
+    """A feature's `run` and the handlers that call a feature are always within a round."""
 
-    def put(self, draft: PutRequest) -> Put: ...
-    def put_as_it_is(self, draft: PutRequest) -> Put: ...
-    def put_encoded(self, message: Encoded) -> Put: ...
-    async def commit(self) -> None: ...
-    def now_ms(self) -> int: ...
-    def unsure(self) -> bool: ...
+    @property
+    def config(self) -> BrokerConfig:
+        """The configuration in effect. An admin command or a new role replaces it, so read it at each use."""
+        return self.current_config()
+
+    @property
+    def is_slave(self) -> bool:
+        return self.current_config().is_slave
 
 
 class Feature:

@@ -12,15 +12,13 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Protocol
 
 import attrs
 import trio
 
-from trmq.broker.services.changes.base import Changes
 from trmq.broker.services.clients.holds import HoldDriver
 from trmq.broker.tables.offsets import BEGAN_MAX, OffsetTable
 from trmq.broker.tables.topics import TopicTable
@@ -53,23 +51,6 @@ RECENT_MAX = 10_000
 CLOCKS_APART_MS = 2_000
 """A new group reaches all brokers at once. A time that is earlier by less than this is no evidence of an older group."""
 ANSWERS = ResponseCode.SUCCESS, ResponseCode.QUERY_NOT_FOUND
-
-
-class Asking(Protocol):
-    """What `StartTimes` uses of the broker."""
-
-    changes: Changes
-    config: BrokerConfig
-    holds: HoldDriver[Connection]
-    is_slave: bool
-    nursery: trio.Nursery
-    offsets: OffsetTable
-    remoting: RemotingClient
-    store: Store
-    topics: TopicTable
-
-    def now_ms(self) -> int: ...
-    def check_committed(self) -> None: ...
 
 
 class StartUnknown(WouldBlock):
@@ -156,9 +137,33 @@ class StartTimes:
     What it learns goes into the table of offsets, so it outlasts restarts and failovers.
     """
 
-    def __init__(self, broker: Asking, offset_by_time: Callable[[str, int, int], int]) -> None:
-        self._broker = broker
+    def __init__(
+        self,
+        *,
+        config: Callable[[], BrokerConfig],
+        now_ms: Callable[[], int],
+        offsets: OffsetTable,
+        topics: TopicTable,
+        holds: HoldDriver[Connection],
+        store: Store,
+        offset_by_time: Callable[[str, int, int], int],
+        check_committed: Callable[[], None],
+        confirmed: Callable[[str, float], Awaitable[None]],
+        nursery: trio.Nursery,
+        remoting: RemotingClient,
+    ) -> None:
+        """`check_committed` raises while the queues must not be read. `confirmed` is the round's `Changes.confirmed`."""
+        self._config = config
+        self._now_ms = now_ms
+        self._offsets = offsets
+        self._topics = topics
+        self._holds = holds
+        self._store = store
         self._offset_by_time = offset_by_time
+        self._check_committed = check_committed
+        self._confirmed = confirmed
+        self._nursery = nursery
+        self._remoting = remoting
         self._recent: dict[tuple[str, str], Inquiry] = {}
         self._asking = trio.CapacityLimiter(ASKING_MAX)
 
@@ -168,18 +173,17 @@ class StartTimes:
         Raises `StartUnknown` if the caller must wait, and then find the group's start again. Raises `RemoteProtocolError` if a broker group
         is silent, and the start could not be corrected later, as at a slave.
         """
-        broker = self._broker
-        if not broker.config.namesrv_addresses:
+        if not self._config().namesrv_addresses:
             return
         inquiry = self._inquiry(group, topic)
         # A slave loses the time with each snapshot of its master's offsets. If it has to enter the time again, the caller's start is stale.
-        if not inquiry.ended.is_set() or (broker.is_slave and self._take_time(inquiry)):
+        if not inquiry.ended.is_set() or (self._config().is_slave and self._take_time(inquiry)):
             raise StartUnknown(inquiry.ended.wait)
-        if inquiry.is_covered_by(inquiry.heard if broker.is_slave else inquiry.certain):
+        if inquiry.is_covered_by(inquiry.heard if self._config().is_slave else inquiry.certain):
             return
         # A broker group has given no certain answer. A master lets the group start all the same, after it has saved the start as
         # provisional.
-        if not broker.is_slave and queue_id not in inquiry.is_saved:
+        if not self._config().is_slave and queue_id not in inquiry.is_saved:
             raise StartUnknown(partial(self._save_provisional, inquiry, queue_id))
         if not inquiry.is_saved.get(queue_id):
             remark = f"this broker cannot learn whether group {group} is new, and might skip its backlog: start the servers that are down"
@@ -190,21 +194,20 @@ class StartTimes:
 
         The next master must know the mark: the consumer outlives a crash of this master, and commits its start to the next one.
         """
-        broker = self._broker
-        table = self._broker.offsets
+        table = self._offsets
         group = inquiry.group
         topic = inquiry.topic
         if len(table.provisional) < BEGAN_MAX:
-            table.note_provisional(f"{topic}@{group}", queue_id, table.since_ms(group, topic) or broker.now_ms())
+            table.note_provisional(f"{topic}@{group}", queue_id, table.since_ms(group, topic) or self._now_ms())
             with trio.move_on_after(SAVE_S), suppress(TrmqError):
-                await broker.changes.confirmed(table.path, SAVE_S / 2)
+                await self._confirmed(table.path, SAVE_S / 2)
                 inquiry.is_saved[queue_id] = True
         inquiry.is_saved.setdefault(queue_id, False)
 
     def ask_again(self, group: str, topics: Iterable[str]) -> None:
         """Begin an inquiry for each of these topics in which the group's start is provisional. A master calls this at a heartbeat."""
-        for topic in topics if self._broker.offsets.provisional else ():
-            if f"{topic}@{group}" in self._broker.offsets.provisional and len(self._recent) < RECENT_MAX:
+        for topic in topics if self._offsets.provisional else ():
+            if f"{topic}@{group}" in self._offsets.provisional and len(self._recent) < RECENT_MAX:
                 self._inquiry(group, topic)
 
     def _inquiry(self, group: str, topic: str) -> Inquiry:
@@ -213,7 +216,7 @@ class StartTimes:
             if len(self._recent) >= RECENT_MAX:
                 raise RemoteProtocolError("too many new consumer groups start at once: try again later", ResponseCode.SYSTEM_BUSY)
             inquiry = self._recent[group, topic] = Inquiry(group, topic)
-            self._broker.nursery.start_soon(self._inquire, inquiry)
+            self._nursery.start_soon(self._inquire, inquiry)
         return inquiry
 
     async def _inquire(self, inquiry: Inquiry) -> None:
@@ -221,20 +224,19 @@ class StartTimes:
 
         A master also corrects the provisional starts. It makes them final if all broker groups are certain.
         """
-        broker = self._broker
-        table = self._broker.offsets
+        table = self._offsets
         group = inquiry.group
         topic = inquiry.topic
         try:
             with trio.move_on_after(ASK_S):
                 async with self._asking:
-                    await inquiry.run(broker.remoting, broker.config)
+                    await inquiry.run(self._remoting, self._config())
             self._take_time(inquiry)
         finally:
             inquiry.ended.set()
-        if not broker.is_slave and (since_ms := table.since_ms(group, topic)) is not None:
+        if not self._config().is_slave and (since_ms := table.since_ms(group, topic)) is not None:
             with suppress(TrmqError):  # the start stays provisional until the queue can be read
-                broker.check_committed()
+                self._check_committed()
                 await self.go_back(group, topic, since_ms, CLOCKS_APART_MS)
                 if inquiry.is_covered_by(inquiry.certain):
                     table.settle(key := f"{topic}@{group}", list(table.provisional.get(key, ())))
@@ -246,11 +248,11 @@ class StartTimes:
 
         True if the table has changed.
         """
-        table = self._broker.offsets
+        table = self._offsets
         group = inquiry.group
         topic = inquiry.topic
         known_ms = table.since_ms(group, topic)
-        if topic in self._broker.topics and inquiry.earliest_ms < (known_ms or math.inf) - CLOCKS_APART_MS:
+        if topic in self._topics and inquiry.earliest_ms < (known_ms or math.inf) - CLOCKS_APART_MS:
             table.begin(group, topic, int(inquiry.earliest_ms))
         return table.since_ms(group, topic) != known_ms
 
@@ -259,15 +261,14 @@ class StartTimes:
 
         A queue stays as it is unless its start is more than `margin_ms` later than `earlier_ms`.
         """
-        broker = self._broker
-        table = self._broker.offsets
+        table = self._offsets
         key = f"{topic}@{group}"
         skipped = {}
-        if topic in broker.topics.mappings:  # a static topic's group has logical offsets
+        if topic in self._topics.mappings:  # a static topic's group has logical offsets
             return
         async for queue_id, since_ms in paced(table.provisional.get(key, {}).copy().items()):
             if since_ms > earlier_ms + margin_ms:
-                first = await loaded(broker.store.disk, partial(self._skipped, topic, queue_id, earlier_ms, since_ms))
+                first = await loaded(self._store.disk, partial(self._skipped, topic, queue_id, earlier_ms, since_ms))
                 if first is not None:
                     skipped[queue_id] = first
         # Other requests were served meanwhile. They may have made a start final, or moved its offset further back.
@@ -277,7 +278,7 @@ class StartTimes:
             logger.warning("group %s subscribed to %s earlier than this broker knew: %d queues go back", group, topic, len(moved))
             table.reset_all(group, topic, moved)
             for queue_id, first in moved.items():
-                broker.holds.arrived(topic, queue_id, first)
+                self._holds.arrived(topic, queue_id, first)
 
     def _skipped(self, topic: str, queue_id: int, earlier_ms: int, since_ms: int) -> int | None:
         """The offset of the first message since `earlier_ms`, if that message is older than `since_ms`. Otherwise None."""

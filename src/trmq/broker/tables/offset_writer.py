@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import trio
 
+from trmq.config import BrokerConfig
 from trmq.runtime.signals import Signal
 
 from .metadata import Metadata
@@ -17,20 +18,19 @@ PAUSE_PER_KEY_S = 0.00002
 
 
 class OffsetWriter:
-    def __init__(self, offsets: OffsetTable, metadata: Metadata, interval_s: Callable[[], float]) -> None:
+    """Marks the table of offsets for writing. The table sets `due` when it must be written soon."""
+
+    def __init__(self, offsets: OffsetTable, metadata: Metadata, config: Callable[[], BrokerConfig], due: Signal) -> None:
         self._offsets = offsets
         self._metadata = metadata
-        self._interval_s = interval_s
-        self._due = Signal()
-
-    def soon(self) -> None:
-        self._due.set()
+        self._config = config
+        self._due = due
 
     async def run(self) -> None:
         regular_at = trio.current_time()
         while True:
             if trio.current_time() >= regular_at:
-                regular_at = trio.current_time() + self._interval_s()
+                regular_at = trio.current_time() + self._config().flush_consumer_offset_interval / 1000
             with trio.move_on_at(regular_at):
                 await self._due.wait()
                 await trio.sleep(PAUSE_S + len(self._offsets.table) * PAUSE_PER_KEY_S)

@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Protocol
 
-from trmq.broker.base.commit.batcher import WriteBatcher
-from trmq.broker.base.transitions import Transitions
-from trmq.broker.services.cluster.registration import Registration
+from trmq.broker.service import Broker
 from trmq.broker.services.cluster.replication import Replication
 from trmq.broker.services.fitness.check import FitnessCheck
 from trmq.broker.serving.switching import late_log
+from trmq.broker.state.round import Round
 from trmq.config import BrokerConfig
-from trmq.log import Store, StoreService
+from trmq.log import StoreService
 from trmq.metrics.family import Family, Points
 from trmq.replica.commit import DEPOSED, HANDING_OVER
 from trmq.replica.standing.assignment import Failover
-from trmq.replica.standing.group_file import GroupFile
-from trmq.replica.standing.replica_state import Condition, ReplicaState
+from trmq.replica.standing.replica_state import Condition
 
 from .storage import age_ms, read_number
 
@@ -32,43 +29,26 @@ LAG_BYTES = Family("gauge", "trmq_replication_lag_bytes", "The part of the log t
 LAG_SECONDS = Family("gauge", "trmq_replication_lag_seconds", "The age of the oldest record in that part", "slave")
 
 
-class Probed(Protocol):
-    """What the probes read of a broker: the parts that can keep it from serving."""
-
-    batcher: WriteBatcher
-    config: BrokerConfig
-    failover: Failover | None
-    group_file: GroupFile
-    is_slave: bool
-    registration: Registration
-    replica: ReplicaState
-    replication: Replication
-    rounds: Transitions
-    store: Store
-
-    def unsure(self) -> bool: ...
-
-
-def problem_of(broker: Probed) -> str:
+def problem_of(broker: Broker) -> str:
     """Return why the broker is not ready, or "" if it is. The probe `/readyz` shows this.
 
     A SYNC_MASTER without a slave is ready, if it stores sends. Otherwise a slave that starts only after the master is ready could wait for
     ever.
     """
-    if broker.rounds.stopping.is_set() or (broker.failover is not None and broker.replica.holds(Condition.STOPPING)):
+    if broker.rounds.stopping.is_set() or (broker.failover is not None and broker.failover.replica.holds(Condition.STOPPING)):
         return "the broker is stopping"
     if not broker.rounds.serving:
         return "the broker is changing its role, or repairing its store"
-    if problem := _of_slave(broker) if broker.is_slave else _of_master(broker):
+    if problem := _of_slave(broker.round) if broker.is_slave else _of_master(broker.round):
         return problem
-    if broker.failover is not None and (problem := late_log.problem(broker.config, broker.group_file)):
+    if broker.failover is not None and (problem := late_log.problem(broker.config, broker.opened.group_file)):
         return problem
     if (links := broker.registration.links) and not any(link.registered for link in links):
         return "the broker is registered at no name server, so clients cannot find it"
     return ""
 
 
-def why_not_master(broker: Probed) -> str:
+def why_not_master(broker: Broker) -> str:
     """Return why a load balancer must not lead the group's clients here, or "". The probe `/master` shows this.
 
     A master that refuses sends, as with a full disk, passes: it still serves its consumers, and no other broker could.
@@ -79,8 +59,8 @@ def why_not_master(broker: Probed) -> str:
         return "the broker is changing its role, or repairing its store"
     if broker.is_slave:
         return "the broker is a slave"
-    if broker.replication.newer:
-        return f"the master at {broker.replication.newer} has replaced this one"
+    if broker.round.replication.newer:
+        return f"the master at {broker.round.replication.newer} has replaced this one"
     if broker.failover is not None:
         rule = broker.failover.serving.rule
         if rule is None or rule.over:
@@ -90,28 +70,30 @@ def why_not_master(broker: Probed) -> str:
     return ""
 
 
-def _of_master(broker: Probed) -> str:
+def _of_master(round_: Round) -> str:
     """Return why a master is not ready, or "" if it is."""
-    if broker.replication.newer:
-        return f"the master at {broker.replication.newer} has replaced this one"
-    if (blocked_s := broker.batcher.blocked_s) > broker.config.sync_flush_timeout / 1000:
+    opened = round_.opened
+    if round_.replication.newer:
+        return f"the master at {round_.replication.newer} has replaced this one"
+    if (blocked_s := opened.batcher.blocked_s) > round_.broker.config.sync_flush_timeout / 1000:
         return f"the disk has blocked a write for {blocked_s:.0f} s"
-    if refusal := broker.store.refuse_writes or broker.replication.policy.refusal():
+    if refusal := opened.store.refuse_writes or round_.replication.policy.refusal():
         return f"the master refuses sends: {refusal}"
-    return "the master does not know yet whether its newest messages are committed" if broker.unsure() else ""
+    return "the master does not know yet whether its newest messages are committed" if opened.unsure() else ""
 
 
-def _of_slave(broker: Probed) -> str:
+def _of_slave(round_: Round) -> str:
     """Return why a slave is not ready, or "" if it has caught up.
 
     The slave must have the log that its master had when they connected. With automatic failover, it must also be within haMaxGapNotInSync
     of the committed offset that it has heard since.
     """
-    slave = broker.replication.slave
+    opened = round_.opened
+    slave = round_.replication.slave
     if slave is None or slave.master is None:
         return f"the slave follows no master: {(slave and slave.problem) or 'not connected'}"
-    heard = 0 if broker.failover is None else broker.replica.committed - broker.config.ha_max_gap_not_in_sync
-    behind = max(slave.master.end, heard) - broker.store.max_phy
+    heard = 0 if opened.failover is None else opened.replica.committed - round_.broker.config.ha_max_gap_not_in_sync
+    behind = max(slave.master.end, heard) - opened.store.max_phy
     return f"the slave is copying the log, and lacks at least {behind} bytes" if behind > 0 else ""
 
 

@@ -7,9 +7,10 @@ from functools import partial
 
 import trio
 
+from trmq.broker.service import Broker
 from trmq.broker.serving.reports.capacity import usages
 from trmq.broker.serving.reports.group_state import StateReader
-from trmq.broker.state import BrokerState
+from trmq.broker.state.round import Round
 from trmq.errors import DiskFailed
 from trmq.metrics.family import Points
 from trmq.metrics.process import request_points
@@ -24,19 +25,20 @@ from .storage import DiskForecast, storage_points
 from .traffic import feature_points, table_points, traffic_points
 
 
-def lag_of(broker: BrokerState) -> Lag:
-    return Lag(broker.clients, broker.groups, broker.offsets, broker.topics, partial(StateReader, broker))
+def lag_of(round_: Round) -> Lag:
+    broker = round_.broker
+    return Lag(broker.clients, broker.groups, broker.offsets, broker.topics, partial(StateReader, round_))
 
 
 class BrokerSource:
     """Implements `Source` and `Member` for a broker. Make it before the broker runs, because it installs the request meter."""
 
-    def __init__(self, broker: BrokerState) -> None:
+    def __init__(self, broker: Broker) -> None:
         self._broker = broker
         config = broker.config
         self._meter = broker.stats.requests = RequestMeter(trio.lowlevel.current_clock().current_time)
         self._forecast = DiskForecast()
-        self._lag = lag_of(broker)
+        self._lag: Lag | None = None
         self._round = 0
         """The number of the round to which `_lag` belongs."""
         self.labels = {
@@ -60,24 +62,25 @@ class BrokerSource:
         yield from traffic_points(broker.topics, broker.stats)
         if not (serving := broker.rounds.serving):
             return
-        if serving != self._round:  # the log may have been truncated
-            self._lag = lag_of(broker)
+        if self._lag is None or serving != self._round:  # the log may have been truncated
+            self._lag = lag_of(broker.round)
             self._round = serving
         with suppress(DiskFailed):  # the broker stops, and says why
-            for item in self._of_the_round():
+            for item in self._of_the_round(broker.round, self._lag):
                 yield item
                 # The round may have ended during the `yield`. The remaining points would then read the state of that round.
                 if broker.rounds.serving != serving:
                     return
 
-    def _of_the_round(self) -> Points:
-        broker = self._broker
-        yield from replication_points(broker.config, broker.failover, broker.fitness, broker.replication, broker.store_service)
-        yield from site_points(broker.store, broker.failover, broker.forced_tails)
-        yield from storage_points(broker.store, broker.log_start, broker.replication, broker.retention, self._forecast)
+    def _of_the_round(self, round_: Round, lag: Lag) -> Points:
+        broker = round_.broker
+        opened = round_.opened
+        yield from replication_points(broker.config, opened.failover, opened.fitness, round_.replication, opened.store_service)
+        yield from site_points(opened.store, opened.failover, broker.forced_tails)
+        yield from storage_points(opened.store, opened.log_start, round_.replication, opened.retention, self._forecast)
         yield from client_points(broker.clients)
-        yield from usage_points(usages(broker))
+        yield from usage_points(usages(round_))
         yield from limit_points(broker.send_limits, broker.throttles, broker.topics, broker.users)
         if not broker.is_slave:  # else a sum over the broker group would count timers, transactions and lag once for each replica
-            yield from feature_points(broker.acks, broker.batcher, broker.timers, broker.transactions)
-            yield from self._lag.points()
+            yield from feature_points(round_.acks, opened.batcher, opened.timers, opened.transactions)
+            yield from lag.points()

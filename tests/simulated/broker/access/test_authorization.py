@@ -56,7 +56,7 @@ async def test_each_line_needs_the_rights_that_it_names(autojump_clock: MockCloc
             for name, client in clients.items():
                 before = lab.broker.guard.report()
                 if code != RequestCode.VIEW_MESSAGE_BY_ID:  # the others need not change anything
-                    lab.broker.handlers[code] = lambda broker, conn, command: None
+                    lab.broker.round.handlers[code] = lambda broker, conn, command: None
                 client.conn.oneway(code, filled(request.header), body)
                 await trio.sleep(0.1)
                 passed |= {name} if lab.broker.guard.report() == before else set()

@@ -80,7 +80,7 @@ async def test_a_slave_that_is_still_copying_the_log_does_not_undo_a_seek(autoju
             patch.setattr(TableSource, "log_reached", lambda *_: caught_up.wait())
             master = await two.master()
             await trio.sleep(15)
-            assert master.replication.members
+            assert master.round.replication.members
             await (await two.client()).ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 5))
         caught_up.set()
         await trio.sleep(15)
@@ -135,7 +135,7 @@ async def test_a_slave_copies_no_new_topic_beside_old_offsets_that_it_cannot_rep
         for _ in range(5):
             await put(client)
         await trio.sleep(5)
-        assert (former.store.max_phy, "free some space" in former.replication.report()["haProblem"]) == (end, True)
+        assert (former.store.max_phy, "free some space" in former.round.replication.report()["haProblem"]) == (end, True)
         await trio.sleep(100)
         assert former.store.queue("T", 0).max_offset == 5
         assert not former.offsets.query("g", "T", 0)

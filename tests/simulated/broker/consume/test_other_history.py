@@ -142,7 +142,7 @@ async def test_a_consumer_that_had_read_what_the_master_lost_with_its_power_gets
         client = await one.client()
         for _ in range(3):
             await put(client)
-        await one.lab.brokers["a"].store_service.flush()
+        await one.lab.brokers["a"].opened.store_service.flush()
         for _ in range(3):
             await put(client)
         one.lab.world.host("broker-a").crash("power", kept="none")
@@ -231,7 +231,7 @@ async def test_a_former_master_that_has_cut_its_tail_does_not_deny_the_loss(auto
     async with promoted(common=3, lost=2, stored=4) as (two, client):
         former = await two.master(broker_role="SLAVE", broker_id=2)
         await trio.sleep(15)
-        assert former.replication.link_is_up
+        assert former.round.replication.link_is_up
         await client.heartbeat(model="BROADCASTING")
         assert (await client.pull(offset=5, **WAITS)).code == MOVED
 

@@ -193,7 +193,7 @@ async def test_a_disk_that_fails_under_a_request_of_any_kind_stops_the_broker(
             await client.send()
             monkeypatch.setattr(lab.broker.store, "record", fail)
             monkeypatch.setattr(lab.broker.store, "append_prepared", fail)
-            monkeypatch.setattr(lab.broker.store_service.cleaner, "expire", expire)
+            monkeypatch.setattr(lab.broker.opened.store_service.cleaner, "expire", expire)
             if code != RequestCode.SEND_BATCH_MESSAGE:
                 await client.ask(code, {"offset": "0"})
             else:

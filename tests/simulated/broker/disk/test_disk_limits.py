@@ -122,7 +122,7 @@ async def test_a_query_that_meets_a_cold_key_index_takes_no_key_of_those_that_wa
     async with running(world, **settings) as lab:  # the index's file has slots on the disk now
         client, store = await lab.client(), lab.broker.store
         for number in range(6):
-            lab.broker.put(PutRequest("T", 0, b"x", {"KEYS": " ".join(f"k{number}-{i}" for i in range(1000))}))
+            lab.broker.opened.appender.put(PutRequest("T", 0, b"x", {"KEYS": " ".join(f"k{number}-{i}" for i in range(1000))}))
         store.commit()
         assert store.index is not None
         assert store.index.keys_waiting
@@ -155,7 +155,7 @@ async def test_a_new_segment_that_takes_the_last_descriptor_stops_no_broker(auto
         await trio.sleep(1)
         lab.disk.handles = lab.disk.handles_open + 1
         assert (await client.send("T", b"refused")).code == ResponseCode.SERVICE_NOT_AVAILABLE
-        await lab.broker.store_service.flush()
+        await lab.broker.opened.store_service.flush()
         lab.disk.handles = None
         assert (await client.send("T", b"stored")).code == 0
         assert bodies(await client.pull("T")) == [b"stored"]
@@ -201,7 +201,7 @@ async def test_a_file_stays_until_its_queue_units_are_on_the_disk(autojump_clock
         for topic in "Idle", "T", "T", "T":
             assert (await client.send(topic, bytes(40_000))).code == 0
         await trio.sleep(10)
-        await lab.broker.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)
+        await lab.broker.opened.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)
         world.host("broker").crash("kill")
     async with running(world, mapped_file_size_commit_log=1 << 16) as lab:
         assert (await (await lab.client()).send("Idle")).ext["queueOffset"] == "1"

@@ -67,7 +67,7 @@ async def a_topic_that_found_no_room_in_its_table() -> None:
         lab.disk.fail("write", errno.ENOSPC, path="config/topics.json*", times=1000)
         assert (await client.send("New")).code == 0
     async with running(world) as lab:
-        assert lab.broker.store_service.report.how == "clean"
+        assert lab.broker.opened.store_service.report.how == "clean"
         assert bodies(await (await lab.client()).pull("New")) == [b"hello"]
 
 
@@ -206,11 +206,11 @@ async def a_start_on_a_disk_that_filled_after_an_orderly_stop() -> None:
     disk = world.host("broker").disk
     disk.capacity, disk.inodes = disk.used, len(disk.paths())
     async with running(world) as lab:
-        assert lab.broker.store_service.report.how == "clean"
+        assert lab.broker.opened.store_service.report.how == "clean"
         assert bodies(await (await lab.client()).pull("T")) == [b"x"]
         world.host("broker").crash("kill")
     async with running(world) as lab:
-        assert lab.broker.store_service.report.how == "trmq"
+        assert lab.broker.opened.store_service.report.how == "trmq"
 
 
 async def delayed_messages_whose_queue_cannot_be_read() -> None:

@@ -22,7 +22,7 @@ async def test_timers_are_copied_before_their_file_is_deleted(autojump_clock, fi
         for _ in range(files):
             await later(client, 100)
             await add_files(client, 1)
-        await lab.broker.store_service.flush()
+        await lab.broker.opened.store_service.flush()
         await fill(lab, share)
         with trio.fail_after(10):
             while not lab.broker.store.min_phy:
@@ -43,7 +43,7 @@ async def test_a_file_stays_until_a_slave_has_the_copies_of_its_timers(autojump_
         master.host.disk.capacity = int(master.host.disk.used / 0.86)
         await trio.sleep(80)
         two.lab.world.host("broker-a1").resume()
-        assert (master.timers.outlet.rolled, master.store.min_phy) == (1, 0)
+        assert (master.opened.timers.outlet.rolled, master.store.min_phy) == (1, 0)
         await trio.sleep(15)
         assert master.store.min_phy
 
@@ -90,5 +90,5 @@ async def test_expired_messages_are_reported_only_if_they_were_not_consumed(auto
         await client.pull("T")
         await client.commit("g", "T", 0, offset)
         await trio.sleep(1)
-        assert await lab.broker.store_service.cleaner.expire(any_hour=True) == 2
+        assert await lab.broker.opened.store_service.cleaner.expire(any_hour=True) == 2
         assert ["not consumed: 4 of topic T by group g; start the consumers" in said for said in deletions(caplog)] == [True] * warned

@@ -17,7 +17,8 @@ from simulated.broker.transacting import begin, bodies, end, producer, stored
 from trmq.broker.base.transitions import RoleChange
 from trmq.broker.membership.roles.truncation import end_tables
 from trmq.broker.serving.switching.role_change import apply_change
-from trmq.broker.state import BrokerState
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.errors import ConfigError, ConnectionLost
 from trmq.message import HALF_TOPIC, OP_HALF_TOPIC
 from trmq.sim.world import World
@@ -118,9 +119,9 @@ async def test_a_bad_table_is_taken_neither_for_a_missing_nor_for_a_torn_one(aut
 
 
 async def test_a_new_master_without_a_free_descriptor_waits(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def save_role_with_the_last_descriptor(broker: BrokerState, change: RoleChange) -> None:
-        await apply_change(broker, change)
-        broker.store.indexes.files.close()
+    async def save_role_with_the_last_descriptor(opened: OpenStore, former_round: Round | None, change: RoleChange) -> None:
+        await apply_change(opened, former_round, change)
+        opened.store.indexes.files.close()
         lab.disk.handles = 0
 
     monkeypatch.setattr("trmq.sim.world.RESERVED_FILES", 0)  # it is used up
@@ -133,11 +134,11 @@ async def test_a_new_master_without_a_free_descriptor_waits(autojump_clock: Mock
         with trio.fail_after(60):
             await lab.broker.change_role("ASYNC_MASTER", 0)
         await trio.sleep(30)
-        assert lab.broker.transactions.ledger is None
+        assert lab.broker.opened.transactions.ledger is None
         lab.disk.handles = None
         await trio.sleep(2)
         await end(await producer(lab, "second"), sent)
-        assert lab.broker.transactions.ledger is not None
+        assert lab.broker.opened.transactions.ledger is not None
         assert bodies(lab) == [b"K"]
 
 
@@ -149,5 +150,5 @@ async def test_a_truncation_opens_a_transaction_whose_op_record_is_damaged(autoj
         await trio.sleep(2)
         assert lab.broker.offsets.query(TRANSACTION_GROUP, HALF_TOPIC, 0) == 1
         lab.disk.flip(LOG, stored(lab, OP_HALF_TOPIC)[0].phy_offset + 8)
-        await end_tables(lab.broker, at)
+        await end_tables(lab.broker.opened, at)
         assert lab.broker.offsets.query(TRANSACTION_GROUP, HALF_TOPIC, 0) == 0

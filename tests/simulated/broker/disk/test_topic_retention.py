@@ -387,7 +387,7 @@ async def test_a_purge_outlasts_a_restart_and_leaves_a_sound_store(autojump_cloc
         await popping.fill(client, 250)
         await purge(client)
         await client.send("T", b"new")
-        await lab.broker.store_service.flush()
+        await lab.broker.opened.store_service.flush()
         if stop == "power":
             world.host("broker").crash("power")
     async with running(world) as lab:
@@ -414,7 +414,7 @@ async def test_a_slave_hides_records_that_it_gets_after_the_purge(autojump_clock
         await trio.sleep(1)
         size = slave.store.queue("T", 0).unit(0)[1]
         slave.deleted.note(f"{PURGED}T", slave.store.max_phy + size)  # as from a table that has overtaken the log
-        await slave.retention.hide()
+        await slave.opened.retention.hide()
         await popping.fill(client, 2, first=1)
         await trio.sleep(1)
         assert await visible(await made.client("a1")) == [b"2"]
@@ -467,9 +467,9 @@ async def test_a_longer_time_keeps_the_files_from_the_topics_first_message_on(au
         await add_files(client, 2)
         await client.send("T", b"kept")
         assert await expire(lab, client) == 4
-        assert (await visible(client), lab.broker.retention.held) == ([b"kept"], {Holder("T"): 3 << 16})
+        assert (await visible(client), lab.broker.opened.retention.held) == ([b"kept"], {Holder("T"): 3 << 16})
         await trio.sleep(360 + STEP_MIN_S)
-        assert (len(lab.broker.store.log.segments), lab.broker.retention.held) == (1, {})
+        assert (len(lab.broker.store.log.segments), lab.broker.opened.retention.held) == (1, {})
 
 
 async def test_files_stay_for_a_group_without_an_offset_and_then_for_its_retry(autojump_clock):
@@ -508,7 +508,7 @@ async def test_a_full_disk_takes_no_more_held_files_than_it_must(autojump_clock,
         runtime = (await get(client, Code.GET_BROKER_RUNTIME_INFO, KVTable)).table
         problem = disk_problem(runtime, {"diskSpaceWarningLevelRatio": "90", "diskSpaceCleanForciblyRatio": "85"})
         assert problem.endswith("it keeps expired files: 704.0 KiB until group g has read topic T")
-        parts = lab.broker.store, lab.broker.log_start, lab.broker.replication, lab.broker.retention
+        parts = lab.broker.store, lab.broker.opened.log_start, lab.broker.round.replication, lab.broker.opened.retention
         points = [point for point in storage_points(*parts, DiskForecast()) if point and point[0] is HELD]
         assert points == [(HELD, ("T", "g"), 11 << 16)]
         await fill(lab, 0.87)
@@ -527,7 +527,7 @@ async def test_a_retry_topic_is_named_for_the_files_that_it_holds_and_its_purge_
         await trio.sleep(3)
         await purge(client)
         assert await expire(lab, client) == 3
-        assert (lab.broker.retention.held_by("T"), lab.broker.retention.held_by("%RETRY%g")) == ({}, {"g": 2 << 16})
+        assert (lab.broker.opened.retention.held_by("T"), lab.broker.opened.retention.held_by("%RETRY%g")) == ({}, {"g": 2 << 16})
         await purge(client, "%RETRY%g")
         assert await expire(lab, client, 0) == 1
 
@@ -535,8 +535,8 @@ async def test_a_retry_topic_is_named_for_the_files_that_it_holds_and_its_purge_
 @pytest.mark.parametrize(("is_hour", "passes_max"), [(True, 12), (False, 120 / MEASURE_S + 1)])
 async def test_the_queues_are_read_once_in_a_round_that_deletes_and_rarely_otherwise(autojump_clock, monkeypatch, is_hour, passes_max):
     async with running(**EXPIRING) as lab:
-        client, retention, passes = await lab.client(), lab.broker.retention, []
-        monkeypatch.setattr(lab.broker.store_service.cleaner, "_is_hour", lambda ms: is_hour)
+        client, retention, passes = await lab.client(), lab.broker.opened.retention, []
+        monkeypatch.setattr(lab.broker.opened.store_service.cleaner, "_is_hour", lambda ms: is_hour)
         await define(client, "+reserve.until.read=g")
         await add_files(client, 5)
         await client.send("T", b"kept")
@@ -549,7 +549,7 @@ async def test_the_queues_are_read_once_in_a_round_that_deletes_and_rarely_other
 
 async def test_a_rule_that_comes_during_a_round_stops_it(autojump_clock):
     async with running(**EXPIRING) as lab:
-        client, policy = await lab.client(), lab.broker.retention_policy
+        client, policy = await lab.client(), lab.broker.opened.retention_policy
         await add_files(client, 3, "T")
         may_remove = policy.may_remove
 
@@ -563,7 +563,7 @@ async def test_a_rule_that_comes_during_a_round_stops_it(autojump_clock):
 
 async def test_a_group_that_is_reset_just_before_a_deletion_keeps_its_messages(autojump_clock):
     async with running(**EXPIRING) as lab:
-        client, durability = await lab.client(), lab.broker.store_service.durability
+        client, durability = await lab.client(), lab.broker.opened.store_service.durability
         await define(client, "+reserve.until.read=g")
         await client.send("T", b"kept")
         await commit(client, "g", "T", 1)
@@ -579,7 +579,7 @@ async def test_a_group_that_is_reset_just_before_a_deletion_keeps_its_messages(a
 
 async def test_a_group_that_is_reset_during_the_search_for_old_messages_keeps_them(autojump_clock):
     async with running() as lab:
-        client, retention = await lab.client(), lab.broker.retention
+        client, retention = await lab.client(), lab.broker.opened.retention
         await define(client, "+reserve.until.read=g,+reserve.time=0.01")
         await client.send("T", b"kept")
         await commit(client, "g", "T", 1)
@@ -614,6 +614,6 @@ async def test_the_row_of_a_topic_has_its_rule_its_holders_and_a_difference_betw
 async def test_a_purge_that_one_broker_group_lacks_says_how_far_it_came(autojump_clock):
     async with cluster.running("a", "b") as lab, lab.connect() as mq:
         await mq.admin.create_topic("T", queues=1)
-        del lab.brokers["b"].handlers[Code.TRMQ_PURGE_TOPIC]  # as in an earlier release
+        del lab.brokers["b"].round.handlers[Code.TRMQ_PURGE_TOPIC]  # as in an earlier release
         with pytest.raises(RemoteRefused, match=r"broker group b runs Apache RocketMQ or an older trmq.*; only a purged T"):
             await mq.admin.purge_topic("T")

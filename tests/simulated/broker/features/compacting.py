@@ -42,7 +42,7 @@ async def expire(client: Client, *brokers: Broker) -> None:
     for broker in brokers:
         for _ in range(20):
             if broker.store.min_phy < end:
-                await broker.store_service.cleaner.clean(broker.now_ms(), at_once=True)
+                await broker.opened.store_service.cleaner.clean(broker.now_ms(), at_once=True)
                 await trio.sleep(1)
         assert broker.store.min_phy >= end
 

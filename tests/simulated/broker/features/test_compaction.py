@@ -53,7 +53,7 @@ async def test_a_pull_skips_nothing_while_retention_is_at_work(autojump_clock):
         client = await lab.client()
         await create(client)
         await send(client, "aab")
-        lab.broker.store_service.cleaner.follow_min = trio.lowlevel.checkpoint  # it has not reached this queue yet
+        lab.broker.opened.store_service.cleaner.follow_min = trio.lowlevel.checkpoint  # it has not reached this queue yet
         await expire(client, lab.broker)
         assert await read(client) == "1a 2b"
 
@@ -173,7 +173,7 @@ async def test_a_new_slave_keeps_chunks_whose_seal_has_not_come_yet(autojump_clo
         client, slave = await late_slave(made)
         await fill(client)
         await trio.sleep(10)
-        await slave.store_service.cleaner.clean(slave.now_ms(), at_once=True)
+        await slave.opened.store_service.cleaner.clean(slave.now_ms(), at_once=True)
         go_on.set()
         await trio.sleep(10)
         assert await read(await made.client("a1")) == "1a 2b"

@@ -44,7 +44,7 @@ async def values(client: Client) -> dict[str, bytes]:
 
 async def rounds(broker: Broker, count: int) -> None:
     for _ in range(count):
-        await broker.store_service.cleaner.clean(broker.now_ms(), at_once=True)
+        await broker.opened.store_service.cleaner.clean(broker.now_ms(), at_once=True)
         await trio.sleep(10)
 
 
@@ -98,8 +98,8 @@ async def test_a_snapshot_that_cannot_end_does_not_fill_the_disk(autojump_clock,
             at = chunks.end_phy - SIZE // 2
             lab.disk.flip(f"commitlog/{at - at % SEGMENT:020}", at % SEGMENT)
         else:  # an earlier release has accepted it
-            lab.broker.put(PutRequest("S", 0, bytes(SEGMENT - 200), {KEYS: "large"}, again=True))
-            await lab.broker.commit()
+            lab.broker.opened.appender.put(PutRequest("S", 0, bytes(SEGMENT - 200), {KEYS: "large"}, again=True))
+            await lab.broker.opened.commit()
         await fill(client)
         end = store.max_phy
         await rounds(lab.broker, 10)
@@ -115,8 +115,8 @@ async def test_large_messages_do_not_pile_up_before_a_send(autojump_clock):
         await create(client)
         await set_all(client, body, 15)
         made.lab.world.host("broker-a1").pause()
-        await master.store_service.flush()
-        await master.store_service.cleaner.clean(master.now_ms(), at_once=True)
+        await master.opened.store_service.flush()
+        await master.opened.store_service.cleaner.clean(master.now_ms(), at_once=True)
         await trio.sleep(1)
         ahead = master.store.max_phy - master.store.confirm
         made.lab.world.host("broker-a1").resume()
@@ -236,14 +236,14 @@ async def test_a_topic_that_became_an_ordinary_one_meanwhile_gets_no_snapshot(au
         await send(client, "x")
         go_on.set()
         await expire(client, lab.broker)
-        assert not lab.broker.compaction.snapshots.topics()
+        assert not lab.broker.opened.compaction.snapshots.topics()
 
 
 async def test_a_bad_sector_in_the_queue_of_the_seals_fails_no_pull(autojump_clock):
     async with running(**SMALL) as lab:
         client = await with_snapshot(lab)
         await send(client, "c")
-        await lab.broker.store_service.flush()
+        await lab.broker.opened.store_service.flush()
         await trio.sleep(60)
         lab.disk.spoil(f"consumequeue/{COMPACTED_TOPIC}/{SEALS}/{0:020}", 0)
         assert await read(client) == "1a 2b 3c"
@@ -326,7 +326,7 @@ async def test_a_master_does_not_leave_its_seals_to_one_request(autojump_clock, 
             return record(self, phy, size)
 
         monkeypatch.setattr(Snapshots, "record", counted)
-        assert lab.broker.compaction.offset_by_time("S", 0, 0) == 0
+        assert lab.broker.opened.compaction.offset_by_time("S", 0, 0) == 0
         assert len({unit_at(seals, at).phy for at in range(10)}.intersection(reads)) <= 1
 
 
@@ -341,11 +341,11 @@ async def test_a_former_master_that_has_truncated_its_snapshot_is_promoted_only_
         made.lab.world.net.cut(old.host.name, new.host.name)
         old.store.config = attrs.evolve(old.store.config, delete_batch_max=1)
         while not old.store.min_phy:
-            await old.store_service.cleaner.clean(old.now_ms(), at_once=True)
+            await old.opened.store_service.cleaner.clean(old.now_ms(), at_once=True)
             await trio.sleep(1)
         await old.change_role("SLAVE", 2)
         with monkeypatch.context() as patch:
-            patch.setattr(new.compaction, "renew_below", lambda phy: None)
+            patch.setattr(new.opened.compaction, "renew_below", lambda phy: None)
             await new.change_role("ASYNC_MASTER")
         made.lab.world.net.heal()
         await trio.sleep(30)

@@ -133,14 +133,14 @@ async def test_nothing_polls_while_nothing_is_due(autojump_clock: MockClock) -> 
         client = await lab.client()
         await send_delayed(lab, client, 17)
         looks = 0
-        real = lab.broker.delay.worker._round
+        real = lab.broker.opened.delay.worker._round
 
         def counting() -> tuple[float, int]:
             nonlocal looks
             looks += 1
             return real()
 
-        lab.broker.delay.worker._round = counting  # type: ignore[method-assign]  # to count
+        lab.broker.opened.delay.worker._round = counting  # type: ignore[method-assign]  # to count
         await trio.sleep(3700)
         assert len(lateness(lab, 0, 3600)) == 1
         assert looks <= 4
@@ -171,7 +171,7 @@ async def test_a_clean_restart_delivers_nothing_twice(autojump_clock: MockClock)
     async with running(world, **QUICK) as lab:
         await trio.sleep(20)
         assert len(lateness(lab, 0, 1)) == 2
-        assert [level.offset for level in lab.broker.delay.levels[:3]] == [1, 0, 1]
+        assert [level.offset for level in lab.broker.opened.delay.levels[:3]] == [1, 0, 1]
 
 
 @pytest.mark.slow
@@ -280,7 +280,7 @@ async def test_offsets_outside_the_queue_are_brought_inside(autojump_clock: Mock
     file.write_at(0, text)
     await file.sync()
     async with running(world, **QUICK) as lab:
-        assert [level.offset for level in lab.broker.delay.levels[:2]] == [1, 0]
+        assert [level.offset for level in lab.broker.opened.delay.levels[:2]] == [1, 0]
         client = await lab.client("again")
         await send_delayed(lab, client, 2)
         await trio.sleep(7)
@@ -331,10 +331,10 @@ async def test_retention_leaves_a_message_that_waits(autojump_clock: MockClock) 
         for _ in range(10):
             assert (await client.send("Other", bytes(20_000))).code == 0
         await trio.sleep(5400)
-        assert await lab.broker.store_service.cleaner.expire(any_hour=True) == 0
+        assert await lab.broker.opened.store_service.cleaner.expire(any_hour=True) == 0
         await trio.sleep(1900)
         assert bodies(await (await lab.client("later")).pull()) == [b"later"]
-        assert await lab.broker.store_service.cleaner.expire(any_hour=True) > 0
+        assert await lab.broker.opened.store_service.cleaner.expire(any_hour=True) > 0
         assert log.min_phy > 0
 
 

@@ -26,7 +26,7 @@ async def test_a_full_disk_only_postpones_delivery(autojump_clock: MockClock) ->
         lab.broker.store.refuse_writes = "full"
         await trio.sleep(3)
         assert lab.broker.store.pull("T", 0, 0, 10, 9999, None).count == 0
-        assert lab.broker.delay.levels[0].offset == 0
+        assert lab.broker.opened.delay.levels[0].offset == 0
         lab.broker.store.refuse_writes = None
         await trio.sleep(2)
         assert lab.broker.store.pull("T", 0, 0, 10, 9999, None).count == 1
@@ -74,9 +74,9 @@ async def test_the_file_never_runs_ahead_of_the_disk(autojump_clock: MockClock, 
     async with running(world, **slow) as lab:
         client = await lab.client()
         await send_delayed(lab, client, 1)
-        await lab.broker.store_service.flush()
+        await lab.broker.opened.store_service.flush()
         await trio.sleep(2)
-        assert (lab.broker.delay.levels[0].offset, len(lateness(lab, 0, 1))) == (1, 1)
+        assert (lab.broker.opened.delay.levels[0].offset, len(lateness(lab, 0, 1))) == (1, 1)
         world.host("broker").crash("power")
     async with running(world, **slow) as lab:
         await trio.sleep(3)
@@ -88,7 +88,7 @@ async def test_a_disk_that_fills_in_the_middle_of_a_batch_leaves_no_copies(autoj
         client = await lab.client()
         for _ in range(4):
             await send_delayed(lab, client, 1)
-        real, calls = lab.broker.put, 0
+        real, calls = lab.broker.opened.appender.put, 0
 
         def put(*args: Any, **more: Any) -> Any:
             nonlocal calls
@@ -97,10 +97,10 @@ async def test_a_disk_that_fills_in_the_middle_of_a_batch_leaves_no_copies(autoj
                 raise DiskFull("full")
             return real(*args, **more)
 
-        lab.broker.put = put  # type: ignore[method-assign]  # a disk that fills
+        lab.broker.opened.appender.put = put  # type: ignore[method-assign]  # a disk that fills
         await trio.sleep(5)
         assert len(lateness(lab, 0, 1)) == 4
-        assert lab.broker.delay.levels[0].offset == 4
+        assert lab.broker.opened.delay.levels[0].offset == 4
 
 
 async def test_a_read_that_fails_once_loses_no_delayed_message(autojump_clock: MockClock) -> None:
@@ -129,7 +129,7 @@ async def test_a_message_whose_unit_cannot_be_read_for_a_while_is_kept(trouble: 
             lab.disk.fail("read", path=path)
         else:
             file.truncate(0)
-        await lab.broker.store_service.cleaner.expire(any_hour=True)
+        await lab.broker.opened.store_service.cleaner.expire(any_hour=True)
         await trio.sleep(1900)
     world.host("broker").disk.open(path).write_at(0, units)
     async with running(world, **settings) as lab:
@@ -156,7 +156,7 @@ async def test_a_message_that_an_earlier_release_has_passed_over_comes_once_and_
     await replace_file(world.host("broker").disk, delay.PATH, encode_body(DelayOffsetWrapper(offset_table={2: 1}, owed=[(2, 0)])))
     for is_owed in True, False:
         async with running(world, message_delay_level="1s 5s") as lab:
-            assert (lab.broker.delay.worker.needed_from() == 0) == is_owed
+            assert (lab.broker.opened.delay.worker.needed_from() == 0) == is_owed
             await trio.sleep(160)
             (late,) = lateness(lab, 0, 120)
             assert late >= 0

@@ -11,8 +11,8 @@ from trio.testing import MockClock
 from simulated.broker.harness import running
 from trmq.broker.features.delay.delay_level import Level
 from trmq.broker.features.delay.worker import BATCH_MAX, DelayWorker
+from trmq.broker.service import Broker
 from trmq.broker.services.write.put_hooks import PutRequest
-from trmq.broker.state import BrokerState
 from trmq.common.record import decode_records
 from trmq.errors import DiskFull
 from trmq.message import DELAY, SCHEDULE_TOPIC, TIMER_DELAY_SEC, TRAN_MSG
@@ -21,13 +21,15 @@ from trmq.message import DELAY, SCHEDULE_TOPIC, TIMER_DELAY_SEC, TRAN_MSG
 class FirstLevel:
     """Replaces the broker's worker with one whose commits can fail, and whose saves are noted. Its level waits for one second."""
 
-    def __init__(self, broker: BrokerState) -> None:
+    def __init__(self, broker: Broker) -> None:
         self.broker = broker
         self.level = Level(1, 1000)
         self.saved: list[int] = []
         self.disk_is_full = False
-        broker.delay.stop()
-        self.worker = broker.delay.worker = DelayWorker(broker.delay.handle, broker.store_service, self.commit, self.save, lambda: 5)
+        broker.opened.delay.stop()
+        self.worker = broker.opened.delay.worker = DelayWorker(
+            broker.opened.delay.handle, broker.opened.store_service, self.commit, self.save, lambda: 5
+        )
         self.worker.levels[0] = self.level
 
     def save(self) -> None:
@@ -37,12 +39,12 @@ class FirstLevel:
         if self.disk_is_full:
             self.broker.store.rollback()
             raise DiskFull("full")
-        await self.broker.commit()
+        await self.broker.opened.commit()
 
     async def send(self, *bodies: bytes) -> None:
         for body in bodies:
-            self.broker.put(PutRequest("T", 0, body, {DELAY: "1"}))
-        await self.broker.commit()
+            self.broker.opened.appender.put(PutRequest("T", 0, body, {DELAY: "1"}))
+        await self.broker.opened.commit()
 
     @asynccontextmanager
     async def working(self) -> AsyncIterator[None]:
@@ -54,7 +56,7 @@ class FirstLevel:
             nursery.cancel_scope.cancel()
 
 
-def stored(broker: BrokerState, topic: str) -> list[bytes]:
+def stored(broker: Broker, topic: str) -> list[bytes]:
     return [message.body for part in broker.store.pull(topic, 0, 0, 1000, 1 << 20).slices for message in decode_records(part)]
 
 
@@ -95,7 +97,7 @@ async def test_a_stopped_worker_runs_again_from_within_its_queue(autojump_clock:
 
 async def test_a_message_without_a_real_topic_is_passed_over(autojump_clock: MockClock, caplog) -> None:
     async with running() as lab, (delay := FirstLevel(lab.broker)).working():
-        lab.broker.put(PutRequest(SCHEDULE_TOPIC, 0, b"stray", {}))
+        lab.broker.opened.appender.put(PutRequest(SCHEDULE_TOPIC, 0, b"stray", {}))
         await delay.send(b"a")
         await trio.sleep(2)
         assert (delay.level.offset, stored(lab.broker, "T")) == (2, [b"a"])
@@ -104,9 +106,9 @@ async def test_a_message_without_a_real_topic_is_passed_over(autojump_clock: Moc
 
 async def test_the_first_put_hook_decides(autojump_clock: MockClock) -> None:
     async with running() as lab:
-        lab.broker.put(PutRequest("T", 0, b"half", {TRAN_MSG: "true", DELAY: "1", "PGROUP": "p"}))
-        lab.broker.put(PutRequest("T", 0, b"level", {TIMER_DELAY_SEC: "500", DELAY: "1"}))
-        lab.broker.put(PutRequest("T", 0, b"retry of a committed one", {TRAN_MSG: "true", DELAY: "1"}, again=True))
-        await lab.broker.commit()
+        lab.broker.opened.appender.put(PutRequest("T", 0, b"half", {TRAN_MSG: "true", DELAY: "1", "PGROUP": "p"}))
+        lab.broker.opened.appender.put(PutRequest("T", 0, b"level", {TIMER_DELAY_SEC: "500", DELAY: "1"}))
+        lab.broker.opened.appender.put(PutRequest("T", 0, b"retry of a committed one", {TRAN_MSG: "true", DELAY: "1"}, again=True))
+        await lab.broker.opened.commit()
         await trio.sleep(2)
         assert stored(lab.broker, "T") == [b"level", b"retry of a committed one"]

@@ -30,7 +30,7 @@ async def test_a_client_gets_its_lite_topics_in_order_from_all_queues(autojump_c
             await send(client, body, queue_id=number % 4)
         assert await pop(client) == []
         assert await control(client, "Aa", "BB", "empty") == 0
-        lab.broker.lite.index._cache.clear()
+        lab.broker.opened.lite.index._cache.clear()
         assert [got[:3] for got in await pop(client)] == [(name, i, f"{name}{i}") for name, n in (("Aa", 3), ("BB", 2)) for i in range(n)]
 
 
@@ -48,7 +48,7 @@ async def test_a_lite_topic_gives_nothing_while_a_message_has_no_ack(autojump_cl
         assert [await ack(client, got) for got in (first, second, third, again[0]._replace(offset=3))] == [STALE, 0, STALE, STALE]
         assert [await ack(other, got) for got in (*again, *again)] == [0] * 4
         assert await drain(client) == ["a3"]
-        assert (lab.broker.lite.loans, lab.broker.lite.loans.leased) == ({}, 0)
+        assert (lab.broker.opened.lite.loans, lab.broker.opened.lite.loans.leased) == ({}, 0)
 
 
 @pytest.mark.parametrize("attributes", [{}, {"wildcard": "true"}])
@@ -97,7 +97,7 @@ async def test_groups_have_their_own_positions_and_subscriptions_can_end(autojum
         await trio.sleep(181)
         client = await lab.client()
         assert await pop(client, consumerGroup="h") == []
-        assert lab.broker.lite.subscribers.count == len(lab.broker.lite.subscribers.table) == 0
+        assert lab.broker.opened.lite.subscribers.count == len(lab.broker.opened.lite.subscribers.table) == 0
 
 
 @pytest.mark.parametrize(("reset", "expected"), [("false", ["a1"]), ("true", ["a0", "a1"])])
@@ -124,7 +124,7 @@ async def test_one_of_several_who_take_over_at_once_keeps_the_lite_topic(autojum
             async with trio.open_nursery() as nursery:
                 for client in clients:
                     nursery.start_soon(partial(control, client, "a", action="PARTIAL_ADD"))
-            assert len(list(lab.broker.lite.subscribers.of("T", "a"))) == 1
+            assert len(list(lab.broker.opened.lite.subscribers.of("T", "a"))) == 1
 
 
 async def test_a_rival_during_a_subscriptions_move_does_not_undo_the_move(autojump_clock, monkeypatch):
@@ -189,7 +189,7 @@ async def test_a_repeated_send_and_a_forwarded_message_keep_the_offsets_whole(au
         for properties in {UNIQ_KEY: "A"}, {UNIQ_KEY: "A"}, forged:
             assert (await client.send("T", b"x", {LITE_TOPIC: "a", **properties})).code == 0
         assert (await client.send("T", b"x", {"KEYS": "L#a L#a$1"})).code == 0
-        lab.broker.lite.index._cache.clear()
+        lab.broker.opened.lite.index._cache.clear()
         await control(client, "a")
         assert [got.offset for got in await pop(client)] == [0, 1]
 
@@ -257,7 +257,7 @@ async def test_a_group_that_acknowledges_nothing_leaves_room_for_others_and_free
         assert answers[-1].code == ResponseCode.SYSTEM_BUSY
         assert await drain(client, consumerGroup="h") == ["a0"]
         await client.ask(RequestCode.DELETE_SUBSCRIPTIONGROUP, {"groupName": "g"})
-        assert lab.broker.lite.loans.leased == 0
+        assert lab.broker.opened.lite.loans.leased == 0
 
 
 async def test_a_complete_list_does_not_share_an_exclusive_lite_topic(autojump_clock):

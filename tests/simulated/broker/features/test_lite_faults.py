@@ -61,7 +61,7 @@ async def test_each_message_comes_once_and_in_order_over_stops_kills_and_power_c
         await control(client, *names)
         seen += await drain(client)
         assert sorted(seen, key=lambda body: body[:-1]) == sorted(sent)
-        assert len(lab.broker.lite.index._cache) <= 12
+        assert len(lab.broker.opened.lite.index._cache) <= 12
         assert len(lab.broker.store.queues()) == 5
         if kind:
             assert sum(lab.broker.offsets.queues_of("g", "T").values()) == len(sent)
@@ -80,7 +80,7 @@ async def test_senders_that_wait_for_the_disk_together_get_different_offsets(aut
         async with trio.open_nursery() as nursery:
             for number, client in enumerate(clients, 1):
                 nursery.start_soon(send, client, f"a{number}")
-        lab.broker.lite.index._cache.clear()
+        lab.broker.opened.lite.index._cache.clear()
         for path in lab.disk.paths():
             lab.disk.evict(path)
         assert sorted(await drain(clients[0], pollTime=1_000)) == [f"a{number}" for number in range(9)]
@@ -126,7 +126,7 @@ async def test_a_group_goes_on_at_the_first_message_that_retention_has_left(auto
             await client.send("Filler", bytes(30_000))
         await send(client, "a3", "a4")
         await trio.sleep(11)
-        await lab.broker.store_service.cleaner.clean(lab.broker.now_ms() + 10**10, at_once=True)
+        await lab.broker.opened.store_service.cleaner.clean(lab.broker.now_ms() + 10**10, at_once=True)
         assert lab.broker.store.min_phy > 0
         assert await drain(client) == ["a3", "a4"]
 
@@ -349,10 +349,10 @@ async def test_no_send_passes_the_disk_limit_in_the_commit_of_an_ack(autojump_cl
         await drain(client)
         lab.broker.store.refuse_writes = "the disk is too full"
         with beyond_the_disk_limit(lab.broker.store):
-            lab.broker.lite.index.move("g", "T", "a", 1)
+            lab.broker.opened.lite.index.move("g", "T", "a", 1)
         with pytest.raises(DiskFull):
-            lab.broker.put(PutRequest("T", 0, b"x", {}))
-        await lab.broker.commit()
+            lab.broker.opened.appender.put(PutRequest("T", 0, b"x", {}))
+        await lab.broker.opened.commit()
 
 
 @pytest.mark.parametrize("first_pop", [1, 32])

@@ -13,7 +13,7 @@ from trmq.broker.base.master_work import write_all
 from trmq.broker.base.reading_rule import must_read
 from trmq.broker.features.feature import BrokerServices, Feature, Features
 from trmq.broker.services.write.put_hooks import PutRequest, RealTopics
-from trmq.broker.state import BrokerState
+from trmq.broker.state.open_store import OpenStore
 from trmq.common.record import decode_records
 from trmq.runtime.signals import Signal
 from trmq.sim.world import World
@@ -51,13 +51,13 @@ class Slow(Feature):
 
 @pytest.fixture(autouse=True)
 def registered(monkeypatch: pytest.MonkeyPatch) -> None:
-    add_features = BrokerState._add_features
+    add_features = OpenStore._add_features
 
-    def with_slow(self: BrokerState, features: Features) -> None:
+    def with_slow(self: OpenStore, features: Features) -> None:
         add_features(self, features)
         features.add(Slow)
 
-    monkeypatch.setattr(BrokerState, "_add_features", with_slow)
+    monkeypatch.setattr(OpenStore, "_add_features", with_slow)
 
 
 async def test_it_goes_on_after_a_restart(autojump_clock: MockClock) -> None:

@@ -44,7 +44,7 @@ async def test_a_message_comes_again_after_its_invisible_time_unless_it_is_acked
         assert lab.broker.offsets.query("g", "T", 0) == 3
         assert "%RETRY%g" in lab.broker.topics, "mqadmin finds a group by this topic"
         await trio.sleep(30)
-        assert (lab.broker.pops.table, lab.broker.pops.table.leased) == ({}, 0)
+        assert (lab.broker.opened.pops.table, lab.broker.opened.pops.table.leased) == ({}, 0)
 
 
 async def test_an_answer_lists_each_queue_once_with_its_offsets(autojump_clock: MockClock) -> None:
@@ -104,9 +104,9 @@ async def test_the_entries_of_a_batch_share_their_records_and_outlast_a_restart(
         await fill(client, entries + 1)
         handles = [(await pop(client, maxMsgNums=1))[0].handle for _ in range(entries + 1)]
         acks = [{"c": "g", "t": "T", "so": handle.offset, "pt": handle.pop_ms, "b": "AQ=="} for handle in handles[1:]]
-        before = lab.broker.pops.journal.end
+        before = lab.broker.opened.pops.journal.end
         assert (await client.ask(RequestCode.BATCH_ACK_MESSAGE, None, json.dumps({"acks": acks}).encode())).code == 0
-        assert lab.broker.pops.journal.end - before == records
+        assert lab.broker.opened.pops.journal.end - before == records
     async with running(lab.world) as lab:
         await trio.sleep(11)
         assert seen(await pop(await lab.client())) == [(0, 1)]
@@ -118,9 +118,9 @@ async def test_a_record_of_acks_is_bounded_by_its_offsets(autojump_clock):
         await fill(client, 64)
         firsts = [(await pop(client))[0].handle for _ in range(2)]
         acks = [{"c": "g", "t": "T", "so": first.offset, "pt": first.pop_ms, "b": "/////w=="} for first in firsts]
-        before = lab.broker.pops.journal.end
+        before = lab.broker.opened.pops.journal.end
         assert (await client.ask(RequestCode.BATCH_ACK_MESSAGE, None, json.dumps({"acks": acks}).encode())).code == 0
-        assert lab.broker.pops.journal.end - before == 2
+        assert lab.broker.opened.pops.journal.end - before == 2
 
 
 async def test_a_batch_may_have_the_former_handle_of_a_message_that_it_finishes(autojump_clock):

@@ -126,9 +126,9 @@ async def test_a_slave_refuses_pops_while_its_master_answers_also_without_a_link
     async with filled(1) as (made, _):
         slave = await made.client("a1")
         assert (await ask(slave)).code == ResponseCode.NO_PERMISSION
-        made.lab.brokers["a"].replication.master.sessions.dismiss("this master takes no slaves")
+        made.lab.brokers["a"].round.replication.master.sessions.dismiss("this master takes no slaves")
         await trio.sleep(1)
-        assert not made.lab.brokers["a1"].replication.link_is_up
+        assert not made.lab.brokers["a1"].round.replication.link_is_up
         assert (await ask(slave)).code == ResponseCode.NO_PERMISSION
 
 

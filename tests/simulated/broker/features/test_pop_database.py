@@ -119,12 +119,12 @@ async def test_a_slave_warns_of_a_master_that_uses_the_database_and_follows_it(
     async with pair(slaves=0, broker_role="ASYNC_MASTER") as two:
         as_apaches(master := two.lab.brokers["a"])
         text = b"popConsumerKVServiceEnable=%s\n" % value
-        master.handlers[RequestCode.GET_BROKER_CONFIG] = lambda _, __, command: encode_response(command, code, body=text)
+        master.round.handlers[RequestCode.GET_BROKER_CONFIG] = lambda _, __, command: encode_response(command, code, body=text)
         slave = await two.slave()
         await fill(await two.client(), 3)
         master.offsets.commit("g", "T", 0, 3)
         await trio.sleep(60)
-        assert (slave.offsets.query("g", "T", 0), slave.replication.link_is_up) == (3, True)
+        assert (slave.offsets.query("g", "T", 0), slave.round.replication.link_is_up) == (3, True)
         assert sum("popConsumerKVServiceEnable" in line and "exportPopRecord" in line for line in caplog.messages) == warnings
 
 

@@ -44,7 +44,7 @@ async def test_handles_deadlines_and_attempts_survive_a_kill(autojump_clock: Moc
             assert await ack(client, one) == 0
         longer = await change(client, popped[1], 90_000)
         await trio.sleep(idle_s)
-        assert bool(lab.broker.offsets.query(READER, lab.broker.pops.topic, QUEUE_ID)) == bool(idle_s)
+        assert bool(lab.broker.offsets.query(READER, lab.broker.opened.pops.topic, QUEUE_ID)) == bool(idle_s)
         world.host("broker").crash("kill")
     async with running(world) as lab:
         client = await lab.client()
@@ -62,7 +62,7 @@ async def test_a_power_cut_may_repeat_messages_but_skips_none(autojump_clock: Mo
     async with running(world) as lab:
         client = await lab.client()
         await fill(client, 4)
-        await lab.broker.store_service.flush()
+        await lab.broker.opened.store_service.flush()
         await fill(client, 4, 4)
         for one in (await pop(client))[1:]:
             await ack(client, one)
@@ -120,7 +120,7 @@ async def test_a_broken_journal_causes_no_second_dead_letter(autojump_clock: Moc
         lab.broker.groups.update(SubscriptionGroupConfig("g", retry_max_times=0))
         client = await lab.client()
         await fill(client, 1)
-        monkeypatch.setattr(lab.broker.pops.journal, "append", Mock(side_effect=Unreadable("a bad sector")))
+        monkeypatch.setattr(lab.broker.opened.pops.journal, "append", Mock(side_effect=Unreadable("a bad sector")))
         await pop(client, invisibleTime=500)
         await trio.sleep(5)
         assert (lab.broker.offsets.query("g", "T", 0), (await client.pull("%DLQ%g")).ext["maxOffset"]) == (1, "1")
@@ -338,7 +338,7 @@ async def test_an_ack_that_the_slave_has_not_confirmed_is_no_success(autojump_cl
         client = await lab.client()
         await fill(client, 1)
         (one,) = await pop(client)
-        monkeypatch.setattr(lab.broker.batcher, "_committed", lambda batch: batch.frames(flushed=1 << 62, held=0))
+        monkeypatch.setattr(lab.broker.opened.batcher, "_committed", lambda batch: batch.frames(flushed=1 << 62, held=0))
         assert await ack(client, one) == 1
         monkeypatch.undo()
         assert await ack(client, one) == 0
@@ -365,15 +365,15 @@ async def test_the_deferred_pop_of_a_push_consumer_reaches_the_next_master(autoj
         await fill(client, 3)
         await ack(client, (await pop(client, maxMsgNums=1))[0])
         await trio.sleep(1)
-        before = lab.broker.pops.journal.end
+        before = lab.broker.opened.pops.journal.end
         popped = await pop(client, trmqHolder=7, invisibleTime=60_000)
-        assert lab.broker.pops.journal.end == before
+        assert lab.broker.opened.pops.journal.end == before
         if end == "ack":
             assert await ack(client, popped[1]) == 0
         elif end == "time":
             await trio.sleep(4)
         if end != "stop":
-            assert lab.broker.pops.journal.end == before + 1
+            assert lab.broker.opened.pops.journal.end == before + 1
             world.host("broker").crash("kill")
     async with running(world) as lab:
         client = await lab.client()
@@ -449,13 +449,13 @@ async def test_a_span_that_has_waited_is_not_written_behind_its_groups_deletion(
         async with blocked_log(lab) as client:
             await pop(client)
             lab.broker.deleted.note(GROUP + "g", lab.broker.store.max_phy)
-        assert decode_record(record_at(lab.broker.store, lab.broker.pops.topic, QUEUE_ID, 0)).body == b"[]"
+        assert decode_record(record_at(lab.broker.store, lab.broker.opened.pops.topic, QUEUE_ID, 0)).body == b"[]"
 
 
 async def test_settling_behind_a_blocked_write_waits_for_a_visible_record(autojump_clock) -> None:
     async with running() as lab, blocked_log(lab):
-        await lab.broker.pops.settle([])
-        assert lab.broker.pops.journal.visible.value == 1
+        await lab.broker.opened.pops.settle([])
+        assert lab.broker.opened.pops.journal.visible.value == 1
 
 
 async def test_a_dead_letter_whose_span_was_blocked_is_not_repeated_after_a_kill(autojump_clock, monkeypatch) -> None:

@@ -20,8 +20,8 @@ REVIVE = "rmq_sys_REVIVE_LOG_C"
 
 async def leave(lab: BrokerRig, tag: str, in_ms: int, **fields: Any) -> None:
     body = json.dumps({"bn": "b", "c": "g", "q": 0, "so": 0, "pt": 7, "t": "T"} | fields).encode()
-    lab.broker.put(PutRequest(REVIVE, 3, body, {"TAGS": tag, "TIMER_DELIVER_MS": str(lab.broker.now_ms() + in_ms)}))
-    await lab.broker.commit()
+    lab.broker.opened.appender.put(PutRequest(REVIVE, 3, body, {"TAGS": tag, "TIMER_DELIVER_MS": str(lab.broker.now_ms() + in_ms)}))
+    await lab.broker.opened.commit()
 
 
 async def popped_at_apache(lab: BrokerRig) -> None:
@@ -35,7 +35,7 @@ async def popped_at_apache(lab: BrokerRig) -> None:
     await leave(lab, "ck", 19_000, n=1, so=7, sp=True)
     await leave(lab, "ck", 19_000, n=1, t="deleted")
     await leave(lab, "ck", 19_000, n=1, c=None)
-    await lab.broker.store_service.flush()
+    await lab.broker.opened.store_service.flush()
 
 
 async def test_messages_without_an_ack_come_again_once(autojump_clock: MockClock) -> None:

@@ -49,7 +49,7 @@ async def test_a_roll_does_not_carry_a_timer_past_the_deletion_of_its_topic(auto
         await later(client, 30, b"former")
         assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == 0
         await later(client, 30, b"new")
-        lab.broker.timers.roll(lab.broker.store.max_phy)
+        lab.broker.opened.timers.roll(lab.broker.store.max_phy)
         assert await after(lab.broker, 40) == [b"new"]
 
 
@@ -61,7 +61,7 @@ async def test_old_progress_does_not_count_for_a_timer_queue_that_begins_again(a
         for _ in range(2):
             await client.send("Other", bytes(40_000))
         await trio.sleep(6)
-        assert await master.store_service.cleaner.clean(master.now_ms(), at_once=True)
+        assert await master.opened.store_service.cleaner.clean(master.now_ms(), at_once=True)
         slave = await two.slave(mapped_file_size_commit_log=1 << 16)
         assert await after(slave, 10) == [b"done"]
         two.lab.crash("a")
@@ -89,7 +89,7 @@ async def test_a_timer_that_could_not_be_read_for_its_copy_can_be_recalled(autoj
     async with stops(world := World(7), LOG) as lab:
         handle = await later(await lab.client(), 20, bytes(9000))
         lab.disk.spoil(LOG, 3000)
-        lab.broker.timers.roll(1)
+        lab.broker.opened.timers.roll(1)
     async with running(world) as lab:
         client = await lab.client()
         assert (await recall(client, handle)).code == 0
@@ -159,9 +159,9 @@ async def test_a_recall_cancels_only_what_was_sent_before_it(autojump_clock: Moc
         assert (await recall(client, handle)).code == 0
         ends.append(store.max_phy)
         await client.send("T", b"x", due | {"try": "second"})
-        lab.broker.timers.roll([*ends, store.max_phy][rolled])
+        lab.broker.opened.timers.roll([*ends, store.max_phy][rolled])
         await trio.sleep(1)
-        assert lab.broker.timers.outlet.rolled == rolled
+        assert lab.broker.opened.timers.outlet.rolled == rolled
     async with running(world) as lab:
         await trio.sleep(30)
         (message,) = messages(lab.broker)
@@ -177,7 +177,7 @@ async def test_a_rolled_timer_keeps_its_time_and_the_delay_that_it_asked_for(aut
         await client.send("T", b"x", delay)
         for _ in range(2):
             await trio.sleep(2.5)
-            lab.broker.timers.roll(lab.broker.store.max_phy)
+            lab.broker.opened.timers.roll(lab.broker.store.max_phy)
         await trio.sleep(5)
         (message,) = messages(lab.broker)
         assert message.properties["TIMER_ROLL_TIMES"] == "2"
@@ -188,7 +188,7 @@ async def test_a_rolled_timer_keeps_its_time_and_the_delay_that_it_asked_for(aut
 async def test_a_producer_cannot_pass_its_timer_off_as_a_rolled_one(autojump_clock):
     async with running(World(7)) as lab:
         await later(await lab.client(), 10, TRMQ_TIMER_DELAY="x,")
-        lab.broker.timers.roll(lab.broker.store.max_phy)
+        lab.broker.opened.timers.roll(lab.broker.store.max_phy)
         await trio.sleep(11)
         (message,) = messages(lab.broker)
         assert {name: value for name, value in message.properties.items() if "DELAY" in name} == {"TIMER_DELAY_MS": "10000"}

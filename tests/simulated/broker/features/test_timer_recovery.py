@@ -91,7 +91,7 @@ async def test_a_restart_repeats_nothing_and_loses_nothing(autojump_clock: MockC
 async def test_a_torn_end_of_the_log_loses_no_timer(autojump_clock: MockClock, torn: str, copies: int) -> None:
     async with running(world := World(7), flush_interval_commit_log=60_000) as lab:
         await later(await lab.client(), 1)
-        await lab.broker.store_service.flush()
+        await lab.broker.opened.store_service.flush()
         await trio.sleep(1.1)
         [copy] = messages(lab.broker)
         at = copy.phy_offset + (50 if torn == "copy" else copy.size + 50)
@@ -157,12 +157,12 @@ async def test_timers_and_recalls_outlive_the_retention(autojump_clock: MockCloc
         for _ in range(8):
             await trio.sleep(1000)
             await (await lab.client()).send("Other", bytes(40_000))
-        await lab.broker.store_service.cleaner.expire(any_hour=True)
+        await lab.broker.opened.store_service.cleaner.expire(any_hour=True)
         assert lab.broker.store.min_phy > 0
     async with running(world, **settings) as lab:
         assert await after(lab.broker, 990) == []
         assert await after(lab.broker, 20) == [b"kept"]
-        assert lab.broker.timers.report()["timerCongestNum"] == "1"
+        assert lab.broker.opened.timers.report()["timerCongestNum"] == "1"
 
 
 async def test_a_filling_disk_rolls_timers_out_of_the_oldest_file(autojump_clock: MockClock) -> None:
@@ -175,7 +175,7 @@ async def test_a_filling_disk_rolls_timers_out_of_the_oldest_file(autojump_clock
         lab.disk.capacity = lab.disk.used * 100 // 80
         await trio.sleep(15)
         lab.disk.capacity = None
-        assert await lab.broker.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)
+        assert await lab.broker.opened.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)
         assert await after(lab.broker, 42) == [b"x"]
 
 
@@ -196,7 +196,7 @@ async def test_timers_from_before_a_step_of_the_clock_outlive_a_forced_deletion(
             with trio.fail_after(60):
                 while lab.broker.store.min_phy < end:
                     lab.disk.capacity = lab.disk.used * 100 // 88
-                    await lab.broker.store_service.cleaner.expire()
+                    await lab.broker.opened.store_service.cleaner.expire()
                     await trio.sleep(1)
             lab.disk.capacity = None
         await trio.sleep_until(start + 89)
@@ -228,9 +228,9 @@ async def test_an_unreadable_timer_stops_the_broker_and_keeps_its_turn(autojump_
 async def test_a_timer_that_an_earlier_release_has_passed_over_comes_once(autojump_clock: MockClock) -> None:
     async with running(world := World(7)) as lab:
         await later(await lab.client(), 5)
-        await lab.broker.timers.stopped()
-        lab.broker.put(PutRequest(TIMER_TOPIC, 1, b'{"floor":1,"done":[],"owed":[0],"eras":[]}', {}))
-        await lab.broker.commit()
+        await lab.broker.opened.timers.stopped()
+        lab.broker.opened.appender.put(PutRequest(TIMER_TOPIC, 1, b'{"floor":1,"done":[],"owed":[0],"eras":[]}', {}))
+        await lab.broker.opened.commit()
     for _ in range(2):
         async with running(world) as lab:
             assert await after(lab.broker, 30) == [b"x"]
@@ -242,13 +242,13 @@ async def test_more_timers_than_a_block_at_one_time_come_once_and_in_order(autoj
         await (await lab.client()).send("T", b"first")
         properties = {"TIMER_DELIVER_MS": str(lab.broker.now_ms() + 5000)}
         for number in range(BLOCK + 100):
-            lab.broker.put(PutRequest("T", 0, b"%d" % number, properties))
+            lab.broker.opened.appender.put(PutRequest("T", 0, b"%d" % number, properties))
             if number % 500 == 0:
-                await lab.broker.commit()
-        await lab.broker.commit()
+                await lab.broker.opened.commit()
+        await lab.broker.opened.commit()
         await trio.sleep(4.9)
-        while lab.broker.timers.outlet.delivered < 300:
-            await trio.sleep(0.001 * (not lab.broker.timers.outlet.delivered))
+        while lab.broker.opened.timers.outlet.delivered < 300:
+            await trio.sleep(0.001 * (not lab.broker.opened.timers.outlet.delivered))
     async with running(world) as lab:
         assert (await after(lab.broker, 5))[1:] == [b"%d" % number for number in range(BLOCK + 100)]
 
@@ -260,10 +260,10 @@ async def test_apaches_store_is_taken_over_by_its_checkpoint(autojump_clock: Moc
             as_apache.setattr(dispatch, "timer_code", lambda *_: None)
             as_apache.setattr(worker.Worker, "_put_progress", lambda _: None)
             await some_timers(lab)
-            late = await lab.broker.timers._queue.read(0)
+            late = await lab.broker.opened.timers._queue.read(0)
             assert late is not None
-            lab.broker.put(PutRequest.copy_of(late, TIMER_TOPIC, 0, {**late.properties, "TIMER_ROLL_TIMES": "1"}))
-            await lab.broker.commit()
+            lab.broker.opened.appender.put(PutRequest.copy_of(late, TIMER_TOPIC, 0, {**late.properties, "TIMER_ROLL_TIMES": "1"}))
+            await lab.broker.opened.commit()
             await wheel.save_apache_progress(lab.disk, Checkpoint(lab.broker.now_ms() // 1000 * 1000, 5))
             lab.disk.open(f"timerlog/{0:020d}").write_at(0, b"\0\0\0\x34torn")
             await trio.sleep(1)
@@ -303,10 +303,10 @@ async def test_a_clean_stop_leaves_apache_a_timer_log_of_the_pending(autojump_cl
 async def roll_as_apache(lab: BrokerRig) -> None:
     """Copy the first timer, and write no progress."""
     await trio.sleep(5)
-    first = await lab.broker.timers._queue.read(0)
+    first = await lab.broker.opened.timers._queue.read(0)
     assert first is not None
-    lab.broker.put(PutRequest.copy_of(first, TIMER_TOPIC, 0, {**first.properties, "TIMER_ROLL_TIMES": "1"}))
-    await lab.broker.commit()
+    lab.broker.opened.appender.put(PutRequest.copy_of(first, TIMER_TOPIC, 0, {**first.properties, "TIMER_ROLL_TIMES": "1"}))
+    await lab.broker.opened.commit()
 
 
 def wheel_slots(world: World, kind: int) -> list[int]:
@@ -352,5 +352,5 @@ async def test_a_date_that_came_after_a_correction_of_the_clock_is_not_rolled_ba
         await (await lab.client()).send("T", b"x", {"TIMER_DELIVER_MS": str(date_ms)})
         lab.world.host("broker").clock.skew_ms = 0
         assert await after(lab.broker, 25) == [b"x"]
-        lab.broker.timers.roll(lab.broker.store.max_phy)
+        lab.broker.opened.timers.roll(lab.broker.store.max_phy)
         assert await after(lab.broker, 5) == [b"x"]

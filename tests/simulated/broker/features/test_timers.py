@@ -120,7 +120,7 @@ async def test_a_recall_cancels_only_its_message(autojump_clock: MockClock, with
             assert (await recall(client, handle)).ext["msgId"] == "k"
         assert await after(lab.broker, 12) == [b"before", b"another time"]
         assert (await client.pull("U")).code == 0
-        assert lab.broker.timers.needed_from() == lab.broker.store.max_phy
+        assert lab.broker.opened.timers.needed_from() == lab.broker.store.max_phy
 
 
 async def test_a_recall_that_waits_for_its_flush_holds_the_message_back(autojump_clock: MockClock) -> None:

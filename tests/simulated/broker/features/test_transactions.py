@@ -225,8 +225,8 @@ async def test_a_copy_that_apache_made_after_the_commit_is_not_checked(autojump_
     async with running(world) as lab:
         client = await producer(lab)
         await end(client, await begin(client))
-        lab.broker.put(half.copy_of(stored(lab, HALF_TOPIC)[0], {"TRANSACTION_CHECK_TIMES": "1"}))
-        await lab.broker.commit()
+        lab.broker.opened.appender.put(half.copy_of(stored(lab, HALF_TOPIC)[0], {"TRANSACTION_CHECK_TIMES": "1"}))
+        await lab.broker.opened.commit()
     async with running(world) as lab:
         client = await producer(lab)
         await trio.sleep(40)
@@ -263,9 +263,9 @@ async def test_a_truncation_opens_the_transactions_that_ended_in_the_tail(autoju
         for one in sent[:0:-1]:
             await end(client, one)
         await trio.sleep(5)  # until this master has saved its offsets for the last time
-        assert (offsets(lab)[0], lab.broker.transactions.position.needed_from()) == (3, lab.broker.store.max_phy)
-        await end_tables(lab.broker, at)
-        assert (offsets(lab), lab.broker.transactions.position.needed_from()) == ([1, 0], stored(lab, HALF_TOPIC)[1].phy_offset)
+        assert (offsets(lab)[0], lab.broker.opened.transactions.position.needed_from()) == (3, lab.broker.store.max_phy)
+        await end_tables(lab.broker.opened, at)
+        assert (offsets(lab), lab.broker.opened.transactions.position.needed_from()) == ([1, 0], stored(lab, HALF_TOPIC)[1].phy_offset)
 
 
 async def test_a_deleted_topic_takes_its_half_messages_along(autojump_clock: MockClock) -> None:
@@ -431,7 +431,7 @@ async def test_a_transaction_without_producers_keeps_ahead_of_a_forced_deletion(
         for _ in range(3):
             await client.send("Other", bytes(40_000))
         await trio.sleep(31)
-        assert (sent.code, await lab.broker.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)) == (0, 2)
+        assert (sent.code, await lab.broker.opened.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)) == (0, 2)
         client = await producer(lab)
         await trio.sleep(31)
         assert (await end(client, client.told[0])).code == 0

@@ -16,7 +16,7 @@ SKIPS_NOTHING = f"{TESTS}::test_a_removed_group_keeps_its_offsets_until_they_exp
 
 @bug(tests=[f"{TESTS}::test_a_retry_that_a_sweep_overlooks_reaches_its_group_at_the_next_master"])
 def a_sweep_voids_waiting_retries(patch: Patch) -> None:
-    patch.setattr(Sweep, "_waiting_from", lambda self: self._broker.store.max_phy)
+    patch.setattr(Sweep, "_waiting_from", lambda self: self._round.opened.store.max_phy)
 
 
 @bug(tests=[f"{TESTS}::test_a_topic_stays_until_its_messages_have_expired[dead]"])

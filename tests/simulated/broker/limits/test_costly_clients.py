@@ -62,7 +62,7 @@ async def test_large_messages_are_given_back_one_in_a_step(autojump_clock: MockC
             for _ in range(11):
                 client.conn.oneway(RequestCode.CONSUMER_SEND_MSG_BACK, fields)
             assert (await client.ask(RequestCode.CONSUMER_SEND_MSG_BACK, fields)).code == 0
-        assert sum(level.end - level.offset for level in lab.broker.delay.levels) == 12
+        assert sum(level.end - level.offset for level in lab.broker.opened.delay.levels) == 12
 
 
 @pytest.mark.slow
@@ -104,8 +104,8 @@ async def test_delay_levels_that_are_due_together_take_turns(autojump_clock: Moc
             return put(*args, **named)
 
         for level in "112233":
-            lab.broker.put(PutRequest("T", 0, level.encode(), {"DELAY": level}))
-        await lab.broker.commit()
+            lab.broker.opened.appender.put(PutRequest("T", 0, level.encode(), {"DELAY": level}))
+        await lab.broker.opened.commit()
         monkeypatch.setattr(lab.broker.store, "append", costly)
         await trio.sleep(2)
         assert b"".join(bodies(await (await lab.client()).pull())) == b"123123"
@@ -152,8 +152,8 @@ async def test_few_queries_by_key_keep_large_messages_at_a_time(autojump_clock: 
     monkeypatch.setattr("trmq.log.reader.STEP_BYTES", 1)
     async with running(mapped_file_size_commit_log=32 << 20) as lab:
         for _ in range(8):
-            lab.broker.put(PutRequest("T", 0, b"x" * 100_000, {"KEYS": "k"}))
-            await lab.broker.commit()
+            lab.broker.opened.appender.put(PutRequest("T", 0, b"x" * 100_000, {"KEYS": "k"}))
+            await lab.broker.opened.commit()
         clients = [await lab.client(f"c{number}") for number in range(24)]
         asked = {"topic": "T", "key": "k", "maxNum": "64", "beginTimestamp": "0", "endTimestamp": str(1 << 60)}
         tracemalloc.start()

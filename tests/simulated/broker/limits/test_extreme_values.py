@@ -114,7 +114,7 @@ class Stranger:
         await popping.ask(self.client, Code.UPDATE_AND_CREATE_TOPIC, topic=self.any(TOPICS), **counts, **shape)
 
     async def wait(self) -> None:
-        self.lab.broker.timers.roll(self.often(0, [self.lab.broker.store.max_phy]))
+        self.lab.broker.opened.timers.roll(self.often(0, [self.lab.broker.store.max_phy]))
         await trio.sleep(0.7)
 
     STEPS = (*[send] * 8, *[pop] * 4, recall, pop_lite, move, configure, wait)
@@ -137,7 +137,7 @@ async def test_a_broker_bears_what_it_accepts(autojump_clock: MockClock, caplog:
                 await step(stranger)
             await trio.sleep(random.choice([0, 15]) if start < 2 else 40)
             if start == 2:  # retention begins a compaction
-                await lab.broker.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)
+                await lab.broker.opened.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)
                 await trio.sleep(2)
             assert (await client.send("Ordinary", b"%d" % start)).code == 0
             assert bodies(await client.pull("Ordinary", start, consumer_group="ordinary")) == [b"%d" % start]

@@ -55,8 +55,8 @@ async def test_what_a_tool_asks_of_a_large_group_is_done_in_steps(autojump_clock
             broker.topics.create(f"T{number}", 10_000)
             broker.offsets.table[f"T{number}@g"] = dict.fromkeys(range(10_000), 0)
         for _ in range(3_000):
-            broker.put(PutRequest("T0", 0, b"x", {}))
-        await broker.commit()
+            broker.opened.appender.put(PutRequest("T0", 0, b"x", {}))
+        await broker.opened.commit()
         fields = {"topic": "T0", "queueId": "0", "index": "0", "count": "10000", "consumerGroup": "g", "compareGroup": "h"}
         if name == "CLONE_GROUP_OFFSET":
             fields = {"srcGroup": "g", "destGroup": "h", "offline": "true"}
@@ -95,7 +95,7 @@ async def test_a_heartbeat_with_many_groups_does_not_wait_for_a_long_request(aut
                 yield
             return None
 
-        lab.broker.handlers[RequestCode.GET_ALL_TOPIC_CONFIG] = long
+        lab.broker.round.handlers[RequestCode.GET_ALL_TOPIC_CONFIG] = long
         admin.conn.oneway(RequestCode.GET_ALL_TOPIC_CONFIG)
         await began.wait()
         body = json.dumps({"clientID": "c", "consumerDataSet": [{"groupName": f"g{number}"} for number in range(200)]})
@@ -269,8 +269,8 @@ async def test_topics_are_gathered_for_a_registration_in_steps(autojump_clock: M
 async def test_large_messages_are_found_by_key_in_steps_and_fit_an_answer(autojump_clock: MockClock) -> None:
     async with running(mapped_file_size_commit_log=32 << 20) as lab:
         for number in range(5):
-            lab.broker.put(PutRequest("T", 0, b"%d" % number * 3_500_000, {"KEYS": "k"}))
-            await lab.broker.commit()
+            lab.broker.opened.appender.put(PutRequest("T", 0, b"%d" % number * 3_500_000, {"KEYS": "k"}))
+            await lab.broker.opened.commit()
         asked = {"topic": "T", "key": "k", "maxNum": "64", "beginTimestamp": "0", "endTimestamp": str(1 << 60)}
         answer = await (await lab.client()).ask(RequestCode.QUERY_MESSAGE, asked)
         assert [body[:1] for body in bodies(answer)] == [b"4", b"3", b"2", b"1"]

@@ -103,7 +103,7 @@ async def test_many_queues_are_unlocked_in_steps(autojump_clock: MockClock) -> N
         assert (await client.ask(RequestCode.LOCK_BATCH_MQ, None, body)).code == 0
         with short_steps(25_000):
             await client.ask(RequestCode.UNLOCK_BATCH_MQ, None, body)
-        assert not lab.broker.locks.any_held("g", lab.broker.clock_ms())
+        assert not lab.broker.round.locks.any_held("g", lab.broker.clock_ms())
 
 
 @pytest.mark.slow

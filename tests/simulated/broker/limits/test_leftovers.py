@@ -152,14 +152,14 @@ async def test_a_sweep_notes_only_a_committed_deletion(autojump_clock, monkeypat
         await fail(client := await made.client(master), b"expires", 1)
         await trio.sleep(2)
         await expire(client, made[master], *brokers)
-        check = made[master].changes.check
+        check = made[master].round.changes.check
 
         async def cut_after_the_check():
             await check()
             made.cut(master)
 
         if is_cut_off:
-            monkeypatch.setattr(made[master].changes, "check", cut_after_the_check)
+            monkeypatch.setattr(made[master].round.changes, "check", cut_after_the_check)
         await crowd_out(client)
         assert (RETRIES in made[master].deleted.table) != is_cut_off
 
@@ -171,14 +171,14 @@ async def test_a_retry_that_shares_its_write_with_the_removal_of_its_topic_stays
         await fail(client := await made.client(name), b"expires", 1)
         await trio.sleep(2)
         await expire(client, master)
-        append = master.changes._append_deletion_now
+        append = master.round.changes._append_deletion_now
 
         def with_a_retry(topic, end):
             start = append(topic, end)
-            master.put(PutRequest(RETRIES, 0, b"late", {}))
+            master.opened.appender.put(PutRequest(RETRIES, 0, b"late", {}))
             return start
 
-        monkeypatch.setattr(master.changes, "_append_deletion_now", with_a_retry)
+        monkeypatch.setattr(master.round.changes, "_append_deletion_now", with_a_retry)
         await crowd_out(client)
         assert bodies(await (await made.client(await made.master())).pull(RETRIES, 1)) == [b"late"]
 
@@ -315,8 +315,8 @@ async def test_a_running_group_misses_nothing_of_a_topic_that_it_has_left(autoju
         await client.heartbeat("g", {"U": "*"})
         await fill(client)
         await trio.sleep(1)
-        await lab.broker.store_service.cleaner.expire(any_hour=True)
-        assert lab.broker.log_start.unread_deleted == 1
+        await lab.broker.opened.store_service.cleaner.expire(any_hour=True)
+        assert lab.broker.opened.log_start.unread_deleted == 1
 
 
 # --- metrics and warnings
@@ -329,7 +329,7 @@ async def test_the_lag_of_running_groups_comes_first(autojump_clock):
         await visit(client, "without-offsets")
         await visit(client, "a-removed", "b-stopped", offset=0)
         await client.heartbeat("c-running")
-        points = [item for item in lag_of(lab.broker).points() if isinstance(item, tuple)]
+        points = [item for item in lag_of(lab.broker.round).points() if isinstance(item, tuple)]
         assert [labels[1] for family, labels, _ in points if family is LAG] == ["c-running", "b-stopped", "a-removed"]
 
 

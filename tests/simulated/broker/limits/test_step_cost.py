@@ -260,7 +260,7 @@ async def test_a_lock_does_not_wait_for_the_long_request_of_another(autojump_clo
                 yield
             return None
 
-        lab.broker.handlers[RequestCode.GET_ALL_TOPIC_CONFIG] = long
+        lab.broker.round.handlers[RequestCode.GET_ALL_TOPIC_CONFIG] = long
         admin.conn.oneway(RequestCode.GET_ALL_TOPIC_CONFIG)
         await began.wait()
         body = b'{"consumerGroup":"g","clientId":"c","mqSet":[{"topic":"T","brokerName":"b","queueId":1}]}'
@@ -276,7 +276,9 @@ async def test_the_progress_in_many_small_topics_is_gathered_in_steps(autojump_c
         for number in range(100):
             broker.topics.create(f"T{number}", 16)
             broker.offsets.commit("g", f"T{number}", 0, 0)
-        steps = MainPort(broker).handle(client.conn, Command(code, 0, fields={"consumerGroup": "g", "isOrder": "false"}))
+        steps = MainPort(broker.opened, broker.latest_round).handle(
+            client.conn, Command(code, 0, fields={"consumerGroup": "g", "isOrder": "false"})
+        )
         assert isinstance(steps, Iterator)
         with patch.object(broker.offsets, "query", return_value=0) as query:
             looked_at = [0, *(query.call_count for _ in steps)]

@@ -159,9 +159,9 @@ async def test_keys_of_delayed_messages_do_not_pile_up(autojump_clock: MockClock
         index, waiting = lab.broker.store.index, []
         assert index is not None
         for _ in range(400):
-            lab.broker.put(PutRequest("T", 0, b"x", {"DELAY": "3", "KEYS": " ".join("abcdefghij")}))
-        await lab.broker.commit()
-        await lab.broker.store_service.keys_indexed()
+            lab.broker.opened.appender.put(PutRequest("T", 0, b"x", {"DELAY": "3", "KEYS": " ".join("abcdefghij")}))
+        await lab.broker.opened.commit()
+        await lab.broker.opened.store_service.keys_indexed()
         monkeypatch.setattr(lab.broker.holds, "arrived", lambda *_: waiting.append(len(index.waiting)))
         await trio.sleep(11)
         assert lab.broker.store.queue("T", 0).max_offset == 400
@@ -183,8 +183,8 @@ async def test_costly_delayed_messages_are_delivered_few_in_a_step(autojump_cloc
     async with running() as lab:
         put, ends = lab.broker.store.append, []
         for _ in range(6):
-            lab.broker.put(PutRequest("T", 0, b"x", {"DELAY": "1"}))
-        await lab.broker.commit()
+            lab.broker.opened.appender.put(PutRequest("T", 0, b"x", {"DELAY": "1"}))
+        await lab.broker.opened.commit()
 
         def costly(*args: Any, **named: Any) -> Any:
             autojump_clock.jump(0.003)

@@ -129,8 +129,8 @@ async def test_a_refused_message_leaves_no_entry(autojump_clock: MockClock) -> N
         await put(client, "earlier")
         lab.disk.fail("write", errno.ENOSPC, path="commitlog/*")
         assert (await client.send("T", b"x", {"UNIQ_KEY": "k"})).code == ResponseCode.SERVICE_NOT_AVAILABLE
-        assert lab.broker.duplicates is not None
-        assert len(lab.broker.duplicates.window) == 1
+        assert lab.broker.opened.duplicates is not None
+        assert len(lab.broker.opened.duplicates.window) == 1
         assert (await put(client, "k"))[:3] == (0, "0", "1")
 
 
@@ -201,8 +201,8 @@ async def test_a_start_reads_no_more_than_the_window(autojump_clock: MockClock, 
             await put(client, f"k{number}")
             await trio.sleep(2)
     async with running(world, **limit) as lab:
-        assert lab.broker.duplicates is not None
-        assert len(lab.broker.duplicates.window) == known
+        assert lab.broker.opened.duplicates is not None
+        assert len(lab.broker.opened.duplicates.window) == known
 
 
 async def test_a_start_reads_no_more_than_the_window_of_a_log_without_keys(

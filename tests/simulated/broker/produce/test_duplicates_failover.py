@@ -63,8 +63,8 @@ async def test_a_truncated_message_leaves_the_window(autojump_clock: MockClock) 
         await trio.sleep(30)
         await switch(new, old)
         await trio.sleep(3)
-        assert old.duplicates is not None
-        assert len(old.duplicates.window) == 2
+        assert old.opened.duplicates is not None
+        assert len(old.opened.duplicates.window) == 2
         client = await two.client("a")
         assert (await put(client, "kept", b"kept"), (await put(client, "o1", b"new"))[1:]) == (kept, other[1:])
         await put(client, "c1", b"cut")
@@ -146,8 +146,8 @@ async def test_a_slave_has_its_window_before_it_can_be_promoted(autojump_clock: 
         await put_batch(await two.client(), *(f"k{number}" for number in range(100)))
         two.lab.crash("a1")
         slave = await two.slave(**ON)
-        assert slave.duplicates is not None
-        assert len(slave.duplicates.window) == 100
+        assert slave.opened.duplicates is not None
+        assert len(slave.opened.duplicates.window) == 100
 
 
 async def test_a_truncated_tail_pushes_no_key_out_of_the_window(autojump_clock: MockClock) -> None:

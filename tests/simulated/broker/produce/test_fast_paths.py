@@ -62,7 +62,7 @@ def test_a_fast_path_changes_nothing(monkeypatch: pytest.MonkeyPatch, name: str)
     async def takes_a_fast_path() -> bool:
         async with running() as lab:
             text = "".join(f"{key}\x01{value}\x02" for key, value in properties.items())
-            return send._summarise(text, lab.broker.put_hooks).fast_path is not None
+            return send._summarise(text, lab.broker.opened.put_hooks).fast_path is not None
 
     assert trio.run(takes_a_fast_path, clock=MockClock(autojump_threshold=0)) == is_short
     short = trio.run(outcome, properties, clock=MockClock(autojump_threshold=0))
@@ -86,7 +86,7 @@ async def test_only_the_newest_half_messages_are_committed_from_memory(autojump_
         sent = [await begin(client, key) for key in "ABC"]
         first = read(lab.broker.store, lab.broker.store.queue(HALF_TOPIC, 0), 2)
         assert first is not None
-        assert lab.broker.transactions._recent[0].identity() == half.identity(first)
+        assert lab.broker.opened.transactions._recent[0].identity() == half.identity(first)
         for one in *sent, sent[1]:
             assert (await end(client, one)).code == 0
         assert (bodies(lab), reads) == ([b"A", b"B", b"C"], [0, 1])

@@ -177,7 +177,7 @@ async def test_a_client_that_marks_everything_has_only_the_last_seconds_read_and
             await ask(client, one(f"k{number}", body=bytes(850)), mark=AGAIN if number >= 30 else None)
             await trio.sleep(1)
         assert sum(sizes) < lab.broker.store.max_phy * 40 // 60
-        assert len(lab.broker.first_copies._blocks) < 10
+        assert len(lab.broker.round.first_copies._blocks) < 10
 
 
 @pytest.mark.parametrize("marks", [(AGAIN, FORWARDED_MARK), (FORWARDED_MARK, AGAIN)])
@@ -240,7 +240,7 @@ async def test_an_idle_index_is_freed_and_built_again(autojump_clock):
         for _ in range(2):
             assert offsets(await ask(await lab.client(), one(), mark=AGAIN)) == [0]
             await trio.sleep(2 * first_copies.IDLE_S + 1)
-            assert not lab.broker.first_copies._blocks
+            assert not lab.broker.round.first_copies._blocks
 
 
 async def test_a_first_copy_is_found_for_as_long_as_a_proxy_may_hold_its_repeat(autojump_clock, monkeypatch):
@@ -259,8 +259,8 @@ async def test_rare_repeats_do_not_note_a_record_again(autojump_clock):
         await ask(await lab.client(), one("other", born_timestamp=5))
         for _ in range(3):
             assert offsets(await ask(await lab.client(), one(), mark=AGAIN)) == [1]
-            await trio.sleep(lab.broker.first_copies.kept_s + 1)
-        assert len(lab.broker.first_copies._blocks[0].undecoded[5]) == 1
+            await trio.sleep(lab.broker.round.first_copies.kept_s + 1)
+        assert len(lab.broker.round.first_copies._blocks[0].undecoded[5]) == 1
 
 
 @pytest.mark.parametrize(("pause_s", "older"), [(0, 0), (REPEAT_WITHIN_S / 8, 0), (REPEAT_WITHIN_S / 8, 20), (0, 22)])
@@ -288,9 +288,9 @@ async def test_a_slow_disk_lets_no_block_with_a_first_copy_expire(autojump_clock
 
 @pytest.mark.parametrize(("check_s", "code"), [(1, OK), (10, ResponseCode.SERVICE_NOT_AVAILABLE)])
 async def test_a_send_waits_a_while_for_a_new_master_to_check_its_static_topic(autojump_clock, monkeypatch, check_s, code):
-    async def slowly(broker, topic, real=moved_queues._check):
+    async def slowly(round_, topic, real=moved_queues._check):
         await trio.sleep(check_s)
-        await real(broker, topic)
+        await real(round_, topic)
 
     monkeypatch.setattr(moved_queues, "_check", slowly)
     async with cluster_with_slave("b") as lab, lab.connect() as mq:

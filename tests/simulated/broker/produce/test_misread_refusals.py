@@ -162,7 +162,7 @@ async def test_an_expired_message_does_not_hold_up_go(autojump_clock, caplog):
         await client.send("T", bytes(600_000))
         with trio.fail_after(60):
             while not lab.broker.store.min_phy:
-                await lab.broker.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)
+                await lab.broker.opened.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)
                 await trio.sleep(1)
         assert (await give_up(JAVA_5, client, expired)).code == ResponseCode.SYSTEM_ERROR
         assert (await give_up(GO, client, expired)).code == 0

@@ -31,7 +31,7 @@ async def requester(lab: Any, code: int | None) -> Any:
         else:
             client.conn.post(encode_response(client.told[0], code))
 
-    lab.broker.nursery.start_soon(answer)
+    lab.broker.round.nursery.start_soon(answer)
     return client
 
 

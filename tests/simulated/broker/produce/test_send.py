@@ -269,7 +269,7 @@ async def test_what_a_large_batch_has_gathered_is_handed_on_in_the_same_step(aut
 
         async def look() -> None:
             while True:
-                assert log.next_phy == log.max_phy or len(lab.broker.batcher), "gathered, and left to whoever commits next"
+                assert log.next_phy == log.max_phy or len(lab.broker.opened.batcher), "gathered, and left to whoever commits next"
                 await trio.lowlevel.checkpoint()
 
         async with trio.open_nursery() as nursery:

@@ -195,7 +195,7 @@ async def test_a_timer_message_that_apache_delivered_can_become_a_dead_letter(au
     async with running() as lab:
         client = await lab.client()
         with pytest.MonkeyPatch.context() as as_apache:
-            as_apache.setattr(lab.broker.put_hooks, "apply", lambda request: request)
+            as_apache.setattr(lab.broker.opened.put_hooks, "apply", lambda request: request)
             await client.send("T", b"x", {"TIMER_DELAY_SEC": "1", "TIMER_OUT_MS": "1"})
         assert (await give_back(client, all_of(lab, "T")[0], level=-1)).code == 0
         assert [dead.body for dead in all_of(lab, "%DLQ%g")] == [b"x"]

@@ -20,13 +20,13 @@ async def test_a_table_that_was_not_given_is_asked_for_again_while_others_change
     async with pair() as two:
         client, master = await two.client(), two.lab.brokers["a"]
         await client.heartbeat()
-        usual = dict(master.handlers)
-        master.handlers[RequestCode.GET_ALL_TOPIC_CONFIG] = lambda _, __, command: encode_response(command, ResponseCode.SYSTEM_BUSY)
+        usual = dict(master.round.handlers)
+        master.round.handlers[RequestCode.GET_ALL_TOPIC_CONFIG] = lambda _, __, command: encode_response(command, ResponseCode.SYSTEM_BUSY)
         for offset in range(13):
             assert (await put(client)).code == OK
             await client.commit("g", "T", 0, offset)
             await trio.sleep(5)
-            master.handlers = usual
+            master.round.handlers = usual
         assert "T" in two.lab.brokers["a1"].topics
 
 
@@ -50,7 +50,7 @@ async def test_a_slave_that_is_always_behind_takes_the_offsets_whose_log_it_has(
 async def test_offsets_that_waited_for_the_log_do_not_outlive_their_topic(autojump_clock: MockClock) -> None:
     async with pair() as two:
         client, master, slave = await two.client(), two.lab.brokers["a"], two.lab.brokers["a1"]
-        master.handlers[RequestCode.GET_ALL_CONSUMER_OFFSET] = lambda _, __, command: encode_response(
+        master.round.handlers[RequestCode.GET_ALL_CONSUMER_OFFSET] = lambda _, __, command: encode_response(
             command, OK, {"maxPhyOffset": str(master.store.max_phy + 1)}, body=b"".join(master.offsets.pieces())
         )
         await client.heartbeat()
@@ -82,7 +82,7 @@ async def test_room_for_offsets_is_made_by_turns(autojump_clock: MockClock, monk
     async with running() as lab:
         lab.broker.offsets.table = {f"T@g{number}": dict.fromkeys(range(100), 0) for number in range(100)}
         with short_steps(5_000):
-            await Sweep(lab.broker).run()
+            await Sweep(lab.broker.round).run()
         assert not lab.broker.offsets.table
 
 
@@ -98,12 +98,12 @@ async def test_what_neighbours_answer_is_read_in_short_steps(count: int, autojum
             RequestCode.GET_BROKER_RUNTIME_INFO: table,
             RequestCode.GET_BROKER_CLUSTER_INFO: table,
         }
-        master.handlers |= dict.fromkeys(said, lambda _, __, command: encode_response(command, OK, body=said[command.code]))
+        master.round.handlers |= dict.fromkeys(said, lambda _, __, command: encode_response(command, OK, body=said[command.code]))
         address = master.registration.broker_addr
         with short_steps():
-            assert await cluster_lookup.is_master(slave.remoting, slave.config, address) == (count == 10_000)
-            assert await cluster_lookup._state_version(slave.remoting, address) == -1
-            await cluster_lookup.cluster_info(slave.remoting, address)
+            assert await cluster_lookup.is_master(slave.round.remoting, slave.config, address) == (count == 10_000)
+            assert await cluster_lookup._state_version(slave.round.remoting, address) == -1
+            await cluster_lookup.cluster_info(slave.round.remoting, address)
 
 
 async def consume_three_of_each(client: Client) -> None:
@@ -139,7 +139,7 @@ async def test_a_slave_does_not_sort_all_queues_to_learn_their_topics(autojump_c
     """Sorting 100,000 queues would block the event loop for 60 ms."""
     async with pair() as two:
         slave = two.lab.brokers["a1"]
-        assert slave.replication.slave is not None
+        assert slave.round.replication.slave is not None
         slave_role_of(slave).topics._swept = False
         with monkeypatch.context() as patch:
             patch.delattr(type(slave.store.indexes), "keys")
@@ -153,7 +153,7 @@ async def test_offsets_hide_nothing_of_a_next_life_that_only_the_log_told_of(sto
     async with pair() as two:
         client = await two.client()
         await consume_three_of_each(client)
-        for conn in list(two.lab.brokers["a"].replication.joined):
+        for conn in list(two.lab.brokers["a"].round.replication.joined):
             conn.close_soon("reset")
         assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == OK
         for topic in ("T", "other") * 5:
@@ -190,7 +190,7 @@ async def test_offsets_written_before_following_hide_nothing_of_a_next_life(writ
         client = await two.client("a1")
         assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == OK
         for code in (RequestCode.GET_ALL_TOPIC_CONFIG, RequestCode.GET_ALL_CONSUMER_OFFSET):
-            master.handlers = {**master.handlers, code: lambda *_: None}
+            master.round.handlers = {**master.round.handlers, code: lambda *_: None}
         await two.master(broker_role="SLAVE", broker_id=1)
         await trio.sleep(2)
         assert (await put(client, b"new")).code == OK
@@ -205,7 +205,7 @@ async def test_a_slave_hears_of_new_groups_after_its_connection_for_tables_has_e
     """Otherwise, after a promotion, it would start these groups at the end of their queues."""
     async with pair() as two:
         client = await two.client()
-        for conn in list(two.lab.brokers["a"].replication.joined):
+        for conn in list(two.lab.brokers["a"].round.replication.joined):
             conn.close_soon("reset")
         await trio.sleep(15)
         await client.heartbeat()
@@ -226,10 +226,10 @@ async def test_offsets_hide_nothing_of_the_next_life_of_a_queue_that_a_slave_nev
         for _ in range(4):
             await client.send("other", bytes(40_000))
         await trio.sleep(12)
-        assert await master.store_service.cleaner.clean(master.now_ms(), at_once=True)
+        assert await master.opened.store_service.cleaner.clean(master.now_ms(), at_once=True)
         slave = await two.slave(**small)
         await trio.sleep(15)
-        for conn in list(master.replication.joined):
+        for conn in list(master.round.replication.joined):
             conn.close_soon("reset")
         assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == OK
         assert (await put(client, b"new")).code == OK

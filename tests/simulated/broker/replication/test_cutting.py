@@ -54,7 +54,7 @@ async def work(lab: BrokerRig) -> int:
     await client.commit("g", "T", 0, 5)
     lab.broker.offsets.reset("g", "T", 1, len(FEW))
     await trio.sleep(20)
-    assert lab.broker.delay.levels[0].offset == len(FEW)
+    assert lab.broker.opened.delay.levels[0].offset == len(FEW)
     return at
 
 
@@ -79,7 +79,7 @@ async def test_no_table_speaks_of_what_is_cut_off(autojump_clock: MockClock) -> 
             assert {b"late " + body for body in FEW} <= set(bodies(await client.pull("T"))), f"call {fatal}"
             for queue_id in (0, 1):
                 queue = lab.broker.store.queue("T", queue_id)
-                end = 0 if queue is None else queue.find(lab.broker.phy_at_start)
+                end = 0 if queue is None else queue.find(lab.broker.opened.phy_at_start)
                 assert (offsets.query("g", "T", queue_id) or 0) <= end, f"call {fatal}"
         fatal += 1
     assert fatal > 20

@@ -88,7 +88,7 @@ async def test_a_slave_that_loses_its_master_dispatches_at_once(autojump_clock):
     async with pair() as two:
         _, slave = await make_busy(two)
         two.lab.crash("a")
-        slave.replication.slave.reconnect()
+        slave.round.replication.slave.reconnect()
         await trio.sleep(MOMENT_S)
         assert indexed(slave) == SENT
 
@@ -111,7 +111,7 @@ async def test_an_elected_slave_continues_after_the_deferred_records(autojump_cl
         await made.settled()
         slaves = [made[name] for name in made.others(old)]
         for slave in slaves:
-            slave.replication.slave.deferral.burst_reads = 0
+            slave.round.replication.slave.deferral.burst_reads = 0
         while not all(slave.role.follower.waiting for slave in slaves):
             assert sent < SENT, "the slaves defer nothing"
             assert (await put(client)).code == OK

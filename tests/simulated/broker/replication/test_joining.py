@@ -66,7 +66,7 @@ async def test_a_role_that_waited_for_room_does_not_come_back_after_the_next(aut
         old = await two.master(broker_role="SLAVE", broker_id=2)
         await two.slave(broker_role="SYNC_MASTER", broker_id=0)
         await trio.sleep(10)
-        assert old.replication.link_is_up
+        assert old.round.replication.link_is_up
         old.stop()
         await trio.sleep(10)
         assert b'"SLAVE"' in two.lab.world.host("broker-a").disk.peek("trmq/role.json")
@@ -106,10 +106,10 @@ async def test_a_new_slave_of_a_busy_apache_master_does_not_begin_with_the_last_
         for _ in range(5):
             assert (await put(client, bytes(20_000))).code == NO_SLAVE
         as_apaches(master)
-        usual = dict(master.handlers)
-        master.handlers[RequestCode.VIEW_MESSAGE_BY_ID] = lambda _, __, command: encode_response(command, ResponseCode.SYSTEM_BUSY)
+        usual = dict(master.round.handlers)
+        master.round.handlers[RequestCode.VIEW_MESSAGE_BY_ID] = lambda _, __, command: encode_response(command, ResponseCode.SYSTEM_BUSY)
         slave = await two.slave(**small)
-        master.handlers = usual
+        master.round.handlers = usual
         await trio.sleep(5)
         assert (slave.store.min_phy, slave.store.max_phy) == (0, master.store.max_phy)
 
@@ -139,7 +139,7 @@ async def test_a_slave_that_may_not_follow_does_not_walk_its_log_again_and_again
         read, original = set(), Records._read_at
         monkeypatch.setattr(Records, "_read_at", lambda self, start, size: read.add(start) or original(self, start, size))
         await trio.sleep(3)
-        assert sentence in two.lab.brokers["a1"].replication.report()["haProblem"]
+        assert sentence in two.lab.brokers["a1"].round.replication.report()["haProblem"]
         assert 0 < len(read) < 30
 
 
@@ -147,11 +147,11 @@ async def test_a_new_slave_that_reached_only_the_ha_port_joins_when_its_master_a
     """The master starts between the two attempts. Without the tables a slave serves no client, and knows no group after a promotion."""
     async with pair(slaves=0, namesrv_addr="") as two:
         master, client = two.lab.brokers["a"], await two.client()
-        usual = dict(master.handlers)
-        master.handlers = dict.fromkeys(usual, lambda *_: None)
+        usual = dict(master.round.handlers)
+        master.round.handlers = dict.fromkeys(usual, lambda *_: None)
         slave = await two.slave(namesrv_addr="", ha_master_address=f"{two.lab.world.host('broker-a').ip}:{master.address[1] + 1}")
         await trio.sleep(5)
-        master.handlers = usual
+        master.round.handlers = usual
         await client.heartbeat()
         assert (await put(client)).code == OK
         await client.commit("g", "T", 0, 1)
@@ -182,7 +182,7 @@ async def test_strangers_who_ask_to_join_keep_no_slave_out(autojump_clock: MockC
     """They cannot block the slave before its JOIN, or between its JOIN and its HA connection."""
     async with pair(slaves=0) as two:
         master, stranger = two.lab.brokers["a"], await two.client(name="stranger")
-        assert master.replication.master is not None
+        assert master.round.replication.master is not None
         for broker_id in range(2, 3 * SLAVES_MAX):
             join = Join(
                 cluster_name=master.config.broker_cluster_name,
@@ -199,7 +199,7 @@ async def test_strangers_who_ask_to_join_keep_no_slave_out(autojump_clock: MockC
             await (await two.client() if broker_id == 2 else stranger).ask(RequestCode.TRMQ_JOIN, join)
         await two.slave()
         assert (await put(await two.client())).code == OK
-        admitted = sorted(who.broker_id for who in master.replication.master.sessions.admitted())
+        admitted = sorted(who.broker_id for who in master.round.replication.master.sessions.admitted())
         assert (admitted[:2], len(admitted)) == ([1, 2], SLAVES_MAX)
 
 

@@ -73,7 +73,7 @@ async def test_a_change_whose_record_the_disk_refuses_is_copied(autojump_clock):
         await trio.sleep(2)
         master.host.disk.fail("write", errno.ENOSPC, path="commitlog/*", times=1000)
         master.groups.update(SubscriptionGroupConfig(group_name="paused", consume_enable=False))
-        assert not (await master.changes.confirmed(groups.PATH)).lacks_slave
+        assert not (await master.round.changes.confirmed(groups.PATH)).lacks_slave
         assert not slave.groups.table["paused"].consume_enable
 
 
@@ -84,7 +84,7 @@ async def test_a_change_does_not_wait_behind_the_backlog_of_a_slave(autojump_clo
         await trio.sleep(2)
         monkeypatch.setattr(Slave, "_append", lambda *_: trio.sleep_forever)
         master.topics.update(topics.queues("U", 3))
-        assert not (await master.changes.confirmed(topics.PATH)).lacks_slave
+        assert not (await master.round.changes.confirmed(topics.PATH)).lacks_slave
         assert "U" in slave.topics
         assert slave.store.max_phy < master.store.max_phy
 
@@ -203,7 +203,7 @@ async def test_a_slave_that_is_ahead_by_offsets_alone_follows_again(autojump_clo
         (master, slave), client = members(two), await two.client()
         await consume_all(two)
         await put(client)
-        await master.store_service.flush()
+        await master.opened.store_service.flush()
         await client.pull(offset=3)
         await client.commit("g", "T", 0, 4)
         await trio.sleep(2)
@@ -218,7 +218,7 @@ async def test_offsets_do_not_make_a_master_that_has_lost_messages_the_longer_lo
     async with pair(flush_interval_commit_log=600_000) as two:
         await consume_all(two)
         await trio.sleep(20)
-        await two.lab.brokers["a"].store_service.flush()
+        await two.lab.brokers["a"].opened.store_service.flush()
         assert (await put(await two.client())).code == OK
         two.lab.world.host("broker-a").crash("power", kept="none")
         master = await two.master()
@@ -226,4 +226,4 @@ async def test_offsets_do_not_make_a_master_that_has_lost_messages_the_longer_lo
             master.offsets.commit("g", "T", 0, offset)
             await lock(two, "a", f"member{offset}", offset)
             await trio.sleep(10)
-        assert "make this slave the master" in two.lab.brokers["a1"].replication.report()["haProblem"]
+        assert "make this slave the master" in two.lab.brokers["a1"].round.replication.report()["haProblem"]

@@ -141,7 +141,7 @@ async def test_a_group_is_given_all_of_a_queue_that_a_new_slave_never_had(autoju
         for _ in range(4):
             await client.send("Other", bytes(40_000))
         await trio.sleep(12)
-        assert await master.store_service.cleaner.clean(master.now_ms(), at_once=True)
+        assert await master.opened.store_service.cleaner.clean(master.now_ms(), at_once=True)
         slave = await two.slave(**small)
         await trio.sleep(5)
         assert slave.offsets.table == {"T@g": {0: 3}}
@@ -190,7 +190,7 @@ async def test_a_slave_whose_disk_hangs_hides_nothing_for_ever(autojump_clock: M
             await trio.sleep(10)
             assert (await put(client, b"more", WAIT="false")).code == OK
         assert len(bodies(await client.pull("T"))) == 9
-        assert "disk" in two.lab.brokers["a"].replication.report()["haProblem"]
+        assert "disk" in two.lab.brokers["a"].round.replication.report()["haProblem"]
 
 
 async def test_a_slave_that_cannot_read_its_own_end_says_so_and_stops(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -303,9 +303,9 @@ async def test_a_peer_that_cannot_be_right_is_dropped_and_never_counts(words: li
                 await trio.sleep(0.1)
             while await stranger.receive_some(1000):
                 pass
-        assert master.replication.master is not None
-        assert master.replication.master.refused == 1
-        assert master.replication.master.last_refusal.startswith("HA peer 10.")
+        assert master.round.replication.master is not None
+        assert master.round.replication.master.refused == 1
+        assert master.round.replication.master.last_refusal.startswith("HA peer 10.")
         assert (await put(client)).code == NO_SLAVE
 
 
@@ -360,7 +360,7 @@ async def test_a_master_that_insists_on_the_token_lets_nobody_else_in(autojump_c
     async with pair(ha_token_required=True) as two:
         assert (await put(await two.client())).code == OK
         assert await (await dialled(two, 0)).receive_some() == b""
-        master = two.lab.brokers["a"].replication.master
+        master = two.lab.brokers["a"].round.replication.master
         assert master is not None
         assert "haTokenRequired=true" in master.last_refusal
 
@@ -417,8 +417,8 @@ async def test_a_slave_that_knows_an_ha_address_only_is_looked_at_all_the_same(a
         await trio.sleep(0.2)
         assert "T" in two.lab.brokers["a1"].topics.table
         wrong = await two.slave(2, namesrv_addr="", ha_master_address=ha, broker_name="b")
-        assert wrong.replication.slave is not None
-        assert "its brokerName is b, this master's a" in wrong.replication.slave.problem
+        assert wrong.round.replication.slave is not None
+        assert "its brokerName is b, this master's a" in wrong.round.replication.slave.problem
         assert wrong.store.max_phy == 0
 
 
@@ -437,8 +437,8 @@ async def test_a_slave_whose_master_has_an_impossible_address_goes_on_serving(
         assert (await names.ask(RequestCode.REGISTER_BROKER, said, body)).code == OK
         slave = await lab.start_broker("b1", broker_name="b", broker_role="SLAVE", broker_id=1)
         await trio.sleep(5)
-        assert slave.replication.slave is not None
-        assert "is not an address" in slave.replication.slave.problem
+        assert slave.round.replication.slave is not None
+        assert "is not an address" in slave.round.replication.slave.problem
         assert (await client.ask(RequestCode.GET_BROKER_RUNTIME_INFO)).code == OK
         assert (await (await Pair(lab).client("b1")).ask(RequestCode.GET_BROKER_RUNTIME_INFO)).code == OK
 

@@ -22,7 +22,7 @@ async def test_a_slave_of_an_apache_master_gets_the_whole_log_though_its_disk_is
     small = {"mapped_file_size_commit_log": 1 << 16}
     async with pair(slaves=0, **small) as two:
         client, master = await two.client(), two.lab.brokers["a"]
-        master.handlers = {code: handler for code, handler in master.handlers.items() if code != RequestCode.TRMQ_JOIN}
+        master.round.handlers = {code: handler for code, handler in master.round.handlers.items() if code != RequestCode.TRMQ_JOIN}
         for number in range(5):
             await put(client, b"%d" % number * 30_000)
         two.lab.world.host("broker-a1").disk.hold = lambda: 0.05
@@ -37,7 +37,7 @@ async def test_a_slave_of_an_apache_master_gets_the_whole_log_though_its_disk_wa
     small = {"mapped_file_size_commit_log": 1 << 16}
     async with pair(slaves=0, sync_from_last_file=True, **small) as two:
         client, master = await two.client(), two.lab.brokers["a"]
-        master.handlers = {code: handler for code, handler in master.handlers.items() if code != RequestCode.TRMQ_JOIN}
+        master.round.handlers = {code: handler for code, handler in master.round.handlers.items() if code != RequestCode.TRMQ_JOIN}
         for number in range(5):
             await put(client, b"%d" % number * 30_000)
         two.lab.world.host("broker-a1").disk.fail("write", errno.ENOSPC, path="commitlog/*")
@@ -62,7 +62,7 @@ async def test_damage_inside_a_log_is_told_and_nothing_is_cut(was_master: bool, 
         for number in range(5):
             assert (await put(client, b"both%d" % number)).code == OK
         for name in ("a", "a1"):
-            await two.lab.brokers[name].store_service.flush()
+            await two.lab.brokers[name].opened.store_service.flush()
         end = two.lab.brokers["a"].store.max_phy
         two.lab.crash("a")
         if was_master:
@@ -87,7 +87,7 @@ async def test_a_record_that_rotted_at_the_master_is_never_acknowledged_as_copie
         client = await two.client()
         for number in range(5):
             assert (await put(client, b"alone%d" % number)).code == NO_SLAVE
-        await two.lab.brokers["a"].store_service.flush()
+        await two.lab.brokers["a"].opened.store_service.flush()
         await alter(two, "a", two.lab.brokers["a"].store.max_phy // 5 + 90)  # the body of the second record
         await two.slave(1)
         await trio.sleep(5)
@@ -114,12 +114,12 @@ async def test_a_slave_that_comes_while_old_segments_go_gets_all_that_is_left(au
         two.lab.world.net.window = 16384
 
         async def clean() -> None:
-            assert 0 < await master.store_service.cleaner.expire(any_hour=True) < 9, "it stops for the slave"
+            assert 0 < await master.opened.store_service.cleaner.expire(any_hour=True) < 9, "it stops for the slave"
 
         two.lab.nursery.start_soon(clean)
         slave = await two.slave(1, **small)
         await trio.sleep(120)
-        assert slave.replication.report()["haState"] == "following"
+        assert slave.round.replication.report()["haState"] == "following"
         assert slave.store.max_phy == master.store.max_phy
 
 
@@ -144,7 +144,7 @@ async def test_a_master_that_can_open_no_more_files_outlives_a_slave_that_needs_
         store.log.segments[0].close()  # as after a start, or in a long log
         disk.handles = 0
         slave = await two.slave()
-        assert "too many open files" in two.lab.brokers["a"].replication.report()["haProblem"]
+        assert "too many open files" in two.lab.brokers["a"].round.replication.report()["haProblem"]
         disk.handles = None
         await trio.sleep(5)
         assert slave.store.max_phy == store.max_phy

@@ -90,16 +90,16 @@ async def test_a_round_leaves_nothing_behind(autojump_clock: MockClock) -> None:
         (master, slave), client, queue = members(two), await two.client(), MessageQueue("T", "a", 0)
         await put(client)
         await client.heartbeat()
-        master.locks.lock("g", [queue], "first", master.clock_ms())
+        master.round.locks.lock("g", [queue], "first", master.clock_ms())
         nursery.start_soon(lost, client.pull(offset=1, sys_flag=6))
         await trio.sleep(1)
-        watchers = len(master.store_service.flushed._watchers), len(master.store_service.written._watchers)
+        watchers = len(master.opened.store_service.flushed._watchers), len(master.opened.store_service.written._watchers)
         for old, new in (master, slave), (slave, master):
             await switch(old, new)
             await trio.sleep(3)
         assert (len(master.holds.holds), master.clients.consumers) == (0, {})
-        assert master.locks.lock("g", [queue], "second", master.clock_ms()) == [queue]
-        assert watchers == (len(master.store_service.flushed._watchers), len(master.store_service.written._watchers))
+        assert master.round.locks.lock("g", [queue], "second", master.clock_ms()) == [queue]
+        assert watchers == (len(master.opened.store_service.flushed._watchers), len(master.opened.store_service.written._watchers))
         assert b"logEnd" not in b"".join(master.metadata._encoders["config/consumerOffset.json"]())
 
 
@@ -120,7 +120,7 @@ async def test_a_promotion_keeps_a_copied_record_that_looks_torn(autojump_clock:
     monkeypatch.setattr(limits, "LOST_SECTOR", b"nothing is refused")
     async with pair(slaves=0, broker_role="ASYNC_MASTER") as two:
         client, master = await two.client(), two.lab.brokers["a"]
-        master.handlers = {code: handler for code, handler in master.handlers.items() if code != RequestCode.TRMQ_JOIN}
+        master.round.handlers = {code: handler for code, handler in master.round.handlers.items() if code != RequestCode.TRMQ_JOIN}
         slave, host = await two.slave(flush_disk_type="SYNC_FLUSH"), two.lab.world.host("broker-a1")
         await put(client, b"plain")
         await trio.sleep(12)
@@ -145,7 +145,7 @@ async def test_a_former_master_acks_only_after_it_has_saved_the_slave_role(autoj
         host.disk.latency = 0.05
         await switch(old, new)
         client = await two.client("a1")
-        while not new.replication.replicas.connected:
+        while not new.round.replication.replicas.connected:
             await trio.sleep(0.01)
         assert (await put(client, b"acked")).code == OK
         two.lab.crash("a")
@@ -242,7 +242,7 @@ async def diverge(two: Pair) -> None:
     client, (master, slave) = await two.client(), members(two)
     assert (await put(client, b"both")).code == OK
     await trio.sleep(1)
-    assert slave.replication.slave is not None
+    assert slave.round.replication.slave is not None
     two.lab.world.net.cut(master.host.name, slave.host.name)
     for _ in range(2):
         await put(client, b"only old")
@@ -318,7 +318,7 @@ async def test_a_crash_in_any_disk_call_of_a_promotion(autojump_clock: MockClock
             assert not (await two.slave()).is_slave or crashed
             await take_over(two)
             old, new = members(two)
-            assert old.replication.newer, number
+            assert old.round.replication.newer, number
             assert await stored(two, "a1") == [b"both", b"new"], number
             assert (new.offsets.query("g", "T", 0) or 0) <= 1, number
         if not crashed:

@@ -52,7 +52,7 @@ async def test_zeros_that_an_apache_master_accepted_do_not_end_the_log(
     monkeypatch.setattr(limits, "LOST_SECTOR", b"nothing is refused")
     async with pair(slaves=0) as two:
         client, master = await two.client(), two.lab.brokers["a"]
-        master.handlers = {code: handler for code, handler in master.handlers.items() if code != RequestCode.TRMQ_JOIN}
+        master.round.handlers = {code: handler for code, handler in master.round.handlers.items() if code != RequestCode.TRMQ_JOIN}
         await two.slave(flush_disk_type=flush)
         await trio.sleep(40)
         for note in ("plain", "\0" * 1100):
@@ -69,8 +69,8 @@ async def test_zeros_that_are_stored_again_survive_a_power_cut_of_both(autojump_
         await two.slave(flush_disk_type="SYNC_FLUSH")
         await put(client)
         await trio.sleep(40)
-        master.put(PutRequest("T", 0, b"again", {"note": "\0" * 1100}, again=True))
-        await master.commit()
+        master.opened.appender.put(PutRequest("T", 0, b"again", {"note": "\0" * 1100}, again=True))
+        await master.opened.commit()
         assert (await put(client)).code == OK
         for name in "broker-a", "broker-a1":
             two.lab.world.host(name).crash("power", kept="none")
@@ -99,7 +99,7 @@ async def test_a_slave_copies_again_what_its_disk_damaged_before_dispatch(autoju
         disk.flip(LOG, at + 5)
         await put(client, b"third")
         await trio.sleep(RETRY_S / 2)
-        assert slave.replication.link_is_up != full, "a failed truncation is repeated only after a pause"
+        assert slave.round.replication.link_is_up != full, "a failed truncation is repeated only after a pause"
         await trio.sleep(RETRY_S)
         assert bodies(await (await two.client("a1")).pull()) == [b"first", b"second", b"third"]
         assert [b"third" in disk.peek(path) for path in disk.paths() if path.startswith("trmq/tail-")] == [True]

@@ -145,7 +145,7 @@ async def test_logs_are_compared_without_everybody_waiting_for_the_disk(autojump
         two.lab.world.host("broker-a").crash("disk")
         await two.master(**small)
         await trio.sleep(2)
-        assert "no record in common" in two.lab.brokers["a1"].replication.report()["haProblem"]
+        assert "no record in common" in two.lab.brokers["a1"].round.replication.report()["haProblem"]
         assert not disk.struck["cold-read"]
 
 
@@ -157,7 +157,7 @@ async def test_a_slave_removes_the_queues_of_many_deleted_topics_by_turns(autoju
         for name in names:
             assert (await client.send(name)).code == OK
         await trio.sleep(1)
-        assert slave.replication.slave is not None
+        assert slave.round.replication.slave is not None
         left = set()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(slave_role_of(slave).topics.forget, dict.fromkeys(names, slave.store.max_phy))
@@ -206,14 +206,14 @@ async def test_a_master_that_leaves_waits_for_a_write_that_ends_during_the_hand_
 async def test_a_false_master_that_asks_for_ever_shorter_tails_does_not_stop_the_slave(autojump_clock: MockClock) -> None:
     async with pair(slaves=0) as two:
         master, asked = two.lab.brokers["a"], itertools.count(1)
-        honest = master.handlers[RequestCode.TRMQ_JOIN]
+        honest = master.round.handlers[RequestCode.TRMQ_JOIN]
 
-        def join(broker, conn, command):
+        def join(round_, conn, command):
             if (number := next(asked)) > 1200:
-                return honest(broker, conn, command)
+                return honest(round_, conn, command)
             return encode_response(command, OK, JoinResponse("shorter tail", 0, number, number))
 
-        master.handlers = master.handlers | {RequestCode.TRMQ_JOIN: join}
+        master.round.handlers = master.round.handlers | {RequestCode.TRMQ_JOIN: join}
         await two.slave()
         await trio.sleep(30)
         assert (await put(await two.client(), b"first")).code == OK

@@ -90,7 +90,7 @@ async def test_no_request_changes_what_a_slave_copies(autojump_clock: MockClock)
             RequestCode.DELETE_SUBSCRIPTION_GROUP_LIST: DeleteGroupList(["g"], clean_offset=True),
         }
         obeyed = 0
-        for code in sorted(set(slave.handlers) - {RequestCode.UPDATE_CONSUMER_OFFSET}):
+        for code in sorted(set(slave.round.handlers) - {RequestCode.UPDATE_CONSUMER_OFFSET}):
             answer = await reader.ask(code, fields, encode_body(contents[code]) if code in contents else b"")
             assert tables(slave) == before, RequestCode(code)
             obeyed += answer.code == OK
@@ -157,7 +157,7 @@ async def test_a_slave_sends_nobody_to_a_master_that_died_while_its_resets_were_
         await put(client, b"second")
         await trio.sleep(10)
         two.lab.brokers["a"].offsets.reset("g", "T", 0, 0)
-        two.lab.brokers["a1"].replication.slave.reconnect()  # a link begins with snapshots
+        two.lab.brokers["a1"].round.replication.slave.reconnect()  # a link begins with snapshots
         await trio.sleep(60)
-        assert not two.lab.brokers["a1"].replication.link_is_up
+        assert not two.lab.brokers["a1"].round.replication.link_is_up
         assert bodies(await (await two.client("a1")).pull()) == [b"first", b"second"]

@@ -126,7 +126,7 @@ async def test_logs_are_compared_where_the_masters_begins_later_than_the_tail_of
         client = await two.client("a1")
         for number in range(2):
             assert (await put(client, b"new%d" % number)).code == NO_SLAVE
-        assert await master.store_service.cleaner.clean(0, at_once=True)
+        assert await master.opened.store_service.cleaner.clean(0, at_once=True)
         await two.master(broker_role="SLAVE", broker_id=2, mapped_file_size_commit_log=4096)
         assert 0 < master.store.min_phy < end < master.store.max_phy
         await trio.sleep(3)
@@ -147,8 +147,8 @@ async def test_a_master_that_cannot_be_asked_gets_no_slave_that_has_something(au
         two.lab.crash("a1")
         slave = await two.slave(1, **knows)
         await trio.sleep(5)
-        assert slave.replication.slave is not None
-        assert "cannot be asked whether this slave's log is a copy" in slave.replication.slave.problem
+        assert slave.round.replication.slave is not None
+        assert "cannot be asked whether this slave's log is a copy" in slave.round.replication.slave.problem
 
 
 async def test_an_old_master_without_room_for_its_tail_keeps_it_and_goes_on_serving(autojump_clock: MockClock) -> None:
@@ -166,8 +166,8 @@ async def test_an_old_master_without_room_for_its_tail_keeps_it_and_goes_on_serv
         disk.capacity = disk.used + 100_000
         old = await two.master(broker_role="SLAVE", broker_id=2)
         await trio.sleep(20)
-        assert old.replication.slave is not None
-        assert "has no room to save" in old.replication.slave.problem
+        assert old.round.replication.slave is not None
+        assert "has no room to save" in old.round.replication.slave.problem
         assert len(bodies(await (await two.client("a")).pull("T"))) == 6
         two.lab.world.host("broker-a").disk.capacity = None
         await trio.sleep(20)
@@ -180,7 +180,7 @@ async def test_a_slave_that_is_longer_than_its_master_waits_for_a_person(autojum
         client = await two.client()
         for number in range(5):
             await put(client, b"%d" % number)
-        await two.lab.brokers["a1"].store_service.flush()
+        await two.lab.brokers["a1"].opened.store_service.flush()
         two.lab.world.host("broker-a").crash("power")  # nothing was flushed
         master = await two.master()
         assert master.store.max_phy < two.lab.brokers["a1"].store.max_phy
@@ -222,7 +222,7 @@ async def test_a_master_that_gave_way_to_one_that_had_lost_its_power_takes_over_
         assert bodies(await client.pull(offset=1, sys_flag=6)) == [b"again", b"and again"]
         await two.slave(1)
         await trio.sleep(20)
-        assert two.lab.brokers["a1"].replication.link_is_up
+        assert two.lab.brokers["a1"].round.replication.link_is_up
         assert (await put(await two.client(), b"both")).code == OK
 
 

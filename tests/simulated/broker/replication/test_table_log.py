@@ -209,7 +209,7 @@ async def test_a_slave_that_has_returned_without_copying_the_tables_names_no_tim
         stop_whole_copies(monkeypatch)
         slave = await two.slave()
         await trio.sleep(2)
-        assert "UTC" not in slave.group_file.lost_by_promotion
+        assert "UTC" not in slave.opened.group_file.lost_by_promotion
 
 
 @pytest.mark.parametrize(("returns", "warns"), [("a", True), ("a1", False)])
@@ -262,14 +262,14 @@ async def test_the_notice_of_a_replaced_master_says_nothing_of_the_present_log(a
         former, slave = two.lab.brokers["a"], two.lab.brokers["a2"]
         await put(await two.client())
         await trio.sleep(1)
-        (conn,) = (conn for conn in former.replication.joined if conn.peer[0] == two.lab.world.host("broker-a2").ip)
+        (conn,) = (conn for conn in former.round.replication.joined if conn.peer[0] == two.lab.world.host("broker-a2").ip)
         two.lab.world.net.cut("broker-a", "broker-a1")
         await two.lab.brokers["a1"].change_role("ASYNC_MASTER")
         two.lab.world.net.heal()
         await trio.sleep(40)
-        assert slave.replication.report()["haMaster"] == two.lab.address("a1")
+        assert slave.round.replication.report()["haMaster"] == two.lab.address("a1")
         await conn.request(RequestCode.TRMQ_METADATA_CHANGED, MetadataChanged(former.topics.path, 1 << 30), timeout=5)
-        assert "bytes" not in slave.group_file.lost_by_promotion
+        assert "bytes" not in slave.opened.group_file.lost_by_promotion
 
 
 async def test_an_old_record_does_not_undo_a_whole_copy_after_a_reconnect(autojump_clock, monkeypatch):
@@ -285,7 +285,7 @@ async def test_an_old_record_does_not_undo_a_whole_copy_after_a_reconnect(autoju
             await trio.sleep(3)
         assert slave.topics.table["U"].write_queue_nums == 6
         stop_whole_copies(monkeypatch)
-        slave.replication.slave.reconnect()
+        slave.round.replication.slave.reconnect()
         await trio.sleep(10)
         assert slave.store.max_phy == master.store.max_phy
         assert slave.topics.table["U"].write_queue_nums == 6

@@ -25,8 +25,8 @@ async def diverged_slave(two: Pair) -> Broker:
     await put(client)
     await client.heartbeat()
     await client.commit("g", "T", 0, 2)
-    await broker.store_service.flush()
-    await broker.store_service.durability.checkpoint()
+    await broker.opened.store_service.flush()
+    await broker.opened.store_service.durability.checkpoint()
     await broker.change_role("SLAVE", 1)
     await trio.sleep(1)
     return broker
@@ -91,4 +91,4 @@ async def test_a_damaged_record_of_the_new_master_is_no_divergence(autojump_cloc
         await trio.sleep(5)
         assert bytes(old.store.record(start) or b"") == sound
         assert not [name for name in old.host.disk.names("trmq") if name.startswith("tail-")]
-        assert "it is damaged" in old.replication.report()["haProblem"]
+        assert "it is damaged" in old.round.replication.report()["haProblem"]

@@ -6,13 +6,13 @@ from collections.abc import Iterable
 
 from support.seeded import Patch, bug
 from trmq.broker.membership.roles import loading, slave_role
-from trmq.broker.service import Broker
 from trmq.broker.services.changes.deletions import DeletionCopy
 from trmq.broker.services.write import put_hooks as detours
 from trmq.broker.serving.handlers.admin import topic
 from trmq.broker.serving.handlers.consume import pull
 from trmq.broker.serving.positions import offset_check
 from trmq.broker.serving.upkeep import topic_removal
+from trmq.broker.state.round import Round
 from trmq.broker.tables.deletion import DeletedTopics
 from trmq.broker.tables.offset_keys import of_any
 from trmq.replica.dispatcher import Dispatcher
@@ -79,9 +79,9 @@ def offsets_of_a_former_life_are_believed(patch: Patch) -> None:
     original = topic_removal.delete_topics
     patch.setattr(offset_check, "may_precede", lambda facts, change: False)
 
-    async def delete_topics(broker: Broker, names: Iterable[str], *, unused: bool = False) -> None:
-        broker.deleted.seen = Forgetful()
-        await original(broker, names, unused=unused)
+    async def delete_topics(round_: Round, names: Iterable[str], *, unused: bool = False) -> None:
+        round_.broker.deleted.seen = Forgetful()
+        await original(round_, names, unused=unused)
 
     patch.setattr(topic, "delete_topics", delete_topics)
 

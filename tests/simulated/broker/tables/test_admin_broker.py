@@ -179,7 +179,7 @@ async def test_configuration_that_may_change_while_running(autojump_clock: MockC
         assert decode_body(answer.ext["version"], DataVersion).counter == 0
         assert (await client.ask(Code.UPDATE_BROKER_CONFIG, None, b"brokerPermission=4\nfileReservedTime=1\n")).code == 0
         assert (await client.send("T")).code == ResponseCode.NO_PERMISSION
-        assert lab.broker.store.config.reserve_ms == lab.broker.store_service.config.reserve_ms == 3_600_000
+        assert lab.broker.store.config.reserve_ms == lab.broker.opened.store_service.config.reserve_ms == 3_600_000
         assert (await client.ask(Code.UPDATE_BROKER_CONFIG, None, b"brokerPermission=6")).code == 0
         sent = await client.send("T")
         assert sent.code == 0
@@ -208,7 +208,7 @@ async def test_a_changed_configuration_holds_after_a_restart(autojump_clock: Moc
         world.host("broker").crash("power", kept="none")
     async with running(world) as lab:
         assert (lab.broker.config.file_reserved_time, lab.broker.config.max_msgs_num_batch) == (24, 9)
-        assert lab.broker.store_service.config.reserve_ms == 24 * 3_600_000
+        assert lab.broker.opened.store_service.config.reserve_ms == 24 * 3_600_000
         assert (await (await lab.client()).ask(Code.UPDATE_BROKER_CONFIG, None, b"fileReservedTime=72")).code == 0
     async with running(world, max_msgs_num_batch=20) as lab:
         assert (lab.broker.config.file_reserved_time, lab.broker.config.max_msgs_num_batch) == (72, 20)

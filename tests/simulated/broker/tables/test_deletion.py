@@ -72,7 +72,7 @@ async def test_a_reset_under_way_takes_no_offset_into_the_next_life(autojump_clo
         client = await lab.client()
         await consumed(client, 5)
         fields = {"topic": "T", "group": "g", "timestamp": "-1", "isForce": "true"}
-        steps: Any = consumption.reset_offset(lab.broker, client.conn, Command(Code.INVOKE_BROKER_TO_RESET_OFFSET, 1, fields=fields))
+        steps: Any = consumption.reset_offset(lab.broker.round, client.conn, Command(Code.INVOKE_BROKER_TO_RESET_OFFSET, 1, fields=fields))
         next(steps)
         await delete(client)
         assert (await client.send("T", b"new")).code == 0
@@ -99,7 +99,7 @@ async def test_a_deleted_topic_does_not_come_back_with_the_next_start(how: str, 
         assert {"T", "U"} & lab.broker.topics.table.keys() == {"U"}
         assert [key for key in lab.broker.store.queues() if key[0] == "T"] == []
         if how == "kill":
-            assert lab.broker.store_service.report.rebuilt_queues == (), "the whole log was read for a queue that nobody wants"
+            assert lab.broker.opened.store_service.report.rebuilt_queues == (), "the whole log was read for a queue that nobody wants"
 
 
 async def test_a_deletion_that_a_power_cut_undid_in_part_stops_no_start(autojump_clock: MockClock) -> None:
@@ -315,7 +315,7 @@ async def test_a_topic_that_is_used_again_while_unused_ones_are_cleaned_up_keeps
     async with running(World(7)) as lab:
         client, producer, broker = await lab.client(), await lab.client("producer"), lab.broker
         for number in range(50):
-            broker.put(PutRequest(f"X{number:02}", 0, b"left by an older broker", {}))
+            broker.opened.appender.put(PutRequest(f"X{number:02}", 0, b"left by an older broker", {}))
         broker.store.commit()
         await sleep(10)
         lab.disk.latency = lambda op, path: 0.02 if "sync" in op else 0.0

@@ -125,7 +125,7 @@ async def both_are_killed_after_a_deletion() -> None:
     requests = (Code.DELETE_TOPIC_IN_BROKER, {"topic": "T"}), (Code.DELETE_SUBSCRIPTIONGROUP, {"groupName": "g", "cleanOffset": "true"})
     for (code, fields), has_record in product(requests, (True, False)):
         async with pair() as two:
-            client, writer = await two.client(), two.lab.brokers["a"].changes.writer
+            client, writer = await two.client(), two.lab.brokers["a"].round.changes.writer
             await consumed(client, 3)
             await sleep(10)
             assert two.lab.brokers["a1"].offsets.query("g", "T", 0) == 3
@@ -148,7 +148,7 @@ async def test_a_slave_that_dies_while_it_copies_a_deletion_never_has_it_beside_
             client, master = await two.client(), two.lab.brokers["a"]
             await consumed(client, 3)
             await sleep(10)
-            master.changes.writer.has_gap, master.deleted.on_deletion = True, None
+            master.round.changes.writer.has_gap, master.deleted.on_deletion = True, None
             two.lab.world.host("broker-a1").disk.fuse = calls
             await client.ask(Code.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
             two.lab.crash("a")

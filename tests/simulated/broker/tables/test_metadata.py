@@ -140,7 +140,7 @@ async def test_a_slaves_copies_of_tables_are_durable_after_its_log(ask: str, aut
         if ask == "offsets":
             assert (slave.offsets.query("g", "T", 0), queue.max_offset) == (5, 5)
         else:
-            assert (slave.delay.levels[0].offset, queue.max_offset) == (1, 1)
+            assert (slave.opened.delay.levels[0].offset, queue.max_offset) == (1, 1)
 
 
 async def test_the_first_offset_of_a_group_survives_a_crash(autojump_clock: MockClock) -> None:

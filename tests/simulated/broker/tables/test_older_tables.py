@@ -40,14 +40,14 @@ def as_apaches_with_tables(master: Broker) -> None:
 
 
 def name_no_deletions(master: Broker) -> None:
-    listed = master.handlers[RequestCode.GET_ALL_TOPIC_CONFIG]
+    listed = master.round.handlers[RequestCode.GET_ALL_TOPIC_CONFIG]
 
-    def without_deleted(broker, conn, command):
+    def without_deleted(round_, conn, command):
         command.ext.pop("withDeleted", None)
-        return listed(broker, conn, command)
+        return listed(round_, conn, command)
 
-    master.handlers = master.handlers | {RequestCode.GET_ALL_TOPIC_CONFIG: without_deleted}
-    master.changes.writer.has_gap = True  # its notices name no record, so its slaves copy
+    master.round.handlers = master.round.handlers | {RequestCode.GET_ALL_TOPIC_CONFIG: without_deleted}
+    master.round.changes.writer.has_gap = True  # its notices name no record, so its slaves copy
 
 
 async def promote_apache(two: Pair, older: TopicConfig | None) -> Broker:
@@ -57,7 +57,7 @@ async def promote_apache(two: Pair, older: TopicConfig | None) -> Broker:
     two.lab.world.net.cut("broker-a", "broker-a1")
     await old.change_role("SLAVE", 2)
     await new.change_role("ASYNC_MASTER")
-    new.features.stop()
+    new.opened.features.stop()
     as_apaches_with_tables(new)
     if older is None:
         new.topics.delete("T")
@@ -65,7 +65,7 @@ async def promote_apache(two: Pair, older: TopicConfig | None) -> Broker:
         new.topics.update(older)
     two.lab.world.net.heal()
     await trio.sleep(40)
-    assert old.replication.link_is_up
+    assert old.round.replication.link_is_up
     return new
 
 
@@ -150,8 +150,8 @@ async def test_a_queue_that_apache_has_not_dispatched_yet_shows_no_deletion(auto
         new = await promote_apache(two, None)
         end = new.store.max_phy
         table = b'{"table":{"commitLogMinOffset":"0","commitLogMaxOffset":"%d","dispatchBehindBytes":"%d"}}' % (end, end)
-        new.handlers[RequestCode.GET_BROKER_RUNTIME_INFO] = lambda _, __, command: encode_response(command, OK, body=table)
-        new.handlers[RequestCode.GET_MAX_OFFSET] = lambda _, __, command: encode_response(command, OK, {"offset": "0"})
+        new.round.handlers[RequestCode.GET_BROKER_RUNTIME_INFO] = lambda _, __, command: encode_response(command, OK, body=table)
+        new.round.handlers[RequestCode.GET_MAX_OFFSET] = lambda _, __, command: encode_response(command, OK, {"offset": "0"})
         await trio.sleep(30)
         assert bodies(await (await take_over(two)).pull("T")) == [b"x"]
 
@@ -279,7 +279,7 @@ async def test_another_apache_master_with_a_higher_version_proves_no_deletion(au
         new.topics.delete("T")
         slave = await two.slave(2)
         await trio.sleep(40)
-        assert slave.replication.link_is_up
+        assert slave.round.replication.link_is_up
         two.lab.crash("a1")
         await slave.change_role("ASYNC_MASTER")
         assert bodies(await (await two.client("a2")).pull("T")) == [b"x"]
@@ -310,7 +310,9 @@ async def test_under_a_controller_a_successor_of_apache_shows_the_queues_that_it
             await create(client, older)
         await trio.sleep(15)
         two[old].topics.watch(None)
-        two[old].handlers[RequestCode.GET_ALL_TOPIC_CONFIG] = lambda _, __, command: encode_response(command, ResponseCode.SYSTEM_BUSY)
+        two[old].round.handlers[RequestCode.GET_ALL_TOPIC_CONFIG] = lambda _, __, command: encode_response(
+            command, ResponseCode.SYSTEM_BUSY
+        )
         two[old].topics.update(queues("T", 8))
         assert (await client.send("Other")).code == OK
         await trio.sleep(1)

@@ -13,8 +13,8 @@ from trio.testing import MockClock
 
 from simulated.broker.harness import bodies, numbers, slave_role_of
 from simulated.broker.pair import OK, pair, put
-from trmq.broker.service import Broker
 from trmq.broker.serving.handlers.admin.topic import all_topics
+from trmq.broker.state.round import Round
 from trmq.log.commitlog.segment import segment_name
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.bodies.route import TopicConfig
@@ -63,7 +63,7 @@ async def test_a_slave_without_a_master_does_not_tell_of_its_topics_every_second
         assert len(caplog.records) < 30
         await two.master()
         await trio.sleep(3)
-        assert slave.replication.link_is_up
+        assert slave.round.replication.link_is_up
 
 
 @pytest.mark.slow
@@ -74,7 +74,7 @@ async def test_a_slave_copies_a_table_of_very_many_topics(autojump_clock: MockCl
         names = [f"{number:05}{'x' * 120}" for number in range(45_000)]
         master.topics.table |= {name: TopicConfig(name) for name in names}
         master.topics.update(TopicConfig("last"))
-        slave.replication.slave.reconnect()  # a link begins with snapshots
+        slave.round.replication.slave.reconnect()  # a link begins with snapshots
         await trio.sleep(10)
         assert names[0] in slave.topics
         assert "last" in slave.topics
@@ -85,16 +85,16 @@ async def test_a_slave_waits_for_the_tables_of_a_master_that_has_much_to_do(
 ) -> None:
     """A large table takes many steps, and other tasks run in between."""
 
-    def in_ten_seconds(broker: Broker, conn: Connection, command: Command) -> Answer:
+    def in_ten_seconds(round_: Round, conn: Connection, command: Command) -> Answer:
         async def answer() -> bytes:
             await trio.sleep(10)
-            return run(all_topics(broker, conn, command))
+            return run(all_topics(round_, conn, command))
 
         return Job(answer)
 
     async with pair() as two:
         slave = two.lab.brokers["a1"]
-        monkeypatch.setitem(two.lab.brokers["a"].handlers, RequestCode.GET_ALL_TOPIC_CONFIG, in_ten_seconds)
+        monkeypatch.setitem(two.lab.brokers["a"].round.handlers, RequestCode.GET_ALL_TOPIC_CONFIG, in_ten_seconds)
         two.lab.brokers["a"].topics.update(TopicConfig("new"))
         await trio.sleep(25)
         assert "new" in slave.topics
@@ -104,7 +104,7 @@ async def test_a_slave_waits_for_the_tables_of_a_master_that_has_much_to_do(
         await trio.sleep(1)
         await two.master()
         await trio.sleep(5)
-        assert slave.replication.link_is_up
+        assert slave.round.replication.link_is_up
         assert (await put(await two.client())).code == OK
 
 
@@ -221,7 +221,7 @@ async def test_offsets_wait_for_the_log(autojump_clock: MockClock) -> None:
         await put(client)
         await trio.sleep(1)
         two.lab.world.net.delay = lambda source, target, rng: 0.0
-        assert slave.replication.slave is not None
+        assert slave.round.replication.slave is not None
         slave_role_of(slave).follower.append = lambda offset, records: slave.store.max_phy  # type: ignore[method-assign]  # it hangs
         for _ in range(5):
             await put(client)
@@ -291,4 +291,4 @@ async def test_a_slave_forgets_when_delivered_messages_came(autojump_clock: Mock
         for pause_s in [0.1] * 20 + [25, 0.1]:
             await put(client, DELAY="1")
             await trio.sleep(pause_s)
-        assert len(two.lab.brokers["a1"].delay.levels[0].seen) == 1
+        assert len(two.lab.brokers["a1"].opened.delay.levels[0].seen) == 1

@@ -154,4 +154,4 @@ async def test_a_stop_ends_the_reading_of_a_log_of_format_1_and_the_next_start_r
         await broker.run()
     assert 0 < len(read) < 20
     async with running(world) as lab:
-        assert (lab.broker.store_service.report.how, list(lab.broker.deleted.table)) == (last_stop, ["gone"])
+        assert (lab.broker.opened.store_service.report.how, list(lab.broker.deleted.table)) == (last_stop, ["gone"])

@@ -113,13 +113,13 @@ async def test_an_older_or_a_silent_group_is_named(autojump_clock: MockClock) ->
         await mq.admin.create_topic("only_a", queues=1, broker=lab.address("a"))
         for topic in ("both", "both", "only_a"):
             await producer.send(topic, b"x")
-        del lab.brokers["b"].handlers[NUMBERS]
+        del lab.brokers["b"].round.handlers[NUMBERS]
         both, only_a = await topic_rows(mq)
         assert (both["messages"], both["bytes"], both["in_per_s"] > 0) == (2, None, True)
         assert ["Broker group b does not tell the stored bytes" in sentence for sentence in both["unknown"]] == [True]
         assert (only_a["bytes"] > 0, only_a["unknown"]) == (True, [])
 
-        lab.brokers["b"].handlers[NUMBERS] = lambda *_: None
+        lab.brokers["b"].round.handlers[NUMBERS] = lambda *_: None
         both, _ = await topic_rows(mq)
         assert (both["messages"], "lack broker group b" in both["unknown"][0]) == (1, True)
 

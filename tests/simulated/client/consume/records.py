@@ -42,7 +42,7 @@ DAMAGES: dict[str, Callable[[bytes], bytes]] = {
 
 def store(broker: Broker, body: bytes, properties: dict[str, str], sys_flag: int = 0) -> None:
     """Store a message as another client, or Apache's broker, would."""
-    broker.put(
+    broker.opened.appender.put(
         PutRequest("T", 0, body, properties, flag=0, sys_flag=sys_flag, born_ms=1, born_host=encode_host(("10.0.0.9", 1)), again=True)
     )
 

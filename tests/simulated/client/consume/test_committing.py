@@ -34,15 +34,15 @@ async def test_the_first_commit_in_a_topic_goes_alone(autojump_clock):
         await trio.sleep(1)
         for _ in range(4):
             await producer.send("T", "x")
-        handlers, steps = lab.brokers["a"].handlers, []
+        handlers, steps = lab.brokers["a"].round.handlers, []
         commit = handlers[RequestCode.UPDATE_CONSUMER_OFFSET]
 
-        async def slowly(broker, conn, command):
+        async def slowly(round_, conn, command):
             if command.ext["topic"] == "T":
                 steps.append("begun")
                 await trio.sleep(0.1)  # simulated
                 steps.append("ended")
-            return commit(broker, conn, command)
+            return commit(round_, conn, command)
 
         handlers[RequestCode.UPDATE_CONSUMER_OFFSET] = lambda *request: Job(partial(slowly, *request))
         async with mq.consumer("T", group="g", from_where=trmq.FromWhere.FIRST) as consumer:

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 import trmq
 from simulated.client.consuming import Clock, fill, silence
 from simulated.client.lab import ClusterRig, own, pair, running, take
-from trmq.broker.service import Broker
 from trmq.broker.serving.handlers.consume import pull
+from trmq.broker.state.round import Round
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.client.consume.ready_queues import YIELD_EVERY
 from trmq.client.values.options import ConsumerOptions
@@ -80,13 +80,13 @@ async def test_a_commit_over_another_connection_shows_what_was_read(autojump_clo
     """The broker on the new connection may have another log, with other messages at these offsets."""
     async with running() as lab, lab.connect() as mq:
         await fill(mq, 5)
-        handlers, shown = lab.brokers["a"].handlers, list[bool]()
+        handlers, shown = lab.brokers["a"].round.handlers, list[bool]()
         commit = handlers[RequestCode.UPDATE_CONSUMER_OFFSET]
 
-        def note(broker: Broker, conn: Connection, command: Command) -> Answer:
+        def note(round_: Round, conn: Connection, command: Command) -> Answer:
             if command.ext["topic"] == "T":
                 shown.append(LAST_READ in command.ext)
-            return commit(broker, conn, command)
+            return commit(round_, conn, command)
 
         handlers[RequestCode.UPDATE_CONSUMER_OFFSET] = note
         async with mq.consumer("T", group="g", from_where=trmq.FromWhere.FIRST) as consumer:

@@ -118,7 +118,7 @@ async def test_a_group_that_consumes_in_order_is_not_sent_what_would_die_at_once
 async def test_a_copy_that_dies_at_once_is_a_failure(autojump_clock: trio.testing.MockClock, monkeypatch: Any) -> None:
     async with running() as lab, lab.connect() as mq:
         await bury(mq, 1)
-        monkeypatch.setattr(type(lab.brokers["a"].locks), "any_held", lambda *args: True)
+        monkeypatch.setattr(type(lab.brokers["a"].round.locks), "any_held", lambda *args: True)
         assert await outcomes(mq) == [Outcome.FAILED]
 
 
@@ -260,7 +260,7 @@ async def test_a_resend_goes_on_without_its_lock(autojump_clock: trio.testing.Mo
         letters = mq.admin.dead_letters_of("G")
         (letter,) = [letter async for letter in letters]
         if cause == "no right":
-            handlers = lab.brokers["a"].handlers = dict(lab.brokers["a"].handlers)
+            handlers = lab.brokers["a"].round.handlers = dict(lab.brokers["a"].round.handlers)
             handlers[RequestCode.LOCK_BATCH_MQ] = lambda _, __, command: encode_response(command, ResponseCode.NO_PERMISSION)
         elif cause == "no master":
             monkeypatch.setattr(Instance, "master", lambda self, topic, name: None if topic == "%DLQ%G" else master(self, topic, name))

@@ -54,7 +54,7 @@ async def test_a_failed_message_holds_up_only_its_lite_topic_until_it_is_a_dead_
                 await (message.nack(delay_level=-message.reconsume_times) if message.body == b"a0" else message.ack())
         assert seen == [(b"a0", 0), (b"b0", 0), (b"a0", 1), (b"a1", 0)]
         assert lab.brokers["a"].store.pull("%DLQ%g", 0, 0, 9, 9999).count == 1
-        assert (lab.brokers["a"].lite.loans.leased, lab.brokers["a"].lite.subscribers.table) == (0, {})
+        assert (lab.brokers["a"].opened.lite.loans.leased, lab.brokers["a"].opened.lite.subscribers.table) == (0, {})
 
 
 async def test_subscriptions_outlive_a_restart_and_a_long_pause(autojump_clock: MockClock) -> None:
@@ -144,7 +144,7 @@ async def test_a_consumer_gets_messages_while_its_subscriptions_change_all_the_t
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(sessions, consumer)
                 assert [message.body for message in await consumer.receive(timeout=5)] == [b"x"]
-            (known,) = lab.brokers["a"].lite.subscribers.table.values()
+            (known,) = lab.brokers["a"].opened.lite.subscribers.table.values()
             assert (len(known.names), len(lists)) == (51, 1)
 
 
@@ -153,7 +153,7 @@ async def test_a_damaged_body_holds_up_only_its_lite_topic(autojump_clock: MockC
         await prepare(mq)
         for body in "a0", "a1", "b0", "b1":
             await producer.send("T", body, lite_topic=body[0])
-        index = lab.brokers["a"].lite.index
+        index = lab.brokers["a"].opened.lite.index
         head = index.head("T", "a")
         assert head is not None
         first = index.message("T", "a", head, 0)

@@ -46,7 +46,7 @@ async def test_a_failed_message_comes_later_and_can_become_a_dead_letter(autojum
                     consumer.stop()
         assert [round(at - times[0]) for at in times] == [0, 10, 40]
         assert lab.brokers["a"].store.pull("%DLQ%g", 0, 0, 9, 9999).count == 1
-        assert lab.brokers["a"].pops.table.leased == 0
+        assert lab.brokers["a"].opened.pops.table.leased == 0
 
 
 async def test_messages_that_nobody_takes_go_back_without_costing_a_try(autojump_clock: MockClock) -> None:

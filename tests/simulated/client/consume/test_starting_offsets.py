@@ -11,8 +11,8 @@ import trio.testing
 import trmq
 from simulated.client.consuming import Clock, fill
 from simulated.client.lab import ClusterRig, pair, running, take
-from trmq.broker.service import Broker
 from trmq.broker.serving.handlers.consume import offset
+from trmq.broker.state.round import Round
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.client.fetch.offsets import BrokerOffsets
 from trmq.remoting import Answer, Connection, Job
@@ -219,7 +219,7 @@ async def test_a_new_slave_that_is_still_copying_takes_no_group_for_new(
         disk = lab.world.host("broker-a1").disk
         disk.hold = lambda: 0.5
         slave = await lab.start_slave()
-        await slave.store_service.written.reach(1_000_000)
+        await slave.opened.store_service.written.reach(1_000_000)
         lab.crash("a")
         disk.hold = None
         await trio.sleep(20)
@@ -238,10 +238,10 @@ async def test_a_new_slave_that_is_still_copying_takes_no_group_for_new(
 async def test_a_slow_broker_is_heard_on_since_when_a_group_is_there(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the slow broker knows it, and its answer takes two seconds."""
 
-    def slowly(broker: Broker, conn: Connection, command: Command) -> Answer:
+    def slowly(round_: Round, conn: Connection, command: Command) -> Answer:
         async def answer() -> Any:
             await trio.sleep(2)
-            return offset.query_consumer_offset(broker, conn, command)
+            return offset.query_consumer_offset(round_, conn, command)
 
         return Job(answer)
 
@@ -250,7 +250,7 @@ async def test_a_slow_broker_is_heard_on_since_when_a_group_is_there(autojump_cl
         await fill(mq, 3)
         await trio.sleep(3600)
         monkeypatch.setattr(offset, "YOUNG_BYTES", -1)
-        monkeypatch.setitem(lab.brokers["a"].handlers, RequestCode.QUERY_CONSUMER_OFFSET, slowly)
+        monkeypatch.setitem(lab.brokers["a"].round.handlers, RequestCode.QUERY_CONSUMER_OFFSET, slowly)
         async with lab.connect("service") as service, service.consumer("T", group="g") as consumer:
             assert sorted(message.queue.broker_name for message in await take(consumer, 6)) == list("aaabbb")
 

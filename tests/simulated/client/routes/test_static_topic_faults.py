@@ -274,7 +274,7 @@ async def test_a_retry_in_the_group_does_not_follow_a_queue_after_an_unknown_out
 
 async def test_a_retry_in_the_group_follows_a_queue_after_refusals(autojump_clock: MockClock) -> None:
     async with running("a", "b") as lab, lab.connect() as mq, mq.producer(retry_in_group=20) as producer:
-        operator, handlers = await created(lab), lab.brokers["a"].handlers
+        operator, handlers = await created(lab), lab.brokers["a"].round.handlers
         await send(producer, 1)
         codes = [ResponseCode.NOT_LEADER_FOR_QUEUE, ResponseCode.SYSTEM_BUSY]
         handlers[Code.SEND_MESSAGE_V2] = lambda broker, conn, command: encode_response(command, codes.pop() if codes[1:] else codes[0])
@@ -289,7 +289,7 @@ async def test_a_retry_in_the_group_follows_a_queue_after_refusals(autojump_cloc
 async def test_a_retry_in_the_group_stays_at_the_group_to_which_it_has_followed(autojump_clock: MockClock) -> None:
     """The old leader refuses until the queue has moved. The outcome of the first try at the new one is unknown."""
     async with running("a", "b") as lab, lab.connect() as mq, mq.producer(retry_in_group=20) as producer:
-        operator, old, new = await created(lab), lab.brokers["a"].handlers, lab.brokers["b"].handlers
+        operator, old, new = await created(lab), lab.brokers["a"].round.handlers, lab.brokers["b"].round.handlers
         await send(producer, 1)
         honest, codes = new[Code.SEND_MESSAGE_V2], [ResponseCode.SYSTEM_BUSY]
 
@@ -364,7 +364,7 @@ async def test_a_consumer_hands_over_its_queues_at_one_leader_while_another_is_d
             await producer.send("S", b"m", queue=QUEUES[1])
             await take(consumer, 1)
         assert lab.brokers["b"].offsets.query("g", "S", 0) == 1
-        assert lab.brokers["b"].locks.lock("g", QUEUES[1:], "another", lab.brokers["b"].clock_ms())
+        assert lab.brokers["b"].round.locks.lock("g", QUEUES[1:], "another", lab.brokers["b"].clock_ms())
 
 
 async def test_a_consumer_that_closes_before_its_retry_topic_has_a_route_leaves_an_offset_there(autojump_clock: MockClock) -> None:
@@ -412,8 +412,8 @@ async def test_a_body_that_cannot_be_published_again_becomes_a_dead_letter_at_it
     async with running("a", "b") as lab, lab.connect() as mq:
         operator = await created(lab)
         for name, following in "ab", "ba":
-            lab.brokers[name].put(PutRequest("S", operator.parts[0][-1].queue_id, b"no zlib", {}, sys_flag=COMPRESSED))
-            await lab.brokers[name].commit()
+            lab.brokers[name].opened.appender.put(PutRequest("S", operator.parts[0][-1].queue_id, b"no zlib", {}, sys_flag=COMPRESSED))
+            await lab.brokers[name].opened.commit()
             await operator.move(following)
             await trio.sleep(10)
         async with mq.consumer("S", group="g", from_where="first", orderly=orderly) as consumer:

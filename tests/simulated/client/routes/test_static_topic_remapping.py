@@ -200,7 +200,7 @@ async def test_a_new_epoch_hides_no_move_from_a_master_that_has_missed_it(autoju
         await tell_only_the_new_leader(operator)
         await trio.sleep(40)
         topics.update(topics.table["S"], before)  # as at a promoted slave that was away
-        await _spread_epoch(lab.brokers["b"], "S")
+        await _spread_epoch(lab.brokers["b"].round, "S")
         await trio.sleep(40)
         assert [0 in lab.brokers[name].topics.mappings["S"].led() for name in "ab"] == [False, True]
 

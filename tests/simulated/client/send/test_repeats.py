@@ -17,7 +17,6 @@ from simulated.failover.group import Group
 from simulated.relay.rig import cluster
 from simulated.tls.certificates import Authority
 from trmq.broker.serving.handlers.produce.marked import MarkedSend
-from trmq.broker.serving.switching.hand_over import drain
 from trmq.client.core.key_homes import ELECTION_S, SWITCH_S
 from trmq.errors import RemoteProtocolError, SendFailed
 from trmq.sim.world import World
@@ -72,7 +71,7 @@ async def kill_with_a_lost_tail(group, master):
 
 
 async def stop(group, master):
-    await drain(group[master])
+    await group[master].drain()
     group.crash(master)
 
 
@@ -304,13 +303,13 @@ async def test_a_repeat_that_the_new_master_refuses_at_first_is_stored_once(auto
 
 
 async def test_a_commit_that_a_slave_refuses_is_repeated(autojump_clock):
-    def refuse_twice(broker, conn, command):
+    def refuse_twice(round_, conn, command):
         if next(refusals) < 2:
             return not_master_answer(command, ResponseCode.SLAVE_NOT_AVAILABLE, "this broker is a slave")
-        return end(broker, conn, command)
+        return end(round_, conn, command)
 
     async with running() as lab, lab.connect() as mq, mq.producer(group="shop", checker=is_paid) as producer:
-        handlers, refusals = lab.brokers["a"].handlers, count()
+        handlers, refusals = lab.brokers["a"].round.handlers, count()
         end, handlers[RequestCode.END_TRANSACTION] = handlers[RequestCode.END_TRANSACTION], refuse_twice
         async with producer.transaction("T", "paid") as transaction:
             await trio.sleep(1)

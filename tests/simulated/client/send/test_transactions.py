@@ -111,7 +111,7 @@ async def test_the_block_does_not_run_unless_the_half_message_is_safe(autojump_c
                 with pytest.raises(error, match=words):
                     async with one.transaction("T", b"x"):
                         pytest.fail("the block has run")
-        assert len(lab.brokers["a"].transactions.ledger) == 0
+        assert len(lab.brokers["a"].opened.transactions.ledger) == 0
 
 
 async def test_an_operator_resumes_a_transaction_that_had_too_many_checks(autojump_clock: MockClock) -> None:

@@ -49,7 +49,7 @@ async def read_beyond_a_power_cut(made, restarts=False):
     await send(made, master, b"old", 4)
     await commit(made, master, 2)
     for name in made.names:
-        await made[name].store_service.flush()
+        await made[name].opened.store_service.flush()
     await send(made, master, b"lost", 3)
     master = await cut_the_power(made, restarts)
     await send(made, master, b"new", 6)
@@ -100,7 +100,7 @@ async def test_a_slave_without_a_master_does_not_serve_the_old_offset(autojump_c
     async with group(mode, **NEVER_FLUSHES) as made:
         slave = made.others(await read_beyond_a_power_cut(made))[0]
         made.cut(slave)
-        await until(lambda: not made[slave].replication.link_is_up, 60)
+        await until(lambda: not made[slave].round.replication.link_is_up, 60)
         assert (await pull(made, slave, 7)).code == ResponseCode.SYSTEM_BUSY
 
 
@@ -111,7 +111,7 @@ async def test_a_master_that_has_committed_since_its_crash_is_sure_after_a_clean
         made[master].stop()
         await trio.sleep(10)
         made.crash(master)
-        assert (await made.start(master)).replica.intact
+        assert (await made.start(master)).opened.replica.intact
 
 
 @pytest.mark.slow
@@ -160,7 +160,7 @@ async def test_a_wiped_slave_saves_the_parting_before_it_copies_a_record(autojum
         disk.latency = lambda op, path: 0.5 * path.startswith("trmq/role")
         made.lab.nursery.start_soon(made.start, wiped)
         await until(lambda: wiped in made.lab.brokers and made[wiped].store.max_phy > 0, 30)
-        assert b'"partedAt":%d,' % made[master].identity.parted_at in disk.peek("trmq/role.json", durable=True)
+        assert b'"partedAt":%d,' % made[master].opened.identity.parted_at in disk.peek("trmq/role.json", durable=True)
 
 
 @pytest.mark.slow
@@ -169,7 +169,7 @@ async def test_a_second_power_cut_keeps_the_first_parting_and_renews_it_on_the_s
     async with group(mode, **NEVER_FLUSHES) as made:
         await read_beyond_a_power_cut(made)
         for name in made.names:
-            await made[name].store_service.flush()
+            await made[name].opened.store_service.flush()
         for name in made.names:
             made[name].host.clock.skew_ms = down_ms
         master = await cut_the_power(made)

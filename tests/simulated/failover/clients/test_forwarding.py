@@ -9,7 +9,6 @@ from simulated.failover.group import MODES, OK, group, until
 from trmq.broker.membership.failover.slave import ElectedJoining
 from trmq.broker.services.cluster.cluster_lookup import registered_master
 from trmq.broker.serving.switching import forwarding
-from trmq.broker.serving.switching.hand_over import drain
 from trmq.errors import ConnectionLost
 from trmq.remoting import connection
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -53,10 +52,10 @@ async def test_each_send_at_the_former_master_is_stored_once_and_in_order(autoju
             @nursery.start_soon
             async def poll_the_route():
                 for _ in range(200):
-                    routed.add(await registered_master(broker.remoting, broker.config, broker.config.namesrv_addr))
+                    routed.add(await registered_master(broker.round.remoting, broker.config, broker.config.namesrv_addr))
                     await trio.sleep(0.005)
 
-            nursery.start_soon(*((drain, broker) if how == "drain" else (transfer, made, old)))
+            nursery.start_soon(*((broker.drain,) if how == "drain" else (transfer, made, old)))
             for offset in range(1, 200):
                 answer = await client.send("T", b"x")
                 assert (answer.code, answer.ext.get("queueOffset")) == (OK, str(offset)), answer.remark
@@ -165,7 +164,7 @@ async def test_a_stop_waits_only_while_that_helps_a_producer(autojump_clock, mod
     async with group(mode, **({"preferred_leader_id": "n0"} if mode == "vote" else {})) as made, trio.open_nursery() as nursery:
         await trio.sleep(15)
         client = await producer_at(made, old := await made.master())
-        nursery.start_soon(drain, made[old])
+        nursery.start_soon(made[old].drain)
         await trio.sleep(20)
         assert nursery.child_tasks
         assert made[old].is_slave

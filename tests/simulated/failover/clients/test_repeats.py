@@ -11,7 +11,6 @@ import trio
 from simulated.broker.produce.marking import AGAIN, ask, many, offsets, one
 from simulated.failover.group import MODES, OK, group
 from trmq.broker.serving.handlers.produce import send
-from trmq.broker.serving.switching.hand_over import drain
 from trmq.errors import ConnectionLost
 from trmq.message import LITE_TOPIC
 from trmq.wire.codes import RequestCode
@@ -134,7 +133,7 @@ async def test_a_master_whose_role_ends_refuses_only_as_not_the_master(autojump_
         if fault == "stop":
             made[old].stop()
         elif fault == "drain":
-            nursery.start_soon(drain, made[old])
+            nursery.start_soon(made[old].drain)
         else:
             made.cut(old)
         for other in made.others(old) if fault == "reset" else ():

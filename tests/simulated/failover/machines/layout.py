@@ -11,7 +11,6 @@ from simulated.broker.secured import PROTECTED, ROOT, SECURED, user
 from simulated.client.lab import SMALL, ClusterRig
 from simulated.failover.group import until
 from trmq.broker.service import Broker
-from trmq.broker.serving.switching.hand_over import drain
 from trmq.cli.servers.group_keys import name_of
 from trmq.config import BrokerConfig, NamesrvConfig
 from trmq.config.access import OF_NAME_SERVER
@@ -59,7 +58,7 @@ class Machines:
         """`how` is "kill", "power", "stop", or "replace": the next start has empty disks and new addresses."""
 
         async def stop(broker):
-            await drain(broker)
+            await broker.drain()
             broker.stop()
             await until(lambda: not broker.host.disk.exists("abort"), 30)
 

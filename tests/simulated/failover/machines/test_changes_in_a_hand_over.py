@@ -29,7 +29,7 @@ async def test_no_change_fails_in_a_hand_over(autojump_clock, seed, mode):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(change, name := f"x{step}")
                 await trio.sleep(step * 0.005)
-                made[old].nursery.start_soon(hand_over.transfer, made[old], new.failover.own_id)
+                made[old].round.nursery.start_soon(hand_over.transfer, made[old].round, new.failover.own_id)
             await made.master(but=old)
             assert (name in new.topics, new.groups.get(name) is not None, name in new.users.table) == (False, True, True)
 
@@ -38,7 +38,7 @@ async def test_sends_are_forwarded_to_a_machine_that_was_replaced_since_the_last
     async def move(to):
         master = made.brokers[made.masters()["a"]]["a"]
         if master is not made.brokers[to]["a"]:
-            master.nursery.start_soon(hand_over.transfer, master, to + 1)
+            master.round.nursery.start_soon(hand_over.transfer, master.round, to + 1)
         await trio.sleep(1)
 
     async with machines(seed, 1) as (made, mq):

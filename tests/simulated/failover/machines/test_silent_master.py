@@ -52,7 +52,7 @@ async def outages(seed, count):
             host.resume()
             if not is_paused:
                 await made.start(master)
-            await until(lambda: sum(made[name].replication.link_is_up for name in made.names) == 2, 30)
+            await until(lambda: sum(made[name].round.replication.link_is_up for name in made.names) == 2, 30)
             await trio.sleep(dice.uniform(0.5, 2))
     return found
 

@@ -60,7 +60,7 @@ async def force(made: Group, **config: Any) -> str:
 async def bring_back(made: Group, *names: str) -> None:
     for name in names:
         await made.start(name)
-    await until(lambda: all(made[name].failover.is_standby and made[name].replication.link_is_up for name in names), 30)
+    await until(lambda: all(made[name].failover.is_standby and made[name].round.replication.link_is_up for name in names), 30)
     await trio.sleep(2)
 
 
@@ -140,7 +140,7 @@ async def test_transactions_keep_their_decisions_and_timers_their_times(autojump
         messages = await stored(await made.client(master), "T")
         assert [one.body for one in messages] == [b"shared", b"fired", b"newer", b"early", b"committed", b"lite"]
         assert messages[-1].properties["INNER_MULTI_QUEUE_OFFSET"] == "1"
-        assert made[master].transactions.report()["transactionsOpen"] == "1"
+        assert made[master].opened.transactions.report()["transactionsOpen"] == "1"
         await trio.sleep_until(due + 3)
         assert sorted((await made.read(master))[6:]) == [b"level", b"timer"]
 
@@ -294,7 +294,7 @@ async def test_retention_takes_only_the_shared_log_while_the_tail_has_no_room(au
         with patch.object(SlaveJoin, "with_room", side_effect=CannotFollow("no room")):
             await made.start("0")
             await trio.sleep(5.5)
-            shared_end, policy = made[master].failover.epochs.entries[-1].start, made["0"].store_service.cleaner.policy
+            shared_end, policy = made[master].failover.epochs.entries[-1].start, made["0"].opened.store_service.cleaner.policy
             assert made[master].store.min_phy > shared_end + 1
             assert [await policy.may_remove(end) for end in (shared_end, shared_end + 1)] == [True, False]
         await until(lambda: counts(made) != [0], 60)

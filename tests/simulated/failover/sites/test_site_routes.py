@@ -95,5 +95,5 @@ async def test_a_silent_name_server_delays_only_the_first_requests(autojump_cloc
                 with trio.fail_after(within):  # simulated
                     broker.registration.topics_changed([topic])
                     await broker.registration.told()
-                    assert await broker.routes.queues(broker.remoting, broker.config.namesrv_addresses, topic)
+                    assert await broker.routes.queues(broker.round.remoting, broker.config.namesrv_addresses, topic)
                     assert await mq.admin.cluster()

@@ -83,12 +83,12 @@ async def test_a_silent_standby_delays_neither_a_deletion_nor_a_hand_over(autoju
         made.cut("3")
         with trio.fail_after(COPY_S * 0.9):
             assert (await (await made.client(master)).ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == OK
-            await transfer(made[master], int(made.others(master)[0]) + 1)
+            await transfer(made[master].round, int(made.others(master)[0]) + 1)
 
 
 async def test_a_standby_is_neither_counted_nor_suggested(autojump_clock):
     async with group("vote", standbys=1) as made:
-        replication = made[await with_two_messages(made)].replication
+        replication = made[await with_two_messages(made)].round.replication
         assert 4 in replication.replicas.identified
         assert replication.policy.in_sync() == 3
         assert replication.busy_suggestion(4) != 4
@@ -97,7 +97,7 @@ async def test_a_standby_is_neither_counted_nor_suggested(autojump_clock):
 async def test_a_standby_gets_batches_until_it_is_a_voter(autojump_clock):
     async def writes_for_twenty_sends():
         ends = []
-        with made["3"].store_service.written.watching(ends.append):
+        with made["3"].opened.store_service.written.watching(ends.append):
             for _ in range(20):
                 await send(made, master, b"x")
                 await trio.sleep(STANDBY_BATCH_S / 10)
@@ -119,7 +119,7 @@ async def test_the_clocks_of_the_standbys_do_not_outvote_the_voters(autojump_clo
         for name in made.standbys:
             made[name].host.clock.skew_ms = 3_600_000
         await trio.sleep(35)
-        assert made[master].store_service.clock.corrections.count == 0
+        assert made[master].opened.store_service.clock.corrections.count == 0
 
 
 # --- what it refuses and reports
@@ -269,7 +269,7 @@ async def test_a_lost_deletion_does_not_survive_on_a_broker_without_a_tail(autoj
     async with group("vote", standbys=3) as made:
         await with_two_messages(made)
         part(made, made.names, made.standbys)
-        await made["5"].deletion_copy().forget({"T": made["5"].store.max_phy + 100})  # its table was ahead of its log
+        await made["5"].opened.deletion_copy().forget({"T": made["5"].store.max_phy + 100})  # its table was ahead of its log
         await made["5"].metadata.saved()
         made.crash("5")
         for name in made.names:

@@ -111,10 +111,10 @@ async def test_a_broker_avoids_the_role_while_its_bad_sector_lasts(autojump_cloc
             await made.start(old)
             await trio.sleep(40)
             assert await made.master() == new
-            assert not made[old].replica.may(Permission.STAY_LEADER)
+            assert not made[old].opened.replica.may(Permission.STAY_LEADER)
         made.crash(old)
         disk.heal()
         await made.start(old)
         await trio.sleep(40)
-        assert made[old].replica.may(Permission.STAY_LEADER)
+        assert made[old].opened.replica.may(Permission.STAY_LEADER)
         assert await made.master() == (old if mode == "vote" else new)

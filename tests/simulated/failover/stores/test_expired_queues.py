@@ -63,7 +63,7 @@ async def test_only_a_late_copy_doubts_a_queue_that_was_empty_at_its_promotion(a
             await put(client, body)
         await trio.sleep(15)
         for name in ["a"] if copies_late else ["a", "a1"]:
-            assert await two.lab.brokers[name].store_service.cleaner.clean(master.now_ms() + WEEK_MS, due=True)
+            assert await two.lab.brokers[name].opened.store_service.cleaner.clean(master.now_ms() + WEEK_MS, due=True)
         slave = await two.slave(**SMALL) if copies_late else two.lab.brokers["a1"]
         await trio.sleep(15)
         await switch(master, slave)

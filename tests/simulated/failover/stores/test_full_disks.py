@@ -58,7 +58,7 @@ async def test_a_full_slave_stops_copying_says_so_and_goes_on_when_it_has_room(a
         caplog.clear()
         await trio.sleep(30)
         assert (made[slave].store.min_phy, made[slave].store.log.segments[-1].end) == (0, end)
-        assert "has stopped copying" in made[slave].replication.report()["haProblem"]
+        assert "has stopped copying" in made[slave].round.replication.report()["haProblem"]
         assert "following a" not in caplog.text.replace("not following a", ""), "it does not come and go"
         assert await made.send(master, b"x") == [OK]
         made[slave].host.disk.capacity = None
@@ -70,7 +70,7 @@ async def test_a_slave_that_has_stopped_copying_still_deletes_what_its_master_ha
         master, slave = await with_backlog(made, 120)
         fill(made, slave, 0.96)
         await made.send(master, *[BODY] * 8)
-        assert not made[slave].replication.link_is_up
+        assert not made[slave].round.replication.link_is_up
         for name in made.others(slave):
             fill(made, name, 0.90)
         await trio.sleep(50)

@@ -85,7 +85,7 @@ async def test_an_operator_gives_the_older_records_up(autojump_clock, caplog, mo
         for name in "12":
             await made.start(name)
         assert await made.send(await made.master(), b"on") == [OK]
-        assert [made[name].group_file.lacks_from for name in "12"] == [None, None]
+        assert [made[name].opened.group_file.lacks_from for name in "12"] == [None, None]
 
 
 async def test_a_log_is_whole_when_the_master_has_deleted_the_older_records(autojump_clock, mode, seed):
@@ -135,7 +135,7 @@ async def test_the_only_slave_gets_the_older_records(autojump_clock, mode, seed)
         await begin_with_the_last_file(made)
         await move(made, "0", mode)
         await trio.sleep(120)
-        lacks_from = made["1"].group_file.lacks_from
+        lacks_from = made["1"].opened.group_file.lacks_from
     assert lacks_from is None
 
 
@@ -145,7 +145,7 @@ async def test_a_slave_notices_that_the_master_has_deleted_the_older_records(aut
         fill(made, "1", "2")
         await move(made, "0", mode)
         await trio.sleep(5)
-        assert all(made[name].group_file.lack for name in "12")
+        assert all(made[name].opened.group_file.lack for name in "12")
         await expire(made["0"])
         await trio.sleep(70)
         for name in "012":
@@ -209,5 +209,5 @@ async def test_older_records_that_end_before_the_winners_log_are_kept(autojump_c
         await made.lab.start_broker("behind", broker_name="a", broker_role="SLAVE", broker_id=9, file_reserved_time=0, **SMALL)
         await trio.sleep(30)
         assert b"old" in made.log("behind")
-        assert "lacks the records between" in made["behind"].replication.slave.problem
+        assert "lacks the records between" in made["behind"].round.replication.slave.problem
         assert masters(made) == [winner]

@@ -28,4 +28,4 @@ async def test_a_slave_keeps_the_only_copy_at_a_master_that_began_with_the_last_
         slave = await two.slave(**SMALL)
         await trio.sleep(10)
         assert await bodies(two, "a1") == [b"old"]
-        assert "may have the only copy" in slave.replication.report()["haProblem"]
+        assert "may have the only copy" in slave.round.replication.report()["haProblem"]

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from functools import partial
 from typing import Any, Self
 
+from trmq.broker.base.latest import Latest
 from trmq.broker.tables.table import WHOLE, Entry, Key, Table, Watcher
 from trmq.wire.codes import RequestCode
 
@@ -19,10 +20,10 @@ class DelayEntry(Entry, tag="delay", frozen=True):
 
     @classmethod
     def read(cls, table: DelayTable, name: str, part: None) -> Self:
-        return cls(name, table.service().text().decode())
+        return cls(name, table.service.require().text().decode())
 
     def apply(self, table: DelayTable) -> None:
-        table.service().replace(self.text.encode())
+        table.service.require().replace(self.text.encode())
 
 
 PROGRESS: Key = DelayEntry, ""
@@ -36,21 +37,22 @@ class DelayTable(Table):
     copied_by = RequestCode.GET_ALL_DELAY_OFFSET
     is_progress = True
 
-    def __init__(self, service: Callable[[], DelayService]) -> None:
-        self.service = service
+    def __init__(self) -> None:
+        self.service = Latest[DelayService]()
+        """That of the store that was opened last. The table is used only while a store is open."""
 
     def load(self, text: bytes | None) -> None:
-        self.service().load(text)
+        self.service.require().load(text)
 
     def encode(self) -> Iterable[bytes]:
-        return self.service().encode()
+        return self.service.require().encode()
 
     def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
-        if any(level.offset for level in self.service().levels):
+        if any(level.offset for level in self.service.require().levels):
             yield PROGRESS, WHOLE
 
     def take_lowered(self) -> Iterator[tuple[Key, Iterable[Any]]]:
-        for level in self.service().levels:
+        for level in self.service.require().levels:
             if level.lowered:
                 level.lowered = False
                 yield PROGRESS, WHOLE
@@ -62,4 +64,4 @@ class DelayTable(Table):
         return True
 
     def watch(self, watcher: Watcher | None) -> None:
-        self.service().worker.on_moved = watcher and partial(watcher, PROGRESS, WHOLE, True)
+        self.service.require().worker.on_moved = watcher and partial(watcher, PROGRESS, WHOLE, True)

@@ -132,7 +132,7 @@ class TimerService(Feature):
 
         Returns how many the kernel has taken. 0 leaves the next timer to Python.
         """
-        writer = self.broker.kernel_writer
+        writer = self.broker.round.require().kernel_writer
         if writer is None or (target := writer.target()) is None:
             return 0
         _, _, units, _, ends, _ = encoded = kernel.native.deliver_timers(records, at, target)
@@ -389,7 +389,7 @@ class TimerService(Feature):
         (`GIVE_UP_S`).
         """
         store = self._store
-        refusing = bool(self.broker.disk_full.problem)
+        refusing = bool(self.broker.disk_full.problem(self.broker.store))
         self._asked_at = trio.current_time()
         with trio.move_on_after(COPY_S) as waited:
             while (needed := await loaded(store.disk, partial(self._needed_from, None))) < end:

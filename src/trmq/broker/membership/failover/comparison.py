@@ -8,20 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Container
 from contextlib import suppress
-from typing import Protocol
 
 import msgspec
 import trio
 
-from trmq.broker.features.dedup.duplicates import Duplicates
-from trmq.broker.services.cluster.replication import Replication
 from trmq.broker.services.fitness.check import FitnessCheck
 from trmq.broker.services.fitness.rule import Backoff, Measures
-from trmq.config import BrokerConfig
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.errors import RemoteProtocolError, TrmqError
-from trmq.log import Store
 from trmq.remoting import Connection
-from trmq.replica.standing.assignment import Failover
 from trmq.replica.standing.replica_state import Condition, Permission
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
@@ -47,71 +43,59 @@ class Report(msgspec.Struct, frozen=True):
     log_start: int = 0
 
 
-class Compared(Protocol):
-    """What a broker reports of itself, and its connections to its slaves."""
-
-    config: BrokerConfig
-    duplicates: Duplicates | None
-    failover: Failover | None
-    fitness: FitnessCheck
-    replication: Replication
-    store: Store
-
-    @property
-    def public_address(self) -> str: ...
-
-
-def own_report(broker: Compared, successor: int = 0) -> Report:
+def own_report(opened: OpenStore, successor: int = 0) -> Report:
     """This broker's report. A master passes the id of the slave to which it hands over now."""
-    assert broker.failover is not None
-    replica = broker.failover.replica
-    check = broker.fitness
+    broker = opened.broker
+    assert opened.failover is not None
+    replica = opened.failover.replica
+    check = opened.fitness
     has_log = replica.may(Permission.LEAD) and replica.may(Permission.SERVE_AS_MASTER) and not replica.holds(Condition.STOPPING)
-    is_starting = broker.duplicates is not None and broker.duplicates.is_filling
+    is_starting = opened.duplicates is not None and opened.duplicates.is_filling
     number = 0 if is_starting or check.invitations.left_s > 0 else broker.config.spread_number
     return Report(
-        broker_id=broker.failover.own_id,
+        broker_id=opened.failover.own_id,
         address=broker.public_address,
         measures=check.measure(),
         backoff=check.backoff,
         has_log=has_log,
         successor=successor,
         spread_number=number,
-        log_start=broker.store.min_phy,
+        log_start=opened.store.min_phy,
     )
 
 
-async def ask_slaves(broker: Compared, ids: Container[int], successor: int = 0) -> dict[int, Report]:
+async def ask_slaves(round_: Round, ids: Container[int], successor: int = 0) -> dict[int, Report]:
     """Send the master's report to the slaves with these ids. Returns the reports of those that answer, by id.
 
     A slave begins a probe with each answer, so its first answer has no result of a probe.
     """
-    body = msgspec.json.encode(own_report(broker, successor))
+    opened = round_.opened
+    body = msgspec.json.encode(own_report(opened, successor))
     reports = dict[int, Report]()
 
     async def ask(conn: Connection, broker_id: int) -> None:
         with suppress(TrmqError):
             answer = await conn.request(RequestCode.TRMQ_COMPARE_FITNESS, None, body, timeout=ASK_S)
-            reports[broker_id] = _take(broker.fitness, answer)
+            reports[broker_id] = _take(opened.fitness, answer)
 
     async with trio.open_nursery() as nursery:
-        for conn, slave in broker.replication.members.items():
+        for conn, slave in round_.replication.members.items():
             if slave.broker_id in ids:
                 nursery.start_soon(ask, conn, slave.broker_id)
     return reports
 
 
-def answer_master(broker: Compared, command: Command) -> tuple[Report, bytes]:
+def answer_master(opened: OpenStore, command: Command) -> tuple[Report, bytes]:
     """Serve the master's request on a slave, and begin a probe.
 
     Returns the master's report, and the answer's frame. Raises `RemoteProtocolError`.
     """
-    theirs = _take(broker.fitness, command)
-    mine = own_report(broker)
+    theirs = _take(opened.fitness, command)
+    mine = own_report(opened)
     if theirs.successor == mine.broker_id:
-        broker.fitness.invited_until = trio.current_time() + INVITED_S
-        broker.fitness.count_invitation()
-    broker.fitness.probe()
+        opened.fitness.invited_until = trio.current_time() + INVITED_S
+        opened.fitness.count_invitation()
+    opened.fitness.probe()
     return theirs, encode_response(command, ResponseCode.SUCCESS, body=msgspec.json.encode(mine))
 
 

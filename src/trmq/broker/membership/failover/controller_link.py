@@ -25,18 +25,18 @@ from typing import Protocol
 
 import trio
 
+from trmq.broker.base.latest import Latest
 from trmq.broker.services.cluster.cluster_lookup import has_run, is_master
-from trmq.broker.services.cluster.replication import Replication
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.common.remedies import forget
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, ConnectionLost, DiskFull, RemoteProtocolError, RemoteRefused, RequestTimeout
-from trmq.host import Host
 from trmq.log import Store
 from trmq.raft.election import COMPARE_S
 from trmq.remoting import RemotingClient
 from trmq.replica.standing.assignment import Failover, RoleAssignment, no_voters
-from trmq.replica.standing.group_file import GroupFile
-from trmq.replica.standing.identity import CLEAN, Identity
+from trmq.replica.standing.identity import CLEAN
 from trmq.replica.standing.replica_state import Permission
 from trmq.replica.sync_state_set import SyncStateSet
 from trmq.route.controller_client import ControllerClient
@@ -81,12 +81,10 @@ NOT_ALTERED = frozenset(
 
 
 class Caller(Protocol):
-    """The parts of a broker that its requests to the controller describe."""
+    """The address and the clock in the requests to the controller: those of a `BrokerProcess`, or of a node of the event simulator."""
 
     @property
     def public_address(self) -> str: ...
-    @property
-    def store(self) -> Store: ...
     def now_ms(self) -> int: ...
 
 
@@ -98,10 +96,17 @@ class ControllerSession(ABC):
     """
 
     def __init__(
-        self, config: BrokerConfig, broker: Caller, failover: Failover, controller: ControllerClient, clock: Callable[[], float]
+        self,
+        config: BrokerConfig,
+        broker: Caller,
+        store: Store,
+        failover: Failover,
+        controller: ControllerClient,
+        clock: Callable[[], float],
     ) -> None:
         self._config = config
         self._broker = broker
+        self._store = store
         self._failover = failover
         self._controller = controller
         self._clock = clock
@@ -187,11 +192,11 @@ class ControllerSession(ABC):
             broker_id=failover.own_id,
             epoch=epoch,
             max_offset=end,
-            confirm_offset=self._broker.store.confirm,
+            confirm_offset=self._store.confirm,
             heartbeat_timeout_mills=config.controller_heartbeat_timeout_ms,
             election_priority=config.broker_election_priority,
             trmq_keeps_set=True,
-            trmq_min_offset=self._broker.store.min_phy if failover.assignment.rule is None else self._began,
+            trmq_min_offset=self._store.min_phy if failover.assignment.rule is None else self._began,
             trmq_rebooted=self._rebooted or None,
             trmq_known_epoch=max(epoch, failover.assignment.epoch),
             trmq_all_ack=config.all_ack_in_sync_state_set,
@@ -366,7 +371,7 @@ class ControllerSession(ABC):
             intact = self._replica.may(Permission.VOUCH_FOR_COMMITS) and len(members.sync_state_set) > 1
             failover.assign(RoleAssignment(epoch, self._broker.public_address, rule, intact))
             self._serve_by = self._clock() + self._serve_s
-            self._began = self._broker.store.min_phy
+            self._began = self._store.min_phy
             self._decline_s = min(2 * self._decline_s, DECLINE_MAX_S)
         failover.problem = ""
         rule.expect(alive)
@@ -404,28 +409,20 @@ class ControllerSession(ABC):
         self._failover.wake.set()
 
 
-class Controlled(Caller, Protocol):
-    """What a broker needs to reach the controller, and to tell it of its store's past."""
-
-    config: BrokerConfig
-    group_file: GroupFile
-    host: Host
-    identity: Identity
-    last_stop: str
-    remoting: RemotingClient
-    replication: Replication
-
-
 class ControllerLink(ControllerSession):
     """The `Elector` of controller mode: it runs a `ControllerSession` in Trio tasks. Its connections live in `nursery`."""
 
-    _broker: Controlled
-
-    def __init__(self, broker: Controlled, failover: Failover, nursery: trio.Nursery) -> None:
+    def __init__(
+        self, opened: OpenStore, latest_round: Latest[Round], failover: Failover, nursery: trio.Nursery, remoting: RemotingClient
+    ) -> None:
+        broker = opened.broker
         controller = ControllerClient(
             broker.host, nursery, broker.config.controller_addresses, failover.wake.set, broker.config.inner_credentials
         )
-        super().__init__(broker.config, broker, failover, controller, trio.current_time)
+        super().__init__(broker.config, broker, opened.store, failover, controller, trio.current_time)
+        self._opened = opened
+        self._latest_round = latest_round
+        self._remoting = remoting
         self._beat_now = Broadcast()
 
     async def transfer(self, broker_id: int) -> None:
@@ -456,8 +453,9 @@ class ControllerLink(ControllerSession):
 
         It also finds out for how many stores the first election of a new controller is to wait.
         """
-        broker = self._broker
-        disk = self._broker.host.disk
+        opened = self._opened
+        broker = opened.broker
+        disk = broker.host.disk
         code = f"{broker.public_address};{broker.now_ms()}{broker.host.random.getrandbits(20)}"
         while (found := saved_id(disk, self._config)) is None:
             try:
@@ -467,23 +465,23 @@ class ControllerLink(ControllerSession):
                 self._complain(f"this new broker waits for an id from the controller: {error}")
                 await trio.sleep(self._config.broker_heartbeat_interval / 1000)
         await remove_file(disk, CLAIM_PATH)  # a kill may have left it, and it would bring this id back to an emptied store
-        self._was_slave = broker.identity.role == "SLAVE" and broker.store.max_phy > 0
-        self._was_member = broker.store.max_phy > 0 or not broker.group_file.is_empty
+        self._was_slave = opened.identity.role == "SLAVE" and opened.store.max_phy > 0
+        self._was_member = opened.store.max_phy > 0 or not opened.group_file.is_empty
         # A master that has stopped cleanly has the group's whole log. After any other past, another store may have a better one.
-        if not (broker.identity.was_master and broker.last_stop in CLEAN):
+        if not (opened.identity.was_master and opened.last_stop in CLEAN):
             self._awaits = await self._former_stores()
             self._awaits_until = self._clock() + COMPARE_S
         return found
 
     async def _former_stores(self) -> int:
         """How many stores the group had, as far as this broker can tell. 0 for a new group, and for a master that was always alone."""
-        broker = self._broker
-        file = self._broker.group_file
+        opened = self._opened
+        file = opened.group_file
         # Ask before this broker registers at the name servers, because that makes them forget that the group was down.
         if not self._was_member:
-            return int(await has_run(broker.remoting, broker.config))
+            return int(await has_run(self._remoting, opened.broker.config))
         if file.is_empty:
-            return 0 if broker.identity.role == "ASYNC_MASTER" else 2
+            return 0 if opened.identity.role == "ASYNC_MASTER" else 2
         return file.known.slaves and file.known.slaves + 1
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
@@ -517,11 +515,12 @@ class ControllerLink(ControllerSession):
                 await self._beat_now.wait()
 
     async def _heartbeat(self, address: str) -> None:
-        self._broker.replication.dispatch_deferred()  # the controller recognizes an old copy of this store by the confirm offset
+        # The controller recognizes an old copy of this store by the confirm offset.
+        self._latest_round.require().replication.dispatch_deferred()
         await super()._heartbeat(address)
 
     def _store_id(self) -> str:
-        return self._broker.identity.store_id
+        return self._opened.identity.store_id
 
     def _beat_soon(self) -> None:
         self._beat_now.notify_all()
@@ -532,7 +531,7 @@ class ControllerLink(ControllerSession):
                 nursery.start_soon(self._heartbeat, address)
 
     async def _refuse_twin(self, address: str) -> None:
-        if address != self._broker.public_address and await is_master(self._broker.remoting, self._config, address):
+        if address != self._broker.public_address and await is_master(self._remoting, self._config, address):
             raise ConfigError(
                 f"the running master at {address} has this broker's id {self._failover.own_id}, so this store is a copy of its store: "
                 f"{forget(PATH)} to get a new id"

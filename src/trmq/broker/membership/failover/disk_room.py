@@ -11,21 +11,14 @@ from __future__ import annotations
 
 from contextlib import suppress
 from math import inf
-from typing import Protocol
 
 import trio
 
-from trmq.broker.base.transitions import Transitions
-from trmq.broker.features.compaction.service import Compaction
-from trmq.broker.features.retention.policy import BrokerRetention
-from trmq.broker.services.cluster.replication import Replication
-from trmq.broker.services.fitness.check import FitnessCheck
-from trmq.broker.services.fitness.reserve import Reserve
-from trmq.broker.services.write.disk_full import DiskFullReporter
+from trmq.broker.base.latest import Latest
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.errors import DiskFull, TrmqError
-from trmq.log import Store, StoreService
 from trmq.log.base.retention import Pressure
-from trmq.remoting import RemotingClient
 from trmq.replica.commit import CommitRule
 from trmq.replica.join_protocol import ASK_S
 from trmq.replica.standing.assignment import Failover
@@ -45,40 +38,26 @@ REFUSED_S = 30.0
 """How long a broker avoids the master's role after a write that was refused."""
 
 
-class DiskUser(Protocol):
-    """The parts that fill the disk, measure it and make room, and the way to the slaves."""
-
-    compaction: Compaction
-    disk_full: DiskFullReporter
-    fitness: FitnessCheck
-    is_slave: bool
-    remoting: RemotingClient
-    replication: Replication
-    reserve: Reserve
-    retention_policy: BrokerRetention
-    rounds: Transitions
-    store: Store
-    store_service: StoreService
-
-
 class DiskRoom:
     """Reports a lack of room to the fitness check, and tells retention when it may delete unexpired files.
 
     It lives as long as the store is open.
     """
 
-    def __init__(self, broker: DiskUser, failover: Failover) -> None:
-        self._broker = broker
+    def __init__(self, opened: OpenStore, latest_round: Latest[Round], failover: Failover) -> None:
+        self._broker = opened.broker
+        self._opened = opened
+        self._latest_round = latest_round
         self._failover = failover
-        self._service = broker.store_service
-        self._store = broker.store
+        self._service = opened.store_service
+        self._store = opened.store
         self._refused_until = -inf
         self._began: tuple[CommitRule | None, float] = None, 0.0
         """The commit rule of the latest round as the master, and the time at which that round began."""
         self._offered_at: float | None = None
         """Since when a deletion waits for an emptier slave."""
-        broker.fitness.lacks_room = self._lacks_room
-        broker.retention_policy.elected = self
+        opened.fitness.lacks_room = self._lacks_room
+        opened.retention_policy.elected = self
 
     def _lacks_room(self) -> bool:
         if trio.current_time() < self._refused_until:
@@ -111,7 +90,7 @@ class DiskRoom:
         A connected slave that does not answer counts as emptier. One that lacks older records never takes over.
         """
         config = self._store.config
-        master = self._broker.replication.master
+        master = self._latest_round.require().replication.master
         if master is None:
             return False
         limit = min(config.disk_force_ratio, config.disk_warn_ratio, self._store.disk.usage(config.commit_log_path) - EMPTIER)
@@ -119,7 +98,9 @@ class DiskRoom:
             if master.sessions.connected(slave.broker_id) != slave or slave.broker_id in master.sessions.learners():
                 continue
             try:
-                answer = await self._broker.remoting.request(slave.address, RequestCode.GET_BROKER_RUNTIME_INFO, timeout=ASK_S)
+                answer = await self._latest_round.require().remoting.request(
+                    slave.address, RequestCode.GET_BROKER_RUNTIME_INFO, timeout=ASK_S
+                )
                 table = decode_body(answer.body, KVTable).table
                 if "trmqLacksFrom" not in table and float(table["commitLogDiskRatio"]) < limit:
                     return True
@@ -138,7 +119,7 @@ class DiskRoom:
         if not assignment.master or assignment.epoch > self._failover.epochs.last_number:
             self._broker.reserve.free_space()
         # A file system that reports no usage has no size. But with a compaction topic, no file could be deleted for an election.
-        if self._store.disk.usage("") or self._broker.compaction.holds_files:
+        if self._store.disk.usage("") or self._opened.compaction.holds_files:
             with suppress(DiskFull):
                 await self._broker.reserve.keep_space()
 

@@ -15,7 +15,7 @@ from trmq.broker.services.changes.elected import ElectedChanges
 from trmq.broker.services.write.put_hooks import PutRequest
 from trmq.broker.serving.server.requests import REQUESTS
 from trmq.broker.serving.switching import late_log
-from trmq.broker.state import BrokerState, Handler, RoleHandlers
+from trmq.broker.state.round import Handler, RoleHandlers, Round
 from trmq.broker.tables.log.change_reader import ChangeReader
 from trmq.errors import DiskFull
 from trmq.host import WouldBlock
@@ -66,21 +66,21 @@ class ElectedMaster(MasterRole):
 
     _changes: ElectedChanges
 
-    def __init__(
-        self, broker: BrokerState, failover: Failover, rule: CommitRule, reader: ChangeReader, disk: DiskRoom, sick: SickSlaves
-    ) -> None:
-        changes = ElectedChanges(broker.master_parts(), rule, partial(failover.resign, rule))
-        super().__init__(broker, reader, changes, partial(EpochMasterEnd, failover.epochs, lambda: rule.committed))
+    def __init__(self, round_: Round, failover: Failover, rule: CommitRule, reader: ChangeReader, disk: DiskRoom, sick: SickSlaves) -> None:
+        broker = round_.broker
+        opened = round_.opened
+        changes = ElectedChanges(round_.master_parts(), rule, partial(failover.resign, rule))
+        super().__init__(round_, reader, changes, partial(EpochMasterEnd, failover.epochs, lambda: rule.committed))
         self._failover = failover
         self._rule = rule
         self._disk = disk
-        self._succession = Succession(broker, failover, rule, sick, broker.metadata)
+        self._succession = Succession(round_, failover, rule, sick, broker.metadata)
         self._resumed = trio.Event()
-        self._lacks_old_records = not broker.replica.may(Permission.SERVE_AS_MASTER)
+        self._lacks_old_records = not opened.replica.may(Permission.SERVE_AS_MASTER)
         if self._lacks_old_records:
-            logger.error("%s", late_log.problem(broker.config, broker.group_file))
-        elif broker.identity.was_master or not broker.store.min_phy:
-            broker.group_file.note_whole()
+            logger.error("%s", late_log.problem(broker.config, opened.group_file))
+        elif opened.identity.was_master or not opened.store.min_phy:
+            opened.group_file.note_whole()
         if isinstance(rule, SyncStateSet):
             rule.learners = self.master.sessions.learners
 
@@ -89,7 +89,7 @@ class ElectedMaster(MasterRole):
         by_code = super()._working_handlers().by_code
         by_code |= {code: partial(_confirmed, by_code[code], self._changes) for code in CHANGING}
         if self._lacks_old_records:
-            by_code |= dict.fromkeys(NEED_THE_WHOLE_LOG, lambda broker, _, command: late_log.refuse(broker.group_file, command))
+            by_code |= dict.fromkeys(NEED_THE_WHOLE_LOG, lambda round_, _, command: late_log.refuse(round_.opened.group_file, command))
         return RoleHandlers(by_code, accepts_sends=not self._lacks_old_records)
 
     def _members_changed(self) -> None:
@@ -102,34 +102,34 @@ class ElectedMaster(MasterRole):
         Sends need not wait for the files of the new role, which cost nine syncs: every start begins as a slave. But if this log may lack
         records that consumers have read, the offset at which the logs diverge must be durable first.
         """
-        if await prepare_master_tables(self._broker):
-            await self._broker.note_role(changed=True)
+        if await prepare_master_tables(self._opened):
+            await self._opened.note_role(changed=True)
 
     async def start(self, nursery: trio.Nursery) -> None:
         self._disk.start(nursery, self._rule)
-        self._succession.start(nursery, self._broker.store_service)
+        self._succession.start(nursery, self._opened.store_service)
         if self._failover.sites is not None:
-            self._failover.marks.start(nursery, self._broker.store_service)
+            self._failover.marks.start(nursery, self._opened.store_service)
         await nursery.start(self._count_own_copy)
         self._failover.on_master = self._deposed
         await super().start(nursery)
 
     def _deposed(self, _former: RoleAssignment) -> None:
         """Stop the features at once. The round ends only some steps later, and records from that time would be a diverged tail."""
-        self._broker.features.stop()
+        self._opened.features.stop()
 
     async def _count_own_copy(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Connect the commit rule to the broker for this round, and count the copies again when the master writes or flushes.
 
         The master's own copy may be the last one that a record needs.
         """
-        broker = self._broker
-        service = self._broker.store_service
-        self._rule.on_change = broker.replication.recount
+        round_ = self._round
+        service = self._opened.store_service
+        self._rule.on_change = round_.replication.recount
         self._rule.on_transfer = self._pause_log
         self._failover.site_watchers.append(self._note_standbys)
         self._note_standbys()
-        broker.replication.recount()
+        round_.replication.recount()
         try:
             with service.flushed.watching(self._flushed) if service.config.sync_flush else service.written.watching(self._written):
                 task_status.started()
@@ -151,10 +151,10 @@ class ElectedMaster(MasterRole):
             self._resumed = trio.Event()
         else:
             self._resumed.set()
-        self._broker.store.paused = self._resumed.wait if paused else None
+        self._opened.store.paused = self._resumed.wait if paused else None
 
     def _flushed(self, _end: int) -> None:
-        self._broker.replication.recount()
+        self._round.replication.recount()
 
     def _written(self, _end: int) -> None:
         """Commit the written records if the master alone is a quorum.
@@ -162,20 +162,20 @@ class ElectedMaster(MasterRole):
         This runs inside a commit of the store, which dispatches its records afterwards.
         """
         if self._rule.quorum.size == 1:
-            self._broker.acks.pending.replicated()
-            self._broker.store.confirm_limit = self._rule.advance()
+            self._round.acks.pending.replicated()
+            self._opened.store.confirm_limit = self._rule.advance()
 
     async def run(self) -> None:
         """Under a vote, begin the epoch with a record. It commits the earlier records when a majority has it."""
-        broker = self._broker
+        opened = self._opened
         self._failover.wake.set()  # a notice may have come while the ports were closed
-        broker.nursery.start_soon(broker.note_role)
-        if broker.config.enable_dleger_commit_log:
+        self._round.nursery.start_soon(opened.note_role)
+        if self._broker.config.enable_dleger_commit_log:
             try:
                 while not self._rule.over and (blocked := self._append_first_record()) is not None:
                     await blocked.over()
-                await broker.commit()
-                broker.store_service.request_flush(broker.store.max_phy)
+                await opened.commit()
+                opened.store_service.request_flush(opened.store.max_phy)
             except DiskFull as error:
                 await give_up(self._failover, self._rule, error)
 
@@ -185,8 +185,8 @@ class ElectedMaster(MasterRole):
         The disk's limit for sends does not apply: without this record, consumers could not read what the group has.
         """
         try:
-            with beyond_the_disk_limit(self._broker.store):
-                self._broker.put(PutRequest(self._reader.topic, 0, b"epoch %d" % self._failover.serving.epoch, {}))
+            with beyond_the_disk_limit(self._opened.store):
+                self._opened.appender.put(PutRequest(self._reader.topic, 0, b"epoch %d" % self._failover.serving.epoch, {}))
         except WouldBlock as blocked:
             return blocked
         return None
@@ -202,7 +202,7 @@ class ElectedMaster(MasterRole):
                 await self._failover.elector.retire()
 
     async def finish(self) -> None:
-        self._broker.replica.commit_heard(self._rule.committed)
+        self._opened.replica.commit_heard(self._rule.committed)
         self._failover.on_master = lambda former: None
         await super().finish()
 
@@ -214,9 +214,9 @@ async def give_up(failover: Failover, rule: CommitRule, error: Exception) -> Non
     failover.resign(rule)
 
 
-def _confirmed(handler: Handler, changes: ElectedChanges, broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+def _confirmed(handler: Handler, changes: ElectedChanges, round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Run the handler of a request that changes a table, and answer when the change is committed. Upholds P-EL-12."""
-    answer: Answer = handler(broker, conn, command)
+    answer: Answer = handler(round_, conn, command)
     while isinstance(answer, Generator):
         answer = yield from answer
     done = answer

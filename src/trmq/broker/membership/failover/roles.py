@@ -7,16 +7,20 @@ import logging
 import attrs
 import trio
 
+from trmq.broker.base.latest import Latest
 from trmq.broker.base.master_work import with_room
 from trmq.broker.base.version import next_version
 from trmq.broker.services.cluster.registration import Marks
 from trmq.broker.services.fitness.rule import delaying_acks
-from trmq.broker.state import BrokerState
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.broker.tables.log.change_reader import ChangeReader, forget_position
 from trmq.common.generations import generation_of
 from trmq.errors import DiskFull
+from trmq.remoting import RemotingClient
 from trmq.replica.standing.assignment import Elector, Failover, RoleAssignment, forget_epochs
-from trmq.replica.standing.replica_state import Condition, Loss, Permission, ReplicaState, loss_at_start
+from trmq.replica.standing.replica_state import Condition, Permission
 from trmq.runtime.nursery import unless
 
 from .broker_id import forget_id
@@ -25,7 +29,7 @@ from .disk_room import DiskRoom
 from .master import ElectedMaster, give_up
 from .sick_slaves import SickSlaves
 from .slave import ElectedSlave
-from .vote import GroupVote, forget_vote
+from .vote import GroupVote
 
 logger = logging.getLogger("trmq.replica")
 
@@ -38,17 +42,31 @@ class ElectedRoles:
     It lives as long as the store is open. The elector runs in `nursery`, also between two rounds.
     """
 
-    def __init__(self, broker: BrokerState, failover: Failover, reader: ChangeReader, nursery: trio.Nursery) -> None:
+    def __init__(
+        self,
+        opened: OpenStore,
+        latest_round: Latest[Round],
+        failover: Failover,
+        reader: ChangeReader,
+        nursery: trio.Nursery,
+        remoting: RemotingClient,
+    ) -> None:
+        broker = opened.broker
         self._broker = broker
+        self._opened = opened
         self._failover = failover
         self._nursery = nursery
         voting = broker.config.enable_dleger_commit_log
-        self._elector: Elector = GroupVote(broker, failover) if voting else ControllerLink(broker, failover, nursery)
+        self._elector: Elector
+        if voting:
+            self._elector = GroupVote(opened, latest_round, failover)
+        else:
+            self._elector = ControllerLink(opened, latest_round, failover, nursery, remoting)
         failover.elector = self._elector
         self._running = False
-        self._disk = DiskRoom(broker, failover)
-        self._sick = SickSlaves(delaying_acks(sync_flush=broker.store.config.sync_flush))
-        broker.replica.is_unfit = self._is_unfit
+        self._disk = DiskRoom(opened, latest_round, failover)
+        self._sick = SickSlaves(delaying_acks(sync_flush=opened.store.config.sync_flush))
+        opened.replica.is_unfit = self._is_unfit
         self.changes = reader
         failover.work_done = self._work_done
         if voting:
@@ -71,22 +89,23 @@ class ElectedRoles:
 
     def _work_done(self) -> tuple[int, ...]:
         """How far the log is read for the queues, the tables and the window, and how many queues a promotion has left unopened."""
-        duplicates = self._broker.duplicates
-        unopened = 0 if self._broker.rounds.serving else len(self._broker.store.indexes.closed)
-        return self._broker.store.confirm, unopened, self.changes.position, 0 if duplicates is None else duplicates.pieces_read
+        duplicates = self._opened.duplicates
+        unopened = 0 if self._broker.rounds.serving else len(self._opened.store.indexes.closed)
+        return self._opened.store.confirm, unopened, self.changes.position, 0 if duplicates is None else duplicates.pieces_read
 
     def _is_unfit(self) -> bool:
         config = self._broker.config
         is_preferred = config.enable_dleger_commit_log and config.preferred_leader_id == config.dleger_self_id
-        return self._broker.fitness.avoids_role(is_master=self._failover.assignment.rule is not None, is_preferred=is_preferred)
+        return self._opened.fitness.avoids_role(is_master=self._failover.assignment.rule is not None, is_preferred=is_preferred)
 
     async def take_role(self) -> None:
         broker = self._broker
+        opened = self._opened
         failover = self._failover
         if not failover.own_id:
             failover.own_id = await unless(broker.rounds.stopping, self._elector.own_id) or 0
         # This broker was elected, but its own state forbids it to lead, for example because its log has lost a tail.
-        if (rule := failover.assignment.rule) is not None and not broker.replica.may(Permission.LEAD):
+        if (rule := failover.assignment.rule) is not None and not opened.replica.may(Permission.LEAD):
             if broker.config.enable_dleger_commit_log:  # the vote has shown that no other voter has the lost records
                 await broker.lost_tail.forget()
             else:
@@ -101,39 +120,39 @@ class ElectedRoles:
                 self._nursery.start_soon(give_up, failover, assignment.rule, error)
                 assignment = RoleAssignment(assignment.epoch)
         failover.begin_serving(assignment)
-        broker.log_start.settings_pending = assignment.rule is not None
+        opened.log_start.settings_pending = assignment.rule is not None
         _use_role(broker, 0 if assignment.rule is not None else failover.own_id or 1)
 
     async def fit_tables(self) -> None:
         """Fit the reader of the changes to the log. A new master then applies all changes, because it will commit its whole log."""
         broker = self._broker
+        opened = self._opened
         changes = self.changes
         await with_room(changes.fit_to_log)
         changes.end_copies_with_log()
         if not broker.is_slave:
-            await changes.apply(broker.store.max_phy, broker.deletion_copy().forget)
+            await changes.apply(opened.store.max_phy, opened.deletion_copy().forget)
             if broker.offsets.log_end is not None:
                 broker.offsets.log_end = max(broker.offsets.log_end, changes.applied_end)
-        broker.log_start.settings_pending = False
+        opened.log_start.settings_pending = False
 
     async def save(self) -> None:
         await self.changes.save()
-        broker = self._broker
+        opened = self._opened
         failover = self._failover
         if failover.serving.rule is not None:
-            broker.replica.commit_heard(failover.serving.rule.committed)
-        catching_up = broker.replica.holds(Condition.CATCHING_UP)
-        if broker.identity.catches_up or catching_up:
-            broker.identity.catches_up = catching_up
-            await broker.note_role(demoted=broker.is_slave and broker.identity.was_master, changed=True)
+            opened.replica.commit_heard(failover.serving.rule.committed)
+        catching_up = opened.replica.holds(Condition.CATCHING_UP)
+        if opened.identity.catches_up or catching_up:
+            opened.identity.catches_up = catching_up
+            await opened.note_role(demoted=self._broker.is_slave and opened.identity.was_master, changed=True)
 
-    def role(self) -> ElectedMaster | ElectedSlave:
-        broker = self._broker
+    def role(self, round_: Round) -> ElectedMaster | ElectedSlave:
         failover = self._failover
         rule = self._failover.serving.rule
         if rule is None:
-            return ElectedSlave(broker, failover, self.changes, self._sick)
-        return ElectedMaster(broker, failover, rule, self.changes, self._disk, self._sick)
+            return ElectedSlave(round_, failover, self.changes, self._sick)
+        return ElectedMaster(round_, failover, rule, self.changes, self._disk, self._sick)
 
     async def listening(self) -> None:
         if not self._running:
@@ -141,31 +160,26 @@ class ElectedRoles:
             await self._nursery.start(self._elector.run)
 
 
-async def prepare_store(broker: BrokerState) -> None:
-    """Set up the replica's state and, under elections, `Failover`. Remove the files that another mode has left.
+async def prepare_store(opened: OpenStore) -> None:
+    """Under elections, begin as a slave. Remove the files that another mode has left.
 
-    Call this for each store that was opened, before its tables are loaded. Raises `StoreMismatch`.
+    Call this for each store that was opened, before its tables are loaded.
     """
-    if not broker.config.enable_dleger_commit_log:
-        await forget_vote(broker.host.disk)
-    broker.replica = ReplicaState(broker.store, broker)
-    if broker.config.elects:
-        loss = loss_at_start(broker.identity, broker.last_stop, broker.host.boot_id, sync_flush=broker.store.config.sync_flush)
-        broker.identity.catches_up = loss is not Loss.NOTHING  # saved with the new boot id, before a port is opened
-        broker.failover = Failover(broker.store, broker.replica, broker.rounds.restart_role, loss)
+    broker = opened.broker
+    if opened.failover is not None:
         _use_role(broker, 1)
-        if broker.group_file.known.slaves and not broker.failover.epochs.entries:
+        if opened.group_file.known.slaves and not opened.failover.epochs.entries:
             await forget_position(broker.host.disk)  # a manual master's tables may be newer than its log
-        if broker.last_stop == "new" and not broker.identity.role and not broker.failover.epochs.entries:
+        if opened.last_stop == "new" and not opened.identity.role and not opened.failover.epochs.entries:
             await forget_id(broker.host.disk)
     else:
         if ran_under_elections := await forget_epochs(broker.host.disk):
             logger.warning("this store ran under elections, and now serves as %s without them: %s", broker.config.broker_role, IF_UNWANTED)
-        if ran_under_elections or not broker.group_file.known.slaves:
+        if ran_under_elections or not opened.group_file.known.slaves:
             await forget_position(broker.host.disk)
 
 
-def _use_role(broker: BrokerState, broker_id: int) -> None:
+def _use_role(broker: BrokerProcess, broker_id: int) -> None:
     """Configure the broker as the master (id 0) or as a slave.
 
     Unlike an operator's change, this one is not saved: every start begins as a slave.

@@ -9,8 +9,10 @@ from typing import Protocol
 
 import trio
 
+from trmq.broker.base.latest import Latest
 from trmq.broker.serving.switching import hand_over
-from trmq.broker.serving.switching.hand_over import Leader
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.errors import ConfigError, OutcomeUnknown, TrmqError
 from trmq.raft.election import PREFERRED_PAUSE, Election
 from trmq.raft.reconfiguration import Reconfiguration
@@ -43,8 +45,17 @@ class Driver(Protocol):
 class SiteSwitch:
     """Carries out an operator's switch of the voters. `assignment.Sites` describes the requests."""
 
-    def __init__(self, broker: Leader, failover: Failover, election: Election, voters: Reconfiguration, driver: Driver) -> None:
-        self._broker = broker
+    def __init__(
+        self,
+        opened: OpenStore,
+        latest_round: Latest[Round],
+        failover: Failover,
+        election: Election,
+        voters: Reconfiguration,
+        driver: Driver,
+    ) -> None:
+        self._opened = opened
+        self._latest_round = latest_round
         self._failover = failover
         self._election = election
         self._voters = voters
@@ -72,7 +83,7 @@ class SiteSwitch:
             blank=election.blank,
             empty_majority=list(election.empty_majority),
             last_epoch=election.position.last_term,
-            log_start=self._broker.store.min_phy,
+            log_start=self._opened.store.min_phy,
             log_end=election.position.end,
             problem=self._failover.problem,
         )
@@ -114,7 +125,7 @@ class SiteSwitch:
             self._driver.advance(step.members, rule, () if step.members == roster.members else None)
         elif step.successors and now >= self._next_transfer_at and self._driver.advance(roster.members, rule):
             self._next_transfer_at = math.inf
-            self._broker.nursery.start_soon(self._hand_over, step.successors)
+            self._latest_round.require().nursery.start_soon(self._hand_over, step.successors)
 
     def _next_step(self, rule: CommitRule, now: float) -> Step:
         """Find out which brokers run and have caught up, and let `next_step` choose the step."""
@@ -137,7 +148,7 @@ class SiteSwitch:
         self._transfers += 1
         self._obstacle = ""
         try:
-            await hand_over.transfer(self._broker, broker_id_of(willing[(self._transfers - 1) % len(willing)]))
+            await hand_over.transfer(self._latest_round.require(), broker_id_of(willing[(self._transfers - 1) % len(willing)]))
         except TrmqError as error:
             self._obstacle = str(error)
         finally:

@@ -24,7 +24,7 @@ from trmq.broker.membership.roles.offset_fit import compare_ahead
 from trmq.broker.membership.roles.slave_role import SlaveRole
 from trmq.broker.services.cluster.cluster_lookup import broker_config
 from trmq.broker.serving.switching import late_log
-from trmq.broker.state import BrokerState
+from trmq.broker.state.round import Round
 from trmq.broker.tables import offsets
 from trmq.broker.tables.log.change_reader import ChangeReader
 from trmq.common.generations import generation_of
@@ -66,11 +66,13 @@ def _follows_forced_switch(failover: Failover) -> bool:
 class ElectedJoining(Joining):
     """Joins the elected master. It takes the master's address from the assignment, not from the name servers, and compares epochs."""
 
-    _broker: BrokerState
-
-    def __init__(self, broker: BrokerState, follower: Follower, failover: Failover) -> None:
-        super().__init__(broker, follower)
-        then = "`trmq ha forget` their ids, and `trmq ha elect`" if broker.config.enable_controller_mode else "start them with empty stores"
+    def __init__(self, round_: Round, follower: Follower, failover: Failover) -> None:
+        super().__init__(round_, follower)
+        then = (
+            "`trmq ha forget` their ids, and `trmq ha elect`"
+            if round_.broker.config.enable_controller_mode
+            else "start them with empty stores"
+        )
         self._how_to_promote = f"stop the other brokers, then {then}"
         self._failover = failover
         self._asked: tuple[Connection, int] | None = None
@@ -85,7 +87,7 @@ class ElectedJoining(Joining):
 
         After a forced switch, this log may have committed messages that the new master never had. They are kept until the link is up.
         """
-        may_have_tail = _follows_forced_switch(self._failover) and not self._broker.replication.link_is_up
+        may_have_tail = _follows_forced_switch(self._failover) and not self._round.replication.link_is_up
         return (self._common or 0) if may_have_tail else super().shared_end()
 
     async def find(self) -> MasterAddress:
@@ -97,11 +99,11 @@ class ElectedJoining(Joining):
         self.told = None
         self._common = None
         if self.rules.flushes_first:
-            await self._broker.store_service.flush()
+            await self._opened.store_service.flush()
         try:
             conn = await self.client.connection(self.master, timeout=ASK_S)
             self._asked = conn, assignment.epoch
-            self._common = await self._common_end() if self._broker.store.max_phy else None
+            self._common = await self._common_end() if self._opened.store.max_phy else None
             answer = await self._ask_to_join()
             self.apache = is_unknown_request(answer.code, answer.remark)
             if self.apache:
@@ -113,7 +115,7 @@ class ElectedJoining(Joining):
             causes = "; ".join(filter(None, (str(error), self._failover.problem)))
             raise CannotFollow(f"the master at {self.master} cannot be reached: {causes}") from None
         self._compared = conn
-        if self._broker.group_file.lacks_from is not None:
+        if self._opened.group_file.lacks_from is not None:
             self.follows_late.set()
         return attrs.evolve(master, epoch=assignment.epoch)
 
@@ -126,13 +128,13 @@ class ElectedJoining(Joining):
             await self._outlived("a forced switch has undone the deletion or the purge of a topic")
         # The master has found equal bytes at the end of this log, but the epochs differ there. That can happen, because each master ends a
         # segment with the same blank.
-        if self._common not in (None, self._broker.store.max_phy):
+        if self._common not in (None, self._opened.store.max_phy):
             await self._differs(told.max_offset, told.min_offset)
         if told.lacks_from is not None and self._asked is not None:
             self._failover.late_epoch = self._asked[1]
         # This slave lacks older records, and the master allows it to drop its log and copy the whole one.
         if told.may_copy:
-            self._truncate(NewCopyNeeded(self._broker.store.max_phy, f"{self._broker.group_file.lack}, and another slave has all its own"))
+            self._truncate(NewCopyNeeded(self._opened.store.max_phy, f"{self._opened.group_file.lack}, and another slave has all its own"))
         return master
 
     async def _has_lost_removal(self, master_start: int) -> bool:
@@ -155,8 +157,8 @@ class ElectedJoining(Joining):
 
     def _wants_copy(self) -> bool:
         """Whether to ask for a new copy of the whole log: this broker can be elected, lacks older records, and has room for them."""
-        store = self._broker.store
-        start = self._broker.group_file.lacks_from
+        store = self._opened.store
+        start = self._opened.group_file.lacks_from
         if start is None or self._broker.config.async_learner or trio.current_time() < self._broker.rounds.truncation_failure[0]:
             return False
         total, free = store.disk.space(store.config.commit_log_path)
@@ -175,7 +177,7 @@ class ElectedJoining(Joining):
     async def _elected_apache_master(self) -> MasterAddress:
         """Check the settings and the log of an Apache master, which does not know JOIN. Raises `CannotFollow` or `TruncationNeeded`."""
         apache = ApacheMaster(self.client, self.master)
-        log = self._broker.store.log
+        log = self._opened.store.log
         await apache.check(self._broker.config, log.segment_size)
         low, high = await apache.ends()
         self.master_end = high
@@ -192,11 +194,11 @@ class ElectedJoining(Joining):
 
         Raises `TruncationNeeded`, or `CannotFollow` if an operator must decide or the truncation is not possible now.
         """
-        log = self._broker.store.log
+        log = self._opened.store.log
         common = self._common
         if common is None:  # no election has shown that these records are uncommitted
             same = await self.rules.records.consistent_point(ApacheMaster(self.client, self.master).holds, low)
-            when = "before the controller knew it" if self._broker.replica.holds(Condition.NEWCOMER) else "without elections"
+            when = "before the controller knew it" if self._opened.replica.holds(Condition.NEWCOMER) else "without elections"
             keep = f"to keep the rest instead of the master's own part, make this slave the master ({self._how_to_promote}); "
             raise CannotFollow(
                 f"this log was written {when} and ends at {log.max_phy}, but the elected master at {self.master} has "
@@ -215,7 +217,7 @@ class ElectedJoining(Joining):
         if self._common is None:
             await super()._outlived(reason)
         else:
-            self._truncate(self.rules.with_room(NewCopyNeeded(max(self._common, self._broker.store.min_phy), reason)))
+            self._truncate(self.rules.with_room(NewCopyNeeded(max(self._common, self._opened.store.min_phy), reason)))
 
     async def _common_end(self) -> int | None:
         """Fetch the master's epochs, and return the value for `_common`. Raises `CannotFollow`.
@@ -241,21 +243,21 @@ class ElectedSlave(SlaveRole):
     slave: EpochSlave
     _joining: ElectedJoining
 
-    def __init__(self, broker: BrokerState, failover: Failover, reader: ChangeReader, sick: SickSlaves) -> None:
+    def __init__(self, round_: Round, failover: Failover, reader: ChangeReader, sick: SickSlaves) -> None:
         self._sick = sick
-        broker.offsets.uncompared = None  # the log may have been truncated since the last round
+        round_.broker.offsets.uncompared = None  # the log may have been truncated since the last round
         self._failover = failover
-        super().__init__(broker, reader)
+        super().__init__(round_, reader)
 
     def _new_joining(self) -> Joining:
-        return ElectedJoining(self._broker, self.follower, self._failover)
+        return ElectedJoining(self._round, self.follower, self._failover)
 
     def _new_slave(self) -> Slave:
         broker = self._broker
         return EpochSlave(
             broker.host,
             broker.config,
-            broker.store_service,
+            self._opened.store_service,
             self.follower,
             self._find,
             self._link_changed,
@@ -271,13 +273,13 @@ class ElectedSlave(SlaveRole):
     async def start(self, nursery: trio.Nursery) -> None:
         await super().start(nursery)
         if self._failover.sites is not None:
-            self._failover.marks.start(nursery, self._broker.store_service)
+            self._failover.marks.start(nursery, self._opened.store_service)
 
     async def _find(self) -> MasterAddress:
         master = await super()._find()
         self._reader.end_copies_with_log()
         if _follows_forced_switch(self._failover):
-            self._broker.replica.generation_joined()
+            self._opened.replica.generation_joined()
             await self._drop_owed_commits()
         return master
 
@@ -290,7 +292,7 @@ class ElectedSlave(SlaveRole):
         broker = self._broker
         table = self._broker.offsets
         if table.owed:
-            await finished(table.end_with(broker.store.indexes.known_end, {}, list(table.owed)))
+            await finished(table.end_with(self._opened.store.indexes.known_end, {}, list(table.owed)))
             table.owed.clear()
             table.dirty = True
             broker.metadata.mark(offsets.PATH)
@@ -303,15 +305,15 @@ class ElectedSlave(SlaveRole):
         records.
         """
         await self._joining.follows_late.wait()
-        if problem := late_log.problem(self._broker.config, self._broker.group_file):
+        if problem := late_log.problem(self._broker.config, self._opened.group_file):
             logger.warning("%s", problem)
         pause_s = ASK_AGAIN_S
-        while late_log.problem(self._broker.config, self._broker.group_file):
+        while late_log.problem(self._broker.config, self._opened.group_file):
             await trio.sleep(pause_s)
             pause_s = min(2 * pause_s, ASK_AGAIN_MAX_S)
             if self.slave.master is not None and (start := await self._source.log_start()) is not None:
-                self._broker.group_file.compare(start)
-                await self._broker.group_file.save()
+                self._opened.group_file.compare(start)
+                await self._opened.group_file.save()
             if self.slave.master is not None and await self._joining.may_copy():
                 self.slave.reconnect()
 
@@ -323,22 +325,22 @@ class ElectedSlave(SlaveRole):
             return encode_response(command, ResponseCode.SUCCESS if follows else ResponseCode.SYSTEM_ERROR)
         if command.code != RequestCode.TRMQ_COMPARE_FITNESS:
             return super()._on_request(conn, command)
-        master, answer = answer_master(self._broker, command)
+        master, answer = answer_master(self._opened, command)
         # The master is handing over. If this slave becomes the master, it must know whether the former one is sick.
         if master.successor:
-            self._sick.note_report(master.broker_id, master, self._broker.fitness.measure(), trio.current_time())
+            self._sick.note_report(master.broker_id, master, self._opened.fitness.measure(), trio.current_time())
         return answer
 
     def _applicable_end(self) -> int:
         """The log offset below which records may change the tables. They must be dispatched and committed."""
-        return min(self._broker.store.confirm, self._broker.replica.committed)
+        return min(self._opened.store.confirm, self._opened.replica.committed)
 
     async def _compare_offsets_ahead(self) -> None:
         """Compare large tables of consumer offsets with their queues now and then, so that a promotion has little left to compare."""
         while True:
             await trio.sleep(COMPARE_S)
             if self.tables.has_large_tables:
-                await compare_ahead(self._broker.offsets, self._broker.store.indexes)
+                await compare_ahead(self._broker.offsets, self._opened.store.indexes)
 
     def _connect_client(self, nursery: trio.Nursery) -> None:
         super()._connect_client(nursery)
@@ -359,7 +361,7 @@ class ElectedSlave(SlaveRole):
 
     async def finish(self) -> None:
         await super().finish()
-        if not self._broker.store_service.failed:
+        if not self._opened.store_service.failed:
             await self._trim()
 
     async def _trim(self) -> None:

@@ -11,21 +11,19 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from math import inf
-from typing import Protocol
 
 import trio
 
-from trmq.broker.base.transitions import Transitions
 from trmq.broker.services.fitness.rule import WINDOW_S, is_proven_fit
 from trmq.broker.serving.switching import hand_over
-from trmq.broker.serving.switching.hand_over import Leader
+from trmq.broker.state.round import Round
 from trmq.errors import TrmqError
 from trmq.replica.commit import CommitRule
 from trmq.replica.standing.assignment import Failover
 from trmq.replica.standing.replica_state import Permission
 from trmq.runtime.signals import Signal
 
-from .comparison import Compared, Report, ask_slaves
+from .comparison import Report, ask_slaves
 
 logger = logging.getLogger("trmq.replica")
 
@@ -35,21 +33,16 @@ STEADY_S = WINDOW_S
 """A slave must be ready in each answer for this long. An ailment needs that time to show."""
 
 
-class Yielding(Compared, Leader, Protocol):
-    """A master that compares itself with its slaves, and may hand over to one."""
-
-    rounds: Transitions
-
-
 class Spread:
     """Hands the master's role to its home, in one round. `electable` gives the connected slaves that the elector would accept."""
 
-    def __init__(self, broker: Yielding, failover: Failover, rule: CommitRule, electable: Callable[[], set[int]]) -> None:
-        self._broker = broker
+    def __init__(self, round_: Round, failover: Failover, rule: CommitRule, electable: Callable[[], set[int]]) -> None:
+        self._opened = round_.opened
+        self._round = round_
         self._failover = failover
         self._rule = rule
         self._electable = electable
-        self._number = broker.config.spread_number
+        self._number = round_.broker.config.spread_number
         self._away_from_home = Signal()
         self._looked_at = -inf
         self._earlier_commit = 0
@@ -74,7 +67,6 @@ class Spread:
 
     def _home(self) -> int | None:
         """The slave that should have the role. None while the role must not move for its sake."""
-        broker = self._broker
         rule = self._rule
         me = self._failover.own_id
         lineup = self._failover.elector.lineup()
@@ -84,8 +76,8 @@ class Spread:
             return None
         is_leaving = rule.over or rule.transferring or not self._failover.replica.may(Permission.TAKE_OVER)
         # The role has just left a sick broker. That one may look well only because it is idle now.
-        has_just_moved = broker.fitness.backoff.left_s > 0
-        if is_leaving or has_just_moved or not broker.rounds.serving:
+        has_just_moved = self._opened.fitness.backoff.left_s > 0
+        if is_leaving or has_just_moved or not self._round.broker.rounds.serving:
             return None
         return home if home in self._electable() else None
 
@@ -93,9 +85,9 @@ class Spread:
         """Ask the home each time that `look` says so, and hand over when it has been ready for `STEADY_S`. Never returns."""
         while True:
             await self._away_from_home.wait()
-            self._broker.fitness.probe()
+            self._opened.fitness.probe()
             home = self._home()
-            if home is None or not self._is_ready(home, await ask_slaves(self._broker, {home})):
+            if home is None or not self._is_ready(home, await ask_slaves(self._round, {home})):
                 self._ready_since = {}
             elif trio.current_time() >= self._ready_since.setdefault(home, trio.current_time()) + STEADY_S:
                 await self._hand_over(home)
@@ -108,9 +100,9 @@ class Spread:
         # With another number, or with the operator's own preference, the slave might hand the role back.
         agrees = report.spread_number == self._number
         # A log that begins later would make consumers skip the older records.
-        has_log = report.has_log and report.log_start <= self._broker.store.min_phy
+        has_log = report.has_log and report.log_start <= self._opened.store.min_phy
         keeps_up = self._rule.replicas.identified[id] >= self._earlier_commit
-        return agrees and has_log and keeps_up and is_proven_fit(self._broker.fitness.measure(), report.measures)
+        return agrees and has_log and keeps_up and is_proven_fit(self._opened.fitness.measure(), report.measures)
 
     async def _hand_over(self, successor: int) -> None:
         """Tell the slave that it is the successor, and transfer the role if it is still ready.
@@ -118,9 +110,9 @@ class Spread:
         The slave counts the attempts, because each may come from another master.
         """
         self._ready_since = {}
-        if self._is_ready(successor, await ask_slaves(self._broker, {successor}, successor)):
+        if self._is_ready(successor, await ask_slaves(self._round, {successor}, successor)):
             logger.info("this master hands over to slave %d, to spread the masters (masterSpreadNumber)", successor)
             try:
-                await hand_over.transfer(self._broker, successor, needs_whole_log=True)
+                await hand_over.transfer(self._round, successor, needs_whole_log=True)
             except TrmqError as error:
                 logger.warning("slave %d does not take over: %s", successor, error)

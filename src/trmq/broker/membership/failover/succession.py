@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from trmq.broker.services.fitness import rule as fitness
 from trmq.broker.services.fitness.rule import CERTAIN, HANGS_S, OF_NAME_SERVERS, OUTAGES, WINDOW_S, Ailment, Measures
 from trmq.broker.serving.switching import hand_over
+from trmq.broker.state.round import Round
 from trmq.broker.tables.metadata import FULL_DISK_PAUSE_S, Metadata
 from trmq.common.disk_meter import Work
 from trmq.errors import TrmqError
@@ -29,7 +30,7 @@ from trmq.runtime.signals import Signal
 
 from .comparison import Report, ask_slaves
 from .sick_slaves import SickSlaves
-from .spread import Spread, Yielding
+from .spread import Spread
 
 logger = logging.getLogger("trmq.replica")
 
@@ -61,14 +62,14 @@ class Succession:
     It also finds the slaves that slow the sends (`SickSlaves`), and runs the `Spread` of masters.
     """
 
-    def __init__(self, broker: Yielding, failover: Failover, rule: CommitRule, sick: SickSlaves, metadata: Metadata) -> None:
-        self._broker = broker
+    def __init__(self, round_: Round, failover: Failover, rule: CommitRule, sick: SickSlaves, metadata: Metadata) -> None:
+        self._round = round_
         self._failover = failover
         self._rule = rule
         self._sick = sick
         self._metadata = metadata
-        self._check = broker.fitness
-        self._spread = Spread(broker, failover, rule, self._electable)
+        self._check = round_.opened.fitness
+        self._spread = Spread(round_, failover, rule, self._electable)
         self._doubt = Signal()
         """Set by `_look` to begin a comparison."""
         self._looked_at = -inf
@@ -175,14 +176,14 @@ class Succession:
         self._check.probe()
         self._measure()
         suspects = self._sick.suspects(trio.current_time())
-        reports = await ask_slaves(self._broker, suspects | (self._electable() if self._ailments else set()))
+        reports = await ask_slaves(self._round, suspects | (self._electable() if self._ailments else set()))
         own = self._measure()
         now = trio.current_time()
         if any(one.measures.late_s or one.measures.stalled_s for one in reports.values()):
             self._slave_stalled_at = now
         for id in suspects & reports.keys():
             self._sick.note_report(id, reports[id], own, now)
-        if self._rule.over or self._rule.transferring or not self._broker.rounds.serving:
+        if self._rule.over or self._rule.transferring or not self._round.broker.rounds.serving:
             return
         better = self._better(own, reports)
         causes = fitness.gain(own, reports[better[0]].measures) if better else frozenset()
@@ -243,7 +244,7 @@ class Succession:
 
         A success ends the round, which cancels this call. Failed attempts become rarer too, because each pauses the sends.
         """
-        broker = self._broker
+        round_ = self._round
         check = self._check
         why = "; ".join(fitness.reasons(own).values()) or "it reaches fewer name servers: check the network"
         logger.warning("this master hands over to slave %d, which is fitter, because %s", successor, why)
@@ -251,10 +252,10 @@ class Succession:
             check.backoff = check.backoff.after_move(causes)
         self._better_since = {}
         self._retry_s = min(max(1.0, 2 * self._retry_s), RETRY_MAX_S)
-        broker.nursery.start_soon(broker.changes.write)
+        round_.nursery.start_soon(round_.changes.write)
         try:
             # This tells all slaves the new back-off and the successor.
-            await ask_slaves(broker, self._rule.replicas.identified, successor)
+            await ask_slaves(round_, self._rule.replicas.identified, successor)
             await self._transfer(successor)
             if Ailment.HANGING_DISK in fitness.ailments(check.measure()):
                 self._resign()
@@ -272,7 +273,7 @@ class Succession:
             if self._rule.over:
                 return
             try:
-                await hand_over.transfer(self._broker, successor, is_urgent=True, needs_whole_log=True)
+                await hand_over.transfer(self._round, successor, is_urgent=True, needs_whole_log=True)
                 await trio.sleep(hand_over.ELECTION_S)
             except TrmqError as error:
                 logger.warning("slave %d does not take over: %s", successor, error)

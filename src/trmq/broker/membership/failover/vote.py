@@ -15,19 +15,17 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Protocol
 
 import trio
 
+from trmq.broker.base.latest import Latest
 from trmq.broker.base.transitions import STOP_GRACE_S
-from trmq.broker.features.dedup.duplicates import Duplicates
-from trmq.broker.services.fitness.reserve import Reserve
-from trmq.broker.serving.switching.hand_over import Leader
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.common.remedies import forget
 from trmq.config.broker import BrokerConfig, is_loopback
 from trmq.errors import ConfigError, DiskFull, NotNow, OutcomeUnknown, StoreMismatch
-from trmq.host import Disk, Host
-from trmq.log import StoreService
+from trmq.host import Disk
 from trmq.raft.election import Election, Role, Timeouts
 from trmq.raft.group import Group, parse_group
 from trmq.raft.membership import objection
@@ -80,18 +78,6 @@ async def forget_vote(disk: Disk) -> None:
         await sync_name(disk, NEWCOMER_PATH)
 
 
-class Voting(Leader, Protocol):
-    """What a voter needs to reach the others, to save its vote, and to hand over during a switch."""
-
-    duplicates: Duplicates | None
-    host: Host
-    reserve: Reserve
-    store_service: StoreService
-
-    @property
-    def public_address(self) -> str: ...
-
-
 class GroupVote:
     """The `Elector` of Raft mode. Each *turn* of its loop ticks the election, saves the vote and the roster, and then sends.
 
@@ -100,10 +86,12 @@ class GroupVote:
     The constructor raises `ConfigError` for wrong keys, and `StoreMismatch` for another voter's store.
     """
 
-    def __init__(self, broker: Voting, failover: Failover) -> None:
+    def __init__(self, opened: OpenStore, latest_round: Latest[Round], failover: Failover) -> None:
+        broker = opened.broker
         config = broker.config
         host = broker.host
         self._broker = broker
+        self._opened = opened
         self._failover = failover
         self._group = group = configured_group(config)
         voter_ids = broker_ids(group)
@@ -119,7 +107,7 @@ class GroupVote:
             raise ConfigError(f"preferredLeaderId names {preferred[:40]!r}, which is not in dLegerPeers: use one of {', '.join(members)}")
         self._election = Election(group.me, members, saved, failover.position, host.random, now, timeouts, preferred)
         declared = group.with_standbys if group.standbys else ()
-        self._voters = Reconfiguration(self._election, self._file.view, broker.store.now_ms, declared)
+        self._voters = Reconfiguration(self._election, self._file.view, opened.store.now_ms, declared)
         self._vote = saved
         """The vote that was saved last, or is being saved. A change of the roster alone saves it again."""
         self.changing = trio.Lock()
@@ -132,7 +120,7 @@ class GroupVote:
         self.next_turn: Callable[[], Awaitable[object]] = self._sent.wait
         self._delayed_to = 0.0
         """The election's deadline as `_decline_while_starting` has last set it. Each deadline is delayed only once."""
-        failover.sites = self._switch = SiteSwitch(broker, failover, self._election, self._voters, self)
+        failover.sites = self._switch = SiteSwitch(opened, latest_round, failover, self._election, self._voters, self)
         self._note_sites()
 
     def on_loss(self) -> None:
@@ -198,7 +186,7 @@ class GroupVote:
         A promotion of this broker would have to wait for that window.
         """
         election = self._election
-        duplicates = self._broker.duplicates
+        duplicates = self._opened.duplicates
         if duplicates is not None and duplicates.is_filling:
             election.decline(trio.current_time() + election.timeouts.election, delay_campaign=False)
             if election.role is Role.FOLLOWER and election.deadline != self._delayed_to:
@@ -306,7 +294,7 @@ class GroupVote:
     async def _flush_for(self, vote: Vote) -> None:
         """Flush the log if this vote ends the voter's floor. The new copies of the lost records must be durable first."""
         if self._file.loses_floor(vote):
-            await self._broker.store_service.flush()
+            await self._opened.store_service.flush()
 
     async def transfer(self, broker_id: int) -> None:
         """Begin a leadership transfer to the slave with this broker id. Raises `ConfigError`, or its subclass `NotNow`."""

@@ -11,29 +11,22 @@ Source: ref:ha#3; `DefaultHAClient`. Upholds P-HA-1.
 from __future__ import annotations
 
 from functools import partial
-from typing import NoReturn, Protocol
+from typing import NoReturn
 
 import trio
 from msgspec.structs import replace
 
-from trmq.broker.base.transitions import Transitions
 from trmq.broker.services.cluster.cluster_lookup import cluster_info, is_master
-from trmq.broker.services.cluster.registration import Registration
-from trmq.broker.tables.divergences import Divergences
+from trmq.broker.state.round import Round
 from trmq.broker.tables.log.changes import has_only_progress
-from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, ConnectionLost, RequestTimeout
-from trmq.host import Host
-from trmq.log import Store, StoreService
 from trmq.log.base.cold_reads import loaded
 from trmq.log.follower import Follower
 from trmq.remoting import Connection, RemotingClient, parse_address
 from trmq.replica.join_protocol import ASK_S, EXPIRED, SlaveJoin, expired, join_request
 from trmq.replica.quorum import EVERYTHING
 from trmq.replica.slave_session import CannotFollow, MasterAddress, NewCopyNeeded, TruncationNeeded
-from trmq.replica.standing.group_file import GroupFile
-from trmq.replica.standing.identity import Identity
-from trmq.replica.standing.replica_state import Permission, ReplicaState
+from trmq.replica.standing.replica_state import Permission
 from trmq.wire.codes import RequestCode, ResponseCode, is_unknown_request
 from trmq.wire.command import Command
 from trmq.wire.headers.replica import Join, JoinResponse
@@ -44,47 +37,32 @@ FIRST_ANSWER_S = 1.0
 """How long a slave waits for a name server's first answer, which has the master's address."""
 
 
-class Joiner(Protocol):
-    """What `Joining` uses of the broker: its log, its saved roles, and what the name servers have said of the master."""
-
-    config: BrokerConfig
-    divergences: Divergences
-    group_file: GroupFile
-    host: Host
-    identity: Identity
-    last_stop: str
-    registration: Registration
-    replica: ReplicaState
-    rounds: Transitions
-    store: Store
-    store_service: StoreService
-
-    @property
-    def public_address(self) -> str: ...
-
-
 class Joining:
     """Finds a slave's master, and checks that the slave's log is a copy of the master's. One per round.
 
     Set `client` before the first request. `failover.slave.ElectedJoining` is the subclass for groups that elect their master.
     """
 
-    def __init__(self, broker: Joiner, follower: Follower) -> None:
+    def __init__(self, round_: Round, follower: Follower) -> None:
+        broker = round_.broker
+        opened = round_.opened
         self._broker = broker
-        self.rules = SlaveJoin(broker.store, was_master=broker.replica.may(Permission.TRUNCATE_BY_RECORDS))
+        self._opened = opened
+        self._round = round_
+        self.rules = SlaveJoin(opened.store, was_master=opened.replica.may(Permission.TRUNCATE_BY_RECORDS))
         self.follower = follower
         self.client: RemotingClient
         self.master = ""
         """The master's client address, or "" if only its HA port is known."""
         self.apache = False
         """The master does not know JOIN, so it is taken for Apache's broker."""
-        self.log_id = broker.identity.log_id
+        self.log_id = opened.identity.log_id
         """Names the store in which the group's log began, or is "". The master tells it, and the role saves it."""
         self.told: JoinResponse | None = None
         """The answer with which the master has admitted this slave. None for a master that does not know JOIN."""
         # A truncation ends the round. So `_may_lack_records` is False only in a former master's first round as a slave.
-        has_lost_its_end = any(loss.end == broker.store.max_phy for loss in broker.divergences.losses)
-        self._may_lack_records = has_lost_its_end or broker.identity.may_lack_records(broker.host, broker.last_stop)
+        has_lost_its_end = any(loss.end == opened.store.max_phy for loss in broker.divergences.losses)
+        self._may_lack_records = has_lost_its_end or opened.identity.may_lack_records(broker.host, opened.last_stop)
         """Whether consumers may have read records that this log does not have."""
         self.master_end = EVERYTHING
         """The end of the master's log when it was found. `EVERYTHING` if that is not known."""
@@ -132,7 +110,7 @@ class Joining:
         self.told = None
         self.master_end = EVERYTHING
         if self.rules.flushes_first:
-            await broker.store_service.flush()
+            await self._opened.store_service.flush()
         try:
             conn = await self.client.connection(self.master, timeout=ASK_S)
             answer = await self._ask_to_join()
@@ -186,7 +164,7 @@ class Joining:
         # This log also ends before the master's begins, but both began in the same store. So the master has deleted these records for the
         # whole group, and the slave may drop its log at once.
         if told.verdict == "outlived":
-            end = self._broker.store.max_phy
+            end = self._opened.store.max_phy
             self._truncate(NewCopyNeeded(end, expired(end, told.min_offset)))
         if told.verdict != "follow":
             await self._differs(told.max_offset, told.min_offset)
@@ -204,8 +182,8 @@ class Joining:
 
         The master's log begins at `low`. If the master lacks older records itself, `lacks_from` is the start of the group's log.
         """
-        file = self._broker.group_file
-        log = self._broker.store.log
+        file = self._opened.group_file
+        log = self._opened.store.log
         start = low if lacks_from is None else lacks_from
         is_late = not file.known.compared and start < log.min_phy < log.max_phy
         # This log begins later than the master's, but its first record has expired. An earlier master may have deleted the older records,
@@ -236,7 +214,7 @@ class Joining:
 
         Raises `CannotFollow` unless this slave's log is empty.
         """
-        if self._broker.store.log.max_phy:
+        if self._opened.store.log.max_phy:
             raise CannotFollow(
                 f"the master with the HA address {ha} cannot be asked whether this slave's log is a copy of its own: nothing answers at "
                 f"{self.master}, and no name server knows it; set namesrvAddr to the master's name servers, or its haListenPort to "
@@ -254,10 +232,11 @@ class Joining:
     def _request(self, since: int) -> Join:
         """Build the JOIN request. Its digest covers no byte before the log offset `since`."""
         broker = self._broker
+        opened = self._opened
         address = broker.registration.broker_addr or broker.public_address
-        join = join_request(broker.config, broker.store.log, address, broker.identity.store_id, since)
+        join = join_request(broker.config, opened.store.log, address, opened.identity.store_id, since)
         # With two slaves, the other one may have been the master in between, and have died before the present one heard of it.
-        had_one_successor = broker.group_file.known.slaves <= 1
+        had_one_successor = opened.group_file.known.slaves <= 1
         if self.rules.was_master and had_one_successor and not self._may_lack_records and not broker.config.elects:
             join = replace(join, is_whole=True)
         may_have_a_tail = self.rules.was_master or broker.config.elects
@@ -291,7 +270,7 @@ class Joining:
         Raises `CannotFollow` or `TruncationNeeded` if the slave cannot follow it with this log.
         """
         apache = ApacheMaster(self.client, self.master)
-        log = self._broker.store.log
+        log = self._opened.store.log
         await apache.check(self._broker.config, log.segment_size)
         low, high = await apache.ends()
         self.master_end = high
@@ -300,7 +279,7 @@ class Joining:
             await self._compare_start(low)
             start = None
             if not self._broker.config.sync_from_last_file:
-                start = await apache.start(self._broker.store_service, self.follower, low, high)
+                start = await apache.start(self._opened.store_service, self.follower, low, high)
             return MasterAddress(parse_address(ha), self.master, start=start, end=high)
         if not await apache.continues(self.rules.records):
             await self._differs(high, low)
@@ -330,7 +309,7 @@ class Joining:
     def _has_expired(self, stored_ms: int) -> bool:
         """Whether a record with this store time is older than fileReservedTime."""
         kept_s = self._broker.config.file_reserved_time * 3600
-        return self._broker.store.now_ms() >= stored_ms + kept_s * 1000
+        return self._opened.store.now_ms() >= stored_ms + kept_s * 1000
 
     def _truncate(self, truncation: TruncationNeeded) -> NoReturn:
         """Raise `truncation`, which ends the round. Raises `CannotFollow` instead during the pause after a failed truncation."""

@@ -9,13 +9,11 @@ Source: `BrokerController#setStoreHost`, `BrokerOuterAPI#updateNameServerAddress
 from __future__ import annotations
 
 import logging
-from typing import Protocol
 
 import trio
 
-from trmq.broker.services.cluster.registration import Registration
-from trmq.config import BrokerConfig
-from trmq.host import Host
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
 from trmq.message import encode_host
 from trmq.remoting import parse_address
 from trmq.remoting.lookup import LOOK_AGAIN_S, fixed_ip, has_names, ips_of
@@ -23,20 +21,7 @@ from trmq.remoting.lookup import LOOK_AGAIN_S, fixed_ip, has_names, ips_of
 logger = logging.getLogger("trmq.broker")
 
 
-class Addressed(Protocol):
-    """The holders of a broker's own IP address, and of those of its name servers."""
-
-    config: BrokerConfig
-    host: Host
-    own_ip: str
-    registration: Registration
-
-    @property
-    def store_host(self) -> bytes: ...
-    def use_store_host(self, store_host: bytes) -> None: ...
-
-
-async def find_own_ip(broker: Addressed) -> None:
+async def find_own_ip(broker: BrokerProcess) -> None:
     """Call this before the store opens. A name may be known only to the clients, or only once the broker is ready."""
     name = broker.config.broker_ip1
     if ips := await ips_of(broker.host, name):
@@ -45,8 +30,9 @@ async def find_own_ip(broker: Addressed) -> None:
         logger.warning("brokerIP1=%s is announced, but this machine cannot look it up: message ids have %s meanwhile", name, broker.own_ip)
 
 
-async def follow_names(broker: Addressed) -> None:
+async def follow_names(opened: OpenStore) -> None:
     """Look the names up again and again, until cancelled."""
+    broker = opened.broker
     registration = broker.registration
     while True:
         registration.relisted.clear()
@@ -55,7 +41,7 @@ async def follow_names(broker: Addressed) -> None:
         same_size = [ip for ip in ips if len(encode_host((ip, 0))) == len(encode_host((broker.own_ip, 0)))]  # the store relies on it
         if same_size and broker.own_ip not in same_size:
             broker.own_ip = same_size[0]
-            broker.use_store_host(broker.store_host)
+            opened.use_store_host(broker.store_host)
         changes = fixed_ip(broker.config.broker_ip1) is None or has_names(map(parse_address, broker.config.namesrv_addresses))
         with trio.move_on_after(LOOK_AGAIN_S if changes else float("inf")):
             await registration.relisted.wait()

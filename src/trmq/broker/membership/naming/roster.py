@@ -5,17 +5,16 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Protocol, TypeAlias
+from typing import TypeAlias
 
 import trio
 
 from trmq.broker.services.cluster.registration import Registration
-from trmq.broker.serving.positions.divergence import LogHistory, note_lacking_messages
-from trmq.broker.tables.topics import TopicTable
-from trmq.config import BrokerConfig
+from trmq.broker.serving.positions.divergence import note_lacking_messages
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.errors import TrmqError
 from trmq.message import WRITE
-from trmq.remoting import RemotingClient
 from trmq.runtime.signals import Signal
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.roster import DRAINED, ROSTER, TOPICS_MAX, RosterEntry
@@ -40,49 +39,42 @@ Search: TypeAlias = Callable[[int | None], Awaitable[bool | None]]
 """`find_unfinished` for this broker."""
 
 
-class Listed(LogHistory, Protocol):
-    """What a group's entry says, and the way to the name servers. An entry may show a master that it lacks messages."""
-
-    config: BrokerConfig
-    registration: Registration
-    remoting: RemotingClient
-    topics: TopicTable
-
-
-async def beside_registration(broker: Listed, search: Search, follow_names: Callable[[], Awaitable[None]]) -> None:
+async def beside_registration(round_: Round, search: Search, follow_names: Callable[[], Awaitable[None]]) -> None:
     """Run the tasks that accompany the registration: `follow_names`, and on a master those that keep the roster."""
+    broker = round_.broker
     async with trio.open_nursery() as nursery:
         if not broker.is_slave:
             look_due = Signal()
-            nursery.start_soon(_keep_entry, broker, look_due)
+            nursery.start_soon(_keep_entry, round_, look_due)
             nursery.start_soon(_keep_looking, broker.registration, search, look_due)
-            nursery.start_soon(retire_former_name, broker.config, broker.registration, broker.remoting)
+            nursery.start_soon(retire_former_name, broker.config, broker.registration, round_.remoting)
         await follow_names()
 
 
-async def write_last_entry(broker: Listed, search: Search) -> None:
+async def write_last_entry(round_: Round, search: Search) -> None:
     """Write the entry of a master that stops. Call this before the broker unregisters.
 
     Only this entry can say that the group is empty: after any other, a send may follow.
     """
+    broker = round_.broker
     if not broker.is_slave and _name_servers(broker.registration):
         broker.registration.stop()  # a periodic entry must not follow the last one
         is_empty = False
         with trio.move_on_after(STOP_S):
-            is_empty = await _look(broker.registration, search, len(broker.store.indexes)) is False
+            is_empty = await _look(broker.registration, search, len(round_.opened.store.indexes)) is False
         with trio.move_on_after(STOP_S):
-            await _write_everywhere(broker, is_empty=is_empty)
+            await _write_everywhere(round_, is_empty=is_empty)
 
 
-async def _keep_entry(broker: Listed, look_due: Signal) -> None:
+async def _keep_entry(round_: Round, look_due: Signal) -> None:
     """Write the entry after each accepted registration, and ask for a search at most every `LOOK_S`. Never returns."""
     look_at = trio.current_time()
     while True:
-        await broker.registration.accepted.wait()
+        await round_.broker.registration.accepted.wait()
         if trio.current_time() >= look_at:
             look_at = trio.current_time() + LOOK_S
             look_due.set()
-        await _write_everywhere(broker)
+        await _write_everywhere(round_)
         await trio.sleep(PAUSE_S)
 
 
@@ -107,18 +99,20 @@ def _name_servers(registration: Registration) -> list[str]:
     return [link.address for link in registration.links if link.registered and not registration.replaced]
 
 
-async def _write_everywhere(broker: Listed, *, is_empty: bool = False) -> None:
+async def _write_everywhere(round_: Round, *, is_empty: bool = False) -> None:
     async with trio.open_nursery() as nursery:
-        for address in _name_servers(broker.registration):
-            nursery.start_soon(_write, broker, address, is_empty)
+        for address in _name_servers(round_.broker.registration):
+            nursery.start_soon(_write, round_, address, is_empty)
 
 
-async def _write(broker: Listed, address: str, is_empty: bool) -> None:
+async def _write(round_: Round, address: str, is_empty: bool) -> None:
     """Bring the group's entry at one name server up to date, and remove the mark of a drain that is over.
 
     The stored entry is read first, because a name server may have lost its disk. A failure is mended after the next registration.
     """
-    ask = partial(broker.remoting.request, address, timeout=ASK_S)
+    broker = round_.broker
+    opened = round_.opened
+    ask = partial(round_.remoting.request, address, timeout=ASK_S)
     place, mark = ({"namespace": namespace, "key": broker.config.broker_name} for namespace in (ROSTER, DRAINED))
     try:
         answer = await ask(RequestCode.GET_KV_CONFIG, place)
@@ -126,8 +120,8 @@ async def _write(broker: Listed, address: str, is_empty: bool) -> None:
             return
         stored = answer.ext.get("value")
         if stored is not None:
-            _warn_of_missed_master(broker, RosterEntry.decode(stored))
-        for text in _entry(broker, stored, is_empty).texts():
+            _warn_of_missed_master(opened, RosterEntry.decode(stored))
+        for text in _entry(opened, stored, is_empty).texts():
             if text == stored or (await ask(RequestCode.PUT_KV_CONFIG, place | {"value": text})).code == ResponseCode.SUCCESS:
                 break
         is_marked = (await ask(RequestCode.GET_KV_CONFIG, mark)).code == ResponseCode.SUCCESS
@@ -137,23 +131,25 @@ async def _write(broker: Listed, address: str, is_empty: bool) -> None:
         logger.debug("the list of broker groups at name server %s is not updated: %s", address, error)
 
 
-def _warn_of_missed_master(broker: Listed, stored: RosterEntry) -> None:
+def _warn_of_missed_master(opened: OpenStore, stored: RosterEntry) -> None:
     """In a manual group, warn once if the stored entry is from a later master than this one.
 
     This master died, its slave was promoted and died too, and this one has started in its old role. Its store shows none of that.
     """
+    broker = opened.broker
     registration = broker.registration
-    if broker.failover is None and stored.state_version > broker.topics.version.state_version and not registration.missed_master:
+    if opened.failover is None and stored.state_version > broker.topics.version.state_version and not registration.missed_master:
         registration.missed_master = (
             f"another master has led {broker.config.broker_name} meanwhile, and this one lacks the messages and changes of that time: "
             "repeat such changes of users, rights, topics, groups and settings, and such purges"
         )
         logger.warning("%s", registration.missed_master)
-        note_lacking_messages(broker)
+        note_lacking_messages(opened)
 
 
-def _entry(broker: Listed, stored: str | None, is_empty: bool) -> RosterEntry:
+def _entry(opened: OpenStore, stored: str | None, is_empty: bool) -> RosterEntry:
     """Build the group's entry. `stored` is the text that the name server has. With more than `TOPICS_MAX` topics, it lists none."""
+    broker = opened.broker
     topics = None
     if len(broker.topics.table) <= TOPICS_MAX:
         announced = broker.topics.registration().topic_config_table
@@ -161,7 +157,7 @@ def _entry(broker: Listed, stored: str | None, is_empty: bool) -> RosterEntry:
     unfinished = broker.registration.has_unfinished
     if unfinished is None and stored is not None:  # what the previous master has seen holds until this one knows better
         unfinished = RosterEntry.decode(stored).unfinished
-    state_version = broker.topics.version.state_version if broker.failover is None else 0
+    state_version = broker.topics.version.state_version if opened.failover is None else 0
     return RosterEntry(broker.config.broker_cluster_name, topics, False if is_empty else unfinished or None, state_version)
 
 

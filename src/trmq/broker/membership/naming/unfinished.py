@@ -5,17 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Protocol
 
 import trio
 
-from trmq.broker.base.transitions import Transitions
 from trmq.broker.base.turns import finished
-from trmq.broker.features.delay.service import DelayService
 from trmq.broker.features.feature import HEAD_START_S
-from trmq.broker.features.timers.service import TimerService
-from trmq.broker.features.transactions.service import Transactions
-from trmq.broker.serving.reports.lag import LagSource, consumed_topics, known_topics, owed
+from trmq.broker.serving.reports.lag import consumed_topics, known_topics, owed
+from trmq.broker.state.open_store import OpenStore
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.tables.topics import width
 from trmq.errors import LogError
@@ -30,23 +26,14 @@ MANY_QUEUES = 256
 """With more queues, a search waits for a new master's head start, and looks at the offsets before it opens a queue."""
 
 
-class Backlog(LagSource, Protocol):
-    """The parts in which messages wait, for a consumer or for their time."""
-
-    delay: DelayService
-    rounds: Transitions
-    timers: TimerService
-    transactions: Transactions
-
-
-async def find_unfinished(broker: Backlog, opened_max: int | None) -> bool | None:
+async def find_unfinished(opened: OpenStore, opened_max: int | None) -> bool | None:
     """Whether there are unfinished messages. None if the search cannot tell.
 
     It opens at most `opened_max` closed queues. If that is None, only the open queues count.
     """
     with suppress(LogError):  # the readers of a damaged queue report it
-        is_loaded = await _is_loaded(broker)
-        found = await _has_waiting(broker) or await _has_unread(broker, opened_max)
+        is_loaded = await _is_loaded(opened)
+        found = await _has_waiting(opened) or await _has_unread(opened, opened_max)
         if found or is_loaded:
             return found
     return None
@@ -57,26 +44,27 @@ async def _end_of(store: Store, topic: str, queue_id: int) -> int:
     return 0 if queue is None else queue.index.max_offset
 
 
-async def _is_loaded(broker: Backlog) -> bool:
+async def _is_loaded(opened: OpenStore) -> bool:
     """Whether this master has read its timers and transactions. A new master registers before that."""
-    timers_end = await _end_of(broker.store, TIMER_TOPIC, 0)
-    halves_end = await _end_of(broker.store, HALF_TOPIC, 0)
-    scanned = 0 if broker.timers.pending is None else broker.timers.pending.scanned
-    return scanned >= timers_end and (broker.transactions.ledger is not None or not halves_end)
+    timers_end = await _end_of(opened.store, TIMER_TOPIC, 0)
+    halves_end = await _end_of(opened.store, HALF_TOPIC, 0)
+    scanned = 0 if opened.timers.pending is None else opened.timers.pending.scanned
+    return scanned >= timers_end and (opened.transactions.ledger is not None or not halves_end)
 
 
-async def _has_waiting(broker: Backlog) -> bool:
+async def _has_waiting(opened: OpenStore) -> bool:
     """Whether there are delayed messages, pending timers or open transactions."""
-    for level in list(broker.delay.levels):
-        if await _end_of(broker.store, SCHEDULE_TOPIC, level.queue_id) > level.offset:
+    for level in list(opened.delay.levels):
+        if await _end_of(opened.store, SCHEDULE_TOPIC, level.queue_id) > level.offset:
             return True
-    timers = () if broker.timers.pending is None else broker.timers.pending.parts()
-    return sum(-part.size if part.recalls else part.size for part in timers) > 0 or any(broker.transactions.parts())
+    timers = () if opened.timers.pending is None else opened.timers.pending.parts()
+    return sum(-part.size if part.recalls else part.size for part in timers) > 0 or any(opened.transactions.parts())
 
 
-async def _has_unread(broker: Backlog, opened_max: int | None) -> bool | None:
+async def _has_unread(opened: OpenStore, opened_max: int | None) -> bool | None:
     """Whether some queue has an unread message. None if the answer needs more than `opened_max` closed queues."""
-    indexes = broker.store.indexes
+    broker = opened.broker
+    indexes = opened.store.indexes
     unopened = 0
     is_large = len(indexes) > MANY_QUEUES
     if is_large and not broker.rounds.closes_store:
@@ -97,7 +85,7 @@ async def _has_unread(broker: Backlog, opened_max: int | None) -> bool | None:
                 unopened += 1
                 if opened_max is None or unopened > opened_max:
                     continue
-            if await _is_unread(broker, topic, queue_id, readers.get(topic, ()), pace):
+            if await _is_unread(opened, topic, queue_id, readers.get(topic, ()), pace):
                 return True
     return False if opened_max is None or unopened <= opened_max else None
 
@@ -107,25 +95,25 @@ def _is_at_ends(offsets: OffsetTable, topic: str, ends: dict[int, int], groups: 
     return all(ends.items() <= offsets.queues_of(group, topic).items() for group in groups) if groups else not ends
 
 
-async def _is_unread(broker: Backlog, topic: str, queue_id: int, groups: Sequence[str], pace: Pace) -> bool:
+async def _is_unread(opened: OpenStore, topic: str, queue_id: int, groups: Sequence[str], pace: Pace) -> bool:
     """Whether this queue has a message that one of `groups` has not finished.
 
     All messages of a topic that no group consumes are unread. Dead letters are such messages.
     """
-    disk = broker.store.disk
-    if (queue := await loaded(disk, partial(broker.store.find_queue, topic, queue_id))) is None:
+    disk = opened.store.disk
+    if (queue := await loaded(disk, partial(opened.store.find_queue, topic, queue_id))) is None:
         return False
-    has_expired = 0 < queue.index.max_offset == queue.index.min_offset and not broker.compaction.used
+    has_expired = 0 < queue.index.max_offset == queue.index.min_offset and not opened.compaction.used
     if not groups or has_expired:
-        return await loaded(disk, partial(broker.compaction.min_offset, topic, queue_id)) < queue.index.max_offset
+        return await loaded(disk, partial(opened.compaction.min_offset, topic, queue_id)) < queue.index.max_offset
     async for group in paced(groups, pace):
-        if await loaded(disk, partial(_has_lag, broker, group, topic, queue_id)):
+        if await loaded(disk, partial(_has_lag, opened, group, topic, queue_id)):
             return True
     return False
 
 
-def _has_lag(broker: Backlog, group: str, topic: str, queue_id: int) -> bool:
-    if (queue := broker.store.find_queue(topic, queue_id)) is None:  # the topic was deleted meanwhile
+def _has_lag(opened: OpenStore, group: str, topic: str, queue_id: int) -> bool:
+    if (queue := opened.store.find_queue(topic, queue_id)) is None:  # the topic was deleted meanwhile
         return False
-    its = owed(broker, group, topic, queue)
+    its = owed(opened, group, topic, queue)
     return its.in_flight + its.ready > 0

@@ -15,7 +15,7 @@ from trmq.broker.services.changes.manual import ManualChanges
 from trmq.broker.services.cluster.cluster_lookup import is_master, newer_master, slaves_registered, vacant
 from trmq.broker.serving.server.refusals import as_replaced
 from trmq.broker.serving.static_topics.moved_queues import SENDS_WAIT_S, watch_mappings
-from trmq.broker.state import BrokerState
+from trmq.broker.state.round import Round
 from trmq.broker.tables.log.change_reader import ChangeReader
 from trmq.errors import TrmqError
 from trmq.remoting.lookup import ips_of
@@ -42,7 +42,7 @@ STALE_S = 180.0
 class ManualMaster(MasterRole):
     """One round as the master of a manual group. `round.Role` describes the methods."""
 
-    def __init__(self, broker: BrokerState, reader: ChangeReader) -> None:
+    def __init__(self, round_: Round, reader: ChangeReader) -> None:
         self._look = Signal()
         self._slave_came = Signal()
         self._slave_ips: dict[str, list[str]] = {}
@@ -52,23 +52,23 @@ class ManualMaster(MasterRole):
         self._began = trio.current_time()
         self._lost_from: set[int] = set()
         """The log offsets at which this master may have lost records. `prepare` fills the set, and `ManualChanges` reads it."""
-        super().__init__(broker, reader, ManualChanges(broker.master_parts(), broker.group_file, self._lost_from))
+        super().__init__(round_, reader, ManualChanges(round_.master_parts(), round_.opened.group_file, self._lost_from))
 
     def _members_changed(self) -> None:
         super()._members_changed()
         self._look.set()
         self._identified |= {slave.address for slave in self.master.sessions.admitted()}
         self._slave_came.set()
-        if self._broker.group_file.known.slaves:  # Apache's slaves send no JOIN
+        if self._opened.group_file.known.slaves:  # Apache's slaves send no JOIN
             self._changes.writer.begin()
 
     async def prepare(self) -> None:
-        self._broker.group_file.note_whole()  # an operator has chosen this log
-        if self._broker.identity.succeeds_another_master:
-            logger.warning("%s", self._broker.group_file.lost_by_promotion)
-        self._broker.group_file.note_master_end(0)
-        self._broker.group_file.note_tables(lacking=False)
-        await self._broker.note_role(changed=await prepare_master_tables(self._broker))
+        self._opened.group_file.note_whole()  # an operator has chosen this log
+        if self._opened.identity.succeeds_another_master:
+            logger.warning("%s", self._opened.group_file.lost_by_promotion)
+        self._opened.group_file.note_master_end(0)
+        self._opened.group_file.note_tables(lacking=False)
+        await self._opened.note_role(changed=await prepare_master_tables(self._opened))
         self._lost_from.update(loss.end for loss in self._broker.divergences.losses)
 
     async def start(self, nursery: trio.Nursery) -> None:
@@ -78,12 +78,12 @@ class ManualMaster(MasterRole):
             broker.routes.sends_wait_until = trio.current_time() + SENDS_WAIT_S
         await super().start(nursery)
         if broker.config.namesrv_addresses:
-            nursery.start_soon(watch_mappings, broker)
+            nursery.start_soon(watch_mappings, self._round)
             nursery.start_soon(self._show_life)
 
     def _leads_a_group(self) -> bool:
         """Whether this master has or had a slave, and was not replaced."""
-        return bool(self._broker.group_file.known.slaves or self._replication.joined) and not self._replication.newer
+        return bool(self._opened.group_file.known.slaves or self._replication.joined) and not self._replication.newer
 
     async def _show_life(self) -> None:
         """Register with a short expiry, and send heartbeats. A broker without slaves needs neither."""
@@ -109,21 +109,20 @@ class ManualMaster(MasterRole):
         header = QueryDataVersion(config.broker_name, broker.registration.broker_addr, config.broker_cluster_name, config.broker_id)
         version = encode_body(broker.topics.version)
         with suppress(TrmqError, OSError):
-            await broker.remoting.request(name_server, RequestCode.QUERY_DATA_VERSION, header, version, timeout=SILENT_S)
+            await self._round.remoting.request(name_server, RequestCode.QUERY_DATA_VERSION, header, version, timeout=SILENT_S)
 
     def give_way(self, address: str) -> None:
         """Stop storing messages, because the group has a newer master and they would be lost.
 
         Disconnect the slaves, so that they find the new master.
         """
-        broker = self._broker
         config = self._broker.config
         if self._replication.newer:
             return
         self._replication.newer = address
         self._refuse_from_now_on(as_replaced)
-        broker.registration.withdraw()
-        broker.features.stop()
+        self._broker.registration.withdraw()
+        self._opened.features.stop()
         logger.error(
             "this master of %s was replaced by the one at %s while it could not be reached: it takes no messages any more. "
             "Run `trmq ha demote`, or start it as a slave (brokerRole=SLAVE, brokerId above 0); unreplicated messages then go to a file",
@@ -141,7 +140,7 @@ class ManualMaster(MasterRole):
             if self._replication.newer:
                 await self._come_back()
                 return
-            found = await slaves_registered(self._broker.remoting, config, self._broker.config.namesrv_addresses)
+            found = await slaves_registered(self._round.remoting, config, self._broker.config.namesrv_addresses)
             if not self._replication.newer and (newer := await self._newer_master()):
                 self.give_way(newer)
             if found is not None:
@@ -152,7 +151,7 @@ class ManualMaster(MasterRole):
 
     async def _newer_master(self) -> str | None:
         broker = self._broker
-        return await newer_master(broker.remoting, broker.config, broker.registration.broker_addr, broker.topics.version.state_version)
+        return await newer_master(self._round.remoting, broker.config, broker.registration.broker_addr, broker.topics.version.state_version)
 
     async def _come_back(self) -> None:
         """Become the master again if the other master died before this broker started.
@@ -161,14 +160,15 @@ class ManualMaster(MasterRole):
         replaced.
         """
         broker = self._broker
-        while trio.current_time() < self._began + STALE_S and not await is_master(broker.remoting, broker.config, self._replication.newer):
-            if await vacant(broker.remoting, broker.config, broker.registration.broker_addr):
+        round_ = self._round
+        while trio.current_time() < self._began + STALE_S and not await is_master(round_.remoting, broker.config, self._replication.newer):
+            if await vacant(round_.remoting, broker.config, broker.registration.broker_addr):
                 logger.warning(
                     "the other master of %s, at %s, is gone: this broker is the master again, with the messages that it has itself",
                     broker.config.broker_name,
                     self._replication.newer,
                 )
-                await broker.note_role(demoted=True)
+                await self._opened.note_role(demoted=True)
                 broker.rounds.restart_role()
                 return
             await trio.sleep(LOOK_S)

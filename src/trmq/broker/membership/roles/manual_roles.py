@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from trmq.broker.state import BrokerState
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.broker.tables.log.change_reader import ChangeReader, forget_position
 from trmq.errors import DiskFull
 
@@ -20,16 +21,18 @@ from .manual_slave import ManualSlave
 class ManualRoles:
     """Lives as long as the store is open. `round.Roles` describes the methods."""
 
-    def __init__(self, broker: BrokerState, reader: ChangeReader) -> None:
-        self._broker = broker
+    def __init__(self, opened: OpenStore, reader: ChangeReader) -> None:
+        self._broker = opened.broker
+        self._opened = opened
         self._reader = reader
-        reader.copied_below = dict(broker.group_file.known.copied_below)
+        reader.copied_below = dict(opened.group_file.known.copied_below)
 
     async def take_role(self) -> None:
         """The configuration has it already."""
 
     async def fit_tables(self) -> None:
         broker = self._broker
+        opened = self._opened
         reader = self._reader
         if self._is_alone():
             return
@@ -39,20 +42,20 @@ class ManualRoles:
             with suppress(DiskFull):
                 await forget_position(broker.host.disk)
         before = reader.position
-        await reader.apply(broker.store.max_phy, broker.deletion_copy().forget, only_deletions=broker.identity.was_master)
+        await reader.apply(opened.store.max_phy, opened.deletion_copy().forget, only_deletions=opened.identity.was_master)
         # The log may end between the removal of an entry and that of its messages. And a start trusts the offsets that are saved next.
         was_slave = broker.offsets.slave_commits is not None
         if not broker.is_slave and (reader.position > before or was_slave):
-            await refit_tables(broker)
-        if broker.identity.was_master or not broker.is_slave:  # the next round may change whose records these seem to be
+            await refit_tables(opened)
+        if opened.identity.was_master or not broker.is_slave:  # the next round may change whose records these seem to be
             await reader.save()
         if not broker.is_slave:
             reader.end_copies_with_log()
-            broker.group_file.end_copies_with_log()
-            await broker.group_file.save()
+            opened.group_file.end_copies_with_log()
+            await opened.group_file.save()
 
-    def role(self) -> ManualMaster | ManualSlave:
-        return (ManualSlave if self._broker.is_slave else ManualMaster)(self._broker, self._reader)
+    def role(self, round_: Round) -> ManualMaster | ManualSlave:
+        return (ManualSlave if self._broker.is_slave else ManualMaster)(round_, self._reader)
 
     async def listening(self) -> None:
         pass
@@ -62,4 +65,4 @@ class ManualRoles:
             await self._reader.save()
 
     def _is_alone(self) -> bool:
-        return not self._broker.is_slave and not self._broker.group_file.known.slaves
+        return not self._broker.is_slave and not self._opened.group_file.known.slaves

@@ -20,7 +20,7 @@ class ManualSlave(SlaveRole):
         former_end = self._source.known_end
         former_history = self._history
         master = await super()._find()
-        file = self._broker.group_file
+        file = self._opened.group_file
         self._history = self._joining.master, self._broker.divergences.added
         if former_history != self._history or self._source.known_end < former_end:
             self._reader.end_copies_with_log()
@@ -32,18 +32,19 @@ class ManualSlave(SlaveRole):
 
     def _master_end_heard(self, end: int, *, is_leaving: bool) -> None:
         super()._master_end_heard(end, is_leaving=is_leaving)
-        self._broker.group_file.note_master_end(self._source.known_end, handed_over=is_leaving)
+        self._opened.group_file.note_master_end(self._source.known_end, handed_over=is_leaving)
 
     async def _table_copied(self, path: str) -> None:
         """Save the table, and then how far it reaches. An operator may promote this slave after a crash, with a log that ends between an
         older record and that of a copied change."""
         broker = self._broker
+        opened = self._opened
         copied_below = self._reader.copied_below.get(path, 0)
         if not self.tables.lacking:
-            broker.group_file.note_tables(lacking=False)
+            opened.group_file.note_tables(lacking=False)
         with suppress(DiskFull):
-            if copied_below != broker.group_file.known.copied_below.get(path, 0):
+            if copied_below != opened.group_file.known.copied_below.get(path, 0):
                 broker.tables.mark_unsaved(path)
                 await broker.metadata.write()
-                broker.group_file.note_copy(path, min(copied_below, self._reader.copied_below[path]))
-            await broker.group_file.save()
+                opened.group_file.note_copy(path, min(copied_below, self._reader.copied_below[path]))
+            await opened.group_file.save()

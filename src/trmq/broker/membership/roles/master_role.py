@@ -15,7 +15,7 @@ from trmq.broker.services.changes.master import MasterChanges
 from trmq.broker.serving.server.refusals import while_leaving
 from trmq.broker.serving.server.requests import Request, handlers
 from trmq.broker.serving.static_topics.remapping import watch_remapping
-from trmq.broker.state import BrokerState, Handler, RoleHandlers
+from trmq.broker.state.round import Handler, RoleHandlers, Round
 from trmq.broker.tables.log.change_reader import ChangeReader
 from trmq.broker.tables.log.changes import LOCK_QUEUE
 from trmq.config import BrokerConfig
@@ -33,33 +33,38 @@ class MasterRole(ABC):
     """One round of a broker as the master of its group. `round.Role` describes the methods."""
 
     def __init__(
-        self, broker: BrokerState, reader: ChangeReader, changes: MasterChanges, new_end: Callable[[int], MasterEnd] = MasterEnd
+        self, round_: Round, reader: ChangeReader, changes: MasterChanges, new_end: Callable[[int], MasterEnd] = MasterEnd
     ) -> None:
+        broker = round_.broker
         assert not broker.is_slave
         self._broker = broker
+        self._opened = round_.opened
+        self._round = round_
         self._reader = reader
-        self._changes = broker.changes = changes
-        self._replication = broker.replication
+        self._changes = changes
+        round_.use_changes(changes)
+        self._replication = round_.replication
         self._unsaved = Signal()
         self._refusal: Callable[[Request], Handler] | None = None
         """Set when this master has been replaced, or is leaving. It refuses the requests that need a master until the round ends."""
-        self.master = broker.replication.master = self._new_master(broker.config, new_end)
+        self.master = round_.replication.master = self._new_master(broker.config, new_end)
         broker.metadata.on_mark = changes.notices.table_changed
-        broker.system_queues[reader.topic] = self._changes_dispatched
+        round_.opened.system_queues[reader.topic] = self._changes_dispatched
         broker.registration.on_replaced = self.give_way
 
     def _new_master(self, config: BrokerConfig, new_end: Callable[[int], MasterEnd]) -> Master:
-        broker = self._broker
+        opened = self._opened
+        round_ = self._round
         return Master(
-            broker.host,
+            self._broker.host,
             config,
-            broker.store_service,
-            broker.replication.replicas,
-            on_ack=broker.acks.pending.replicated,
-            on_lag=broker.replication.confirm,
+            opened.store_service,
+            round_.replication.replicas,
+            on_ack=round_.acks.pending.replicated,
+            on_lag=round_.replication.confirm,
             on_members=self._members_changed,
-            on_begin=broker.compaction.renew_below,
-            answered=broker.acks.answered,
+            on_begin=opened.compaction.renew_below,
+            answered=round_.acks.answered,
             new_end=new_end,
         )
 
@@ -67,18 +72,18 @@ class MasterRole(ABC):
         """A master's tables have its changes already, so it only moves the reader's position."""
         self._changes.arrived(queue_id, max_offset)
         if queue_id != LOCK_QUEUE:
-            self._reader.move_to(self._changes.applied_below(self._broker.store.confirm))
+            self._reader.move_to(self._changes.applied_below(self._opened.store.confirm))
 
     def _members_changed(self) -> None:
         """A slave has come or gone: compare the clocks soon, and note the slaves in the group file."""
-        self._broker.clock_keeper.compare_soon()
-        self._broker.group_file.note_slaves(self._replication.replicas.present)
-        if self._broker.group_file.unsaved:
+        self._opened.clock_keeper.compare_soon()
+        self._opened.group_file.note_slaves(self._replication.replicas.present)
+        if self._opened.group_file.unsaved:
             self._unsaved.set()
 
     async def _keep_group_file(self) -> None:
         while True:
-            await self._broker.group_file.save()
+            await self._opened.group_file.save()
             await self._unsaved.wait()
 
     def handlers(self) -> RoleHandlers:
@@ -90,27 +95,28 @@ class MasterRole(ABC):
     def _refuse_from_now_on(self, refusal: Callable[[Request], Handler]) -> None:
         """Refuse sends and the other requests that need a master, until the round ends."""
         self._refusal = refusal
-        self._broker.use_handlers(self.handlers())
+        self._round.use_handlers(self.handlers())
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Start the writer of the changes and the features, and open the HA port. Raises `ConfigError` if it cannot be opened."""
         broker = self._broker
+        opened = self._opened
         config = self._broker.config
         self.master.sessions.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
         nursery.start_soon(self._keep_group_file)
-        may_serve = broker.replica.may(Permission.SERVE_AS_MASTER)
-        await self._changes.start(nursery, is_in_group=config.elects or broker.group_file.known.slaves > 0, may_write=may_serve)
+        may_serve = opened.replica.may(Permission.SERVE_AS_MASTER)
+        await self._changes.start(nursery, is_in_group=config.elects or opened.group_file.known.slaves > 0, may_write=may_serve)
         broker.updates.publish()
         if may_serve:
-            for feature in broker.features:
+            for feature in opened.features:
                 feature.start(nursery)
             for topic in broker.topics.mappings:
-                watch_remapping(broker, topic, is_inherited=True)
+                watch_remapping(self._round, topic, is_inherited=True)
         _, broker.registration.ha_port = await nursery.start(self.master.run, (config.bind_address, config.ha_listen_port))
 
     async def release(self) -> None:
         await self.finish()
-        await self._broker.store_service.drain()
+        await self._opened.store_service.drain()
 
     async def finish(self) -> None:
         self._broker.metadata.on_mark = None
@@ -124,18 +130,18 @@ class MasterRole(ABC):
 
         A slave that becomes the master without them would deliver messages twice.
         """
-        broker = self._broker
+        opened = self._opened
         if self._replication.newer or (not self._replication.replicas.connected and not self._replication.joined):
             return
-        if not broker.replica.may(Permission.SERVE_AS_MASTER):  # it refuses clients already, and must pass no table on (`late_log`)
+        if not opened.replica.may(Permission.SERVE_AS_MASTER):  # it refuses clients already, and must pass no table on (`late_log`)
             await self._log_copied(trio.current_time() + HAND_OVER_S)
             return
         self._refuse_from_now_on(while_leaving)
-        await broker.features.stopped()
+        await opened.features.stopped()
         deadline = trio.current_time() + HAND_OVER_S
         with trio.move_on_at(deadline), suppress(DiskFull):
             await self._changes.write()
-            await broker.commit()  # the system may still hold up the write of the last sends
+            await opened.commit()  # the system may still hold up the write of the last sends
         self._replication.leaving = True
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._log_copied, deadline)

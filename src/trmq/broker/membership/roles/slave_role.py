@@ -22,7 +22,7 @@ from trmq.broker.serving.positions.divergence import follow_divergences
 from trmq.broker.serving.server.refusals import as_slave
 from trmq.broker.serving.server.requests import handlers
 from trmq.broker.serving.upkeep.topic_removal import end_with_log
-from trmq.broker.state import BrokerState, Handler, RoleHandlers
+from trmq.broker.state.round import Handler, RoleHandlers, Round
 from trmq.broker.tables import divergences, offsets
 from trmq.broker.tables.log.change_reader import ChangeReader
 from trmq.errors import CorruptRecord, DiskFull, Unreadable
@@ -47,21 +47,25 @@ TABLE_BYTES_MAX = 1 << 30
 class SlaveRole:
     """One round of a broker as a slave. `round.Role` describes the methods."""
 
-    def __init__(self, broker: BrokerState, reader: ChangeReader) -> None:
+    def __init__(self, round_: Round, reader: ChangeReader) -> None:
+        broker = round_.broker
+        opened = round_.opened
         assert broker.is_slave
-        assert reader.position <= broker.store.max_phy, "the next records would be skipped"
+        assert reader.position <= opened.store.max_phy, "the next records would be skipped"
         self._broker = broker
+        self._opened = opened
+        self._round = round_
         self._reader = reader
-        self.follower = Follower(broker.store, broker.deleted.covers)
+        self.follower = Follower(opened.store, broker.deleted.covers)
         self._joining = self._new_joining()
         self.slave = self._new_slave()
-        self._source = TableSource(broker.config, broker.store_service, self._joining, self.slave)
-        deletions = broker.deletion_copy()
-        self.topics = TopicCopy(broker.store, broker.topics, broker.deleted, deletions.forget, self._source, broker.failover)
+        self._source = TableSource(broker.config, opened.store_service, self._joining, self.slave)
+        deletions = opened.deletion_copy()
+        self.topics = TopicCopy(opened.store, broker.topics, broker.deleted, deletions.forget, self._source, opened.failover)
         self._progress = ProgressCopy(
-            service=broker.store_service,
+            service=opened.store_service,
             table=broker.offsets,
-            delayed=broker.delay,
+            delayed=opened.delay,
             deleted=broker.deleted,
             metadata=broker.metadata,
             source=self._source,
@@ -87,17 +91,17 @@ class SlaveRole:
         """Lets only one task at a time run `_note_role`."""
         self._advanced = Signal()
         """Wakes `_regain_tail`: a link has begun, or the log has grown."""
-        self._install(broker)
+        self._install(round_)
 
     def _new_joining(self) -> Joining:
-        return Joining(self._broker, self.follower)
+        return Joining(self._round, self.follower)
 
     def _new_slave(self) -> Slave:
         broker = self._broker
         return Slave(
             broker.host,
             broker.config,
-            broker.store_service,
+            self._opened.store_service,
             self.follower,
             self._find,
             self._link_changed,
@@ -112,14 +116,15 @@ class SlaveRole:
     async def _master_is_full(self) -> bool:
         return await self._source.master_is_full()
 
-    def _install(self, broker: BrokerState) -> None:
+    def _install(self, round_: Round) -> None:
         """Point the broker's callbacks to this round's objects."""
+        broker = round_.broker
         broker.registration.on_master = self.slave.try_sooner
         broker.metadata.register(offsets.PATH, self._progress.encode_offsets)
         broker.offsets.supplement.log_end = self._progress.log_end
-        broker.replication.slave = self.slave
-        broker.clean_as_slave = self.tables.clean_unused
-        broker.system_queues[self._reader.topic] = lambda queue_id, max_offset: self.tables.arrival.set()
+        round_.replication.slave = self.slave
+        round_.clean_as_slave = self.tables.clean_unused
+        round_.opened.system_queues[self._reader.topic] = lambda queue_id, max_offset: self.tables.arrival.set()
 
     def handlers(self) -> RoleHandlers:
         by_code = handlers(as_slave)
@@ -128,13 +133,13 @@ class SlaveRole:
                 by_code[code] = partial(self._after_dispatch, handler)
         return RoleHandlers(by_code, accepts_sends=False)
 
-    def _after_dispatch(self, handler: Handler, broker: BrokerState, conn: Connection, command: Command) -> Answer:
+    def _after_dispatch(self, handler: Handler, round_: Round, conn: Connection, command: Command) -> Answer:
         """Dispatch the records that a busy slave has deferred, and then call the handler. So the request sees all copied messages."""
         self.slave.dispatch_deferred()
-        return handler(broker, conn, command)
+        return handler(round_, conn, command)
 
     async def prepare(self) -> None:
-        await self._broker.note_role(demoted=self._joining.rules.was_master)
+        await self._opened.note_role(demoted=self._joining.rules.was_master)
 
     async def start(self, nursery: trio.Nursery) -> None:
         nursery.start_soon(self.tables.apply_records)
@@ -149,24 +154,25 @@ class SlaveRole:
         records that are left.
         """
         broker = self._broker
+        opened = self._opened
         self.follower.release()
-        usable = await broker.store_service.drain()
+        usable = await opened.store_service.drain()
         with suppress(DiskFull):
             # The end of the round may have cancelled a checkpoint that recovery needs. The next role does not know that it is due.
             await self.slave.prove()
         broker.offsets.log_end = self._progress.log_end()
         truncation = broker.rounds.truncation
         damage = self.follower.damage
-        if usable or (truncation and truncation.removes_undispatched(broker.store.confirm)):
+        if usable or (truncation and truncation.removes_undispatched(opened.store.confirm)):
             return
         # Recovery repairs the store. Only a damaged record needs a truncation, after which the slave copies it again.
         if damage is None or isinstance(damage, Unreadable):
             broker.rounds.repair()
         else:
-            broker.rounds.truncate(repair_for(damage, broker.store.confirm))
+            broker.rounds.truncate(repair_for(damage, opened.store.confirm))
 
     async def finish(self) -> None:
-        if not self._broker.store_service.failed:
+        if not self._opened.store_service.failed:
             with suppress(CorruptRecord, CorruptIndex, DiskFull):  # the next start does the rest
                 await self.slave.finish()
 
@@ -206,7 +212,7 @@ class SlaveRole:
             # This log has lost its tail through damage. The broker must not become the master until it has copied that tail again.
             if (former := self._broker.lost_tail.former) is not None:
                 own.start_soon(self._regain_tail, former.end)
-            with self._broker.log_start.following(self._source.log_start, self._joining.shared_end):
+            with self._opened.log_start.following(self._source.log_start, self._joining.shared_end):
                 await self.slave.run()
 
     async def _find(self) -> MasterAddress:
@@ -220,10 +226,10 @@ class SlaveRole:
         self._progress.check_saved()
         # The table of deletions may have come from another master, and may have offsets beyond the end of this log.
         async with self.topics.applying:
-            await end_with_log(self._broker.store, self._broker.deleted, self._broker.metadata, self._broker.retention)
+            await end_with_log(self._opened.store, self._broker.deleted, self._broker.metadata, self._opened.retention)
         # The master may die before the consumers of a lost log have returned. This slave then succeeds it, and must still check them.
         if self._joining.told is not None:
-            follow_divergences(self._broker, self._joining.told)
+            follow_divergences(self._opened, self._joining.told)
         # A former master saves its new role before its first report. Otherwise it would take copied records for its own tail after a crash.
         if self._joining.rules.was_master:
             self._joining.rules.connected()
@@ -237,8 +243,8 @@ class SlaveRole:
 
         If a master's log ends earlier, the rest of that tail was never committed, and the slave does not wait for it.
         """
-        service = self._broker.store_service
-        store = self._broker.store
+        service = self._opened.store_service
+        store = self._opened.store
         lost = self._broker.lost_tail
         with service.written.watching(lambda _: self._advanced.set()):
             while store.max_phy < end or (lost.damaged_at is not None and store.confirm <= lost.damaged_at):
@@ -254,7 +260,7 @@ class SlaveRole:
 
     def _applicable_end(self) -> int:
         """The log offset up to which the slave may apply the changes of tables that are in its log."""
-        return self._broker.store.confirm
+        return self._opened.store.confirm
 
     def _entry_count(self) -> int:
         broker = self._broker
@@ -270,18 +276,18 @@ class SlaveRole:
             return
         self._advanced.set()
         self.tables.link_began()
-        self._broker.replication.linked.set()
-        self._broker.clock_keeper.compare_soon()
-        self._broker.nursery.start_soon(self._note_role)
+        self._round.replication.linked.set()
+        self._opened.clock_keeper.compare_soon()
+        self._round.nursery.start_soon(self._note_role)
 
     async def _note_role(self) -> None:
         """Save the role, with the master's log id and any unsaved divergences. It writes nothing if the store has all that already."""
         async with self._noting:
             news = not self._broker.metadata.is_saved(divergences.PATH)
-            if self._broker.identity.log_id != self._joining.log_id:
-                self._broker.identity.log_id = self._joining.log_id
+            if self._opened.identity.log_id != self._joining.log_id:
+                self._opened.identity.log_id = self._joining.log_id
                 news = True
-            await self._broker.note_role(demoted=self._joining.rules.was_master, changed=news)
+            await self._opened.note_role(demoted=self._joining.rules.was_master, changed=news)
 
     def _on_request(self, conn: Connection, command: Command) -> Answer:
         """Handle the master's notice that a table has changed. Other requests are ignored."""

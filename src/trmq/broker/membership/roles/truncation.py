@@ -13,22 +13,17 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from functools import partial
-from typing import Protocol
 
 import trio
 
-from trmq.broker.base.transitions import Transitions
 from trmq.broker.base.turns import finished
-from trmq.broker.features.feature import Features
+from trmq.broker.state.open_store import OpenStore
 from trmq.broker.tables import offsets
-from trmq.broker.tables.forced_tails import ForcedTails, lost_label
-from trmq.broker.tables.metadata import Metadata
+from trmq.broker.tables.forced_tails import lost_label
 from trmq.broker.tables.offset_text import Offsets
-from trmq.broker.tables.offsets import OffsetTable
 from trmq.common.generations import generation_of
-from trmq.config import BrokerConfig
 from trmq.errors import DiskFull, OffsetOutOfRange, Unreadable
-from trmq.log import Store, StoreService
+from trmq.log import Store
 from trmq.log.base.dispatch import UNQUEUED
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.commitlog.checksums import checks_until
@@ -39,10 +34,6 @@ from trmq.log.durability.index_truncation import queues_of_tail
 from trmq.log.truncate import remove_tail, save_tail
 from trmq.message import TRANSACTION_MASK
 from trmq.replica.slave_session import NewCopyNeeded, TruncationNeeded
-from trmq.replica.standing.assignment import Failover
-from trmq.replica.standing.group_file import GroupFile
-from trmq.replica.standing.identity import Identity
-from trmq.replica.standing.lost_tail import LostTail
 from trmq.runtime.signals import paced
 
 from .offset_fit import FEW_QUEUES
@@ -57,47 +48,30 @@ ELECTED_RETRY_S = 2.0
 IF_UNREADABLE = "if that lasts, stop this broker and run `trmq store resync --master-too` on its store"
 
 
-class Truncating(Protocol):
-    """The log, and all that refers to its end."""
-
-    config: BrokerConfig
-    failover: Failover | None
-    features: Features
-    forced_tails: ForcedTails
-    group_file: GroupFile
-    identity: Identity
-    lost_tail: LostTail
-    metadata: Metadata
-    offsets: OffsetTable
-    phy_at_start: int
-    rounds: Transitions
-    store: Store
-    store_service: StoreService
-
-
-def note_damage(broker: Truncating, cut: TruncationNeeded) -> None:
+def note_damage(opened: OpenStore, cut: TruncationNeeded) -> None:
     """If `cut` removes a damaged tail, the broker cannot become the master from now on."""
-    if not cut.diverged and cut.at < broker.store.max_phy:
-        _lose_tail(broker, cut.at)
+    if not cut.diverged and cut.at < opened.store.max_phy:
+        _lose_tail(opened, cut.at)
 
 
-def _lose_tail(broker: Truncating, at: int) -> None:
+def _lose_tail(opened: OpenStore, at: int) -> None:
     """Note that the log is about to lose its records from `at` on, so that the broker does not become the master without them."""
-    if broker.failover is None:
-        broker.lost_tail.note(at, 0, broker.store.max_phy)
+    if opened.failover is None:
+        opened.broker.lost_tail.note(at, 0, opened.store.max_phy)
     else:
-        broker.failover.lose_tail(at)
+        opened.failover.lose_tail(at)
 
 
-async def truncate_log(broker: Truncating, cut: TruncationNeeded) -> None:
+async def truncate_log(opened: OpenStore, cut: TruncationNeeded) -> None:
     """Save the tail to a file, lower the tables, then truncate. A damaged tail may hold the last copy of a message, too.
 
     On a full or unreadable disk the broker keeps its log and tries again later. Raises `ReopenNeeded` if recovery has to finish the work.
     """
+    broker = opened.broker
     what = "the messages that only this broker held as the master" if cut.diverged else "the truncated bytes"
-    if not broker.identity.was_master and (cut.diverged or isinstance(cut, NewCopyNeeded)):
+    if not opened.identity.was_master and (cut.diverged or isinstance(cut, NewCopyNeeded)):
         what = "the messages of its former log" if isinstance(cut, NewCopyNeeded) else "the records that its master lacks"
-    if is_forced := _is_forced(broker, cut):
+    if is_forced := _is_forced(opened, cut):
         what = "the messages that a forced switch has left for `trmq ha resend`"
 
     def saved(path: str) -> None:
@@ -105,17 +79,17 @@ async def truncate_log(broker: Truncating, cut: TruncationNeeded) -> None:
         logger.warning("%s: %s are kept in %s", cut, what, path)
 
     try:
-        label = await lost_label(broker.store.log, cut.at) if is_forced else ""
+        label = await lost_label(opened.store.log, cut.at) if is_forced else ""
         if broker.lost_tail.damaged_at is not None:
             await broker.lost_tail.save()
         if isinstance(cut, NewCopyNeeded):
-            if cut.at < broker.store.max_phy:
-                saved(await save_tail(broker.store.disk, broker.store.log, cut.at, label))
-            await _drop_log(broker, cut)
+            if cut.at < opened.store.max_phy:
+                saved(await save_tail(opened.store.disk, opened.store.log, cut.at, label))
+            await _drop_log(opened, cut)
         else:
-            await remove_tail(broker.store.log, cut.at, saved, partial(_truncate, broker), label)
+            await remove_tail(opened.store.log, cut.at, saved, partial(_truncate, opened), label)
     except (DiskFull, OffsetOutOfRange, Unreadable, ReopenNeeded) as error:
-        if broker.store.max_phy > cut.at or isinstance(cut, NewCopyNeeded):
+        if opened.store.max_phy > cut.at or isinstance(cut, NewCopyNeeded):
             remedy = IF_UNREADABLE if isinstance(error, Unreadable) else "make room for it"
             pause_s = ELECTED_RETRY_S if broker.config.elects and cut.diverged else RETRY_S
             broker.rounds.truncation_failure = trio.current_time() + pause_s, f"{error}; {remedy}"
@@ -124,50 +98,52 @@ async def truncate_log(broker: Truncating, cut: TruncationNeeded) -> None:
             raise
 
 
-def _is_forced(broker: Truncating, cut: TruncationNeeded) -> bool:
+def _is_forced(opened: OpenStore, cut: TruncationNeeded) -> bool:
     """Whether the tail is of an earlier generation, so that a forced switch has cut it off.
 
     Only such a tail may have acknowledged records: within a generation, each master has all of them. A slave takes its master's epochs only
     after the truncation, so the answer is the same after a crash.
     """
-    failover = broker.failover
-    if failover is None or not cut.diverged or not broker.config.enable_dleger_commit_log:
+    failover = opened.failover
+    if failover is None or not cut.diverged or not opened.broker.config.enable_dleger_commit_log:
         return False
     return generation_of(failover.epochs.at(cut.at).number) < generation_of(failover.assignment.epoch)
 
 
-async def _drop_log(broker: Truncating, cut: NewCopyNeeded) -> None:
+async def _drop_log(opened: OpenStore, cut: NewCopyNeeded) -> None:
     """Save that this broker loses its whole log, and then ask for the store to be opened without it."""
-    _lose_tail(broker, 0)
+    broker = opened.broker
+    _lose_tail(opened, 0)
     await broker.lost_tail.save()
-    broker.group_file.note_queues(knows_all=False)
-    await broker.group_file.save()
+    opened.group_file.note_queues(knows_all=False)
+    await opened.group_file.save()
     logger.warning("%s: this broker drops its log, and copies its master's from the beginning", cut)
     broker.rounds.drop_log()
 
 
-async def _truncate(broker: Truncating, at: int) -> None:
-    await end_tables(broker, at)
-    await broker.store_service.truncate(at)
-    broker.phy_at_start = min(broker.phy_at_start, at)
-    broker.lost_tail.damaged_at = None
+async def _truncate(opened: OpenStore, at: int) -> None:
+    await end_tables(opened, at)
+    await opened.store_service.truncate(at)
+    opened.phy_at_start = min(opened.phy_at_start, at)
+    opened.broker.lost_tail.damaged_at = None
 
 
-async def end_tables(broker: Truncating, at: int) -> None:
+async def end_tables(opened: OpenStore, at: int) -> None:
     """Lower all tables to a log that ends at `at`, and make them durable. Raises `DiskFull`."""
-    first_offsets = await _first_offsets(broker.store.log, at)
+    broker = opened.broker
+    first_offsets = await _first_offsets(opened.store.log, at)
 
     def end_of(topic: str, queue_id: int) -> int | None:
         """Where the queue will end after the truncation. If it cannot be read, its first record in the tail tells that, or nothing."""
         try:
-            queue = broker.store.queue(topic, queue_id)
+            queue = opened.store.queue(topic, queue_id)
             return 0 if queue is None else queue.max_offset if queue.end_phy <= at else queue.find(at)
         except UNUSABLE:
             return first_offsets.get((topic, queue_id))
 
-    for feature in broker.features:
-        await feature.truncating(at, _valid_records(broker.store.log, at))
-    await finished(broker.offsets.end_with(end_of, await _ends_that_stay(broker.store, at)))
+    for feature in opened.features:
+        await feature.truncating(at, _valid_records(opened.store.log, at))
+    await finished(broker.offsets.end_with(end_of, await _ends_that_stay(opened.store, at)))
     broker.offsets.dirty = True  # the table's own file may have higher offsets than the table
     broker.metadata.mark(offsets.PATH)
     await broker.metadata.write()

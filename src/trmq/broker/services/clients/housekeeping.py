@@ -70,6 +70,15 @@ class ClientHousekeeping:
                 self._notices.changed(group)
         return held < AT_ONCE and conn not in self._clients
 
+    async def drop_holds(self) -> None:
+        """Remove all holds that closed connections have left. A hold refers to its round, so the next round must not find it.
+
+        There is no checkpoint unless a connection had more holds than one step removes.
+        """
+        for conn in list(self._unfinished):
+            while self._holds.drop(conn, AT_ONCE):
+                await trio.lowlevel.checkpoint()
+
     async def run(self) -> None:
         """Finish the clean-ups that need more than one step. Never returns."""
         while True:

@@ -12,13 +12,14 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
 from math import inf
-from typing import Protocol
+from typing import NamedTuple
 
 import attrs
 import msgspec
 import trio
 from msgspec.structs import replace
 
+from trmq.broker.base.latest import Latest
 from trmq.broker.base.reading_rule import unreadable_file
 from trmq.broker.base.transitions import Transitions
 from trmq.broker.services.cluster.registration import Link, Registration
@@ -50,16 +51,11 @@ REFUSED_S = 40.0
 """A name server that answers pings is missing if it takes no registration for this long. That covers a timeout and the next attempt."""
 
 
-class Checked(Protocol):
-    """What `FitnessCheck` uses of the broker."""
+class Probing(NamedTuple):
+    """What the probes use of one round."""
 
-    host: Host
-    store: Store
-    metadata: Metadata
-    registration: Registration
-    remoting: RemotingClient
-    rounds: Transitions
     nursery: trio.Nursery
+    remoting: RemotingClient
 
 
 @attrs.define
@@ -79,9 +75,14 @@ class Pings:
 class FitnessCheck:
     """Measures this broker, and remembers its recent moves of the role. It lives as long as the store is open."""
 
-    def __init__(self, broker: Checked) -> None:
-        self._broker = broker
-        self.lacks_room: Callable[[], bool] = lambda: broker.store.refuse_writes is not None
+    def __init__(self, host: Host, store: Store, metadata: Metadata, registration: Registration, rounds: Transitions) -> None:
+        self._host = host
+        self._store = store
+        self._metadata = metadata
+        self._registration = registration
+        self._rounds = rounds
+        self._round = Latest[Probing]()
+        self.lacks_room: Callable[[], bool] = lambda: store.refuse_writes is not None
         """Whether the disk is too full. Under elections, `DiskRoom` replaces this function."""
         self.unfit_slaves: Callable[[], dict[str, str]] = dict
         """What an elected master knows of its slaves' ailments, by address. An operator may be unable to ask the slaves themselves."""
@@ -92,7 +93,7 @@ class FitnessCheck:
 
         Only a full or unreadable disk still keeps it from the role.
         """
-        self._unreadable = unreadable_file(broker.store.disk)
+        self._unreadable = unreadable_file(self._store.disk)
         """The file that has stopped this broker, if this start could not read it either."""
         self._backoff = self._invitations = Backoff(), 0.0
         """Each is a `Backoff` with the time at which it was noted. The properties add the age since then."""
@@ -107,17 +108,16 @@ class FitnessCheck:
 
     def measure(self) -> Measures:
         """The present measures. It only reads what is known, and starts no probe."""
-        broker = self._broker
         now = trio.current_time()
-        links = self._broker.registration.links
+        links = self._registration.links
         return replace(
-            disk_measures(broker.host.disk_meter, self._loop_delay_s(now), sync_flush=broker.store.config.sync_flush),
+            disk_measures(self._host.disk_meter, self._loop_delay_s(now), sync_flush=self._store.config.sync_flush),
             name_servers=len(links),
             name_servers_missing=sum(self._is_missing(link, now) for link in links),
             name_servers_proven=sum(self._is_proven(link, now) for link in links),
-            lacks_descriptors=broker.host.descriptors.are_short(),
+            lacks_descriptors=self._host.descriptors.are_short(),
             is_probed=now < self._probed_at + WINDOW_S,
-            has_unsaved_tables=broker.metadata.full,
+            has_unsaved_tables=self._metadata.full,
             lacks_room=self.lacks_room(),
             is_unreadable=self._is_unreadable(),
         )
@@ -125,13 +125,13 @@ class FitnessCheck:
     def is_in_doubt(self) -> bool:
         """Whether the name servers, the descriptors or the disk's speed deserve a closer look. Cheap while they do not."""
         now = trio.current_time()
-        return any(self._is_missing(link, now) for link in self._broker.registration.links) or self.doubts_machine()
+        return any(self._is_missing(link, now) for link in self._registration.links) or self.doubts_machine()
 
     def doubts_machine(self) -> bool:
         """Whether file descriptors are short, or the disk has been late within the window."""
-        if self._broker.host.descriptors.are_short():
+        if self._host.descriptors.are_short():
             return True
-        meter = self._broker.host.disk_meter
+        meter = self._host.disk_meter
         return meter.has_slow_call(meter.clock() - WINDOW_S, LATE_MIN_S) and self.measure().late_s > 0
 
     def _is_missing(self, link: Link, now: float) -> bool:
@@ -160,7 +160,7 @@ class FitnessCheck:
 
     def _is_unreadable(self) -> bool:
         """Whether the file that could not be read is still there. Removing the file ends the ailment."""
-        if self._unreadable is not None and not self._broker.store.disk.exists(self._unreadable):
+        if self._unreadable is not None and not self._store.disk.exists(self._unreadable):
             self._unreadable = None
         return self._unreadable is not None
 
@@ -209,8 +209,8 @@ class FitnessCheck:
                 return True
             self.gave_way_for = frozenset()
         if not is_preferred:
-            return self._broker.host.descriptors.are_short()
-        links = self._broker.registration.links
+            return self._host.descriptors.are_short()
+        links = self._registration.links
         is_unlisted = bool(links) and not any(link.registered for link in links)  # just after a start, that is no ailment yet
         return is_unlisted or (self.is_in_doubt() and bool(self.reasons()))
 
@@ -239,12 +239,16 @@ class FitnessCheck:
 
     # --- probes
 
+    def begin_round(self, nursery: trio.Nursery, remoting: RemotingClient) -> None:
+        """Run the next probes in this round's `nursery`."""
+        self._round.value = Probing(nursery, remoting)
+
     def probe(self) -> None:
         """Try the disk and the name servers in the background. Later measures show the result."""
         self._probes_until = trio.current_time() + PROBING_S
         self._start("disk", self._probe_disk)
         self._start("loop", self._time_the_loop)
-        self._pings = {link: self._pings.get(link) or Pings() for link in self._broker.registration.links}
+        self._pings = {link: self._pings.get(link) or Pings() for link in self._registration.links}
         for link, pings in self._pings.items():
             self._start(link, partial(self._ping, link.address, pings))
 
@@ -254,11 +258,11 @@ class FitnessCheck:
         A name server that has lost power and returned is silent on its old connection.
         """
         now = trio.current_time()
-        for link in self._broker.registration.links:
+        for link in self._registration.links:
             if self._is_missing(link, now):
-                self._broker.remoting.abandon(link.address)
+                self._round.require().remoting.abandon(link.address)
                 link.lost()
-        self._broker.registration.relisted.set()  # its name may have a new address
+        self._registration.relisted.set()  # its name may have a new address
 
     def _start(self, key: object, work: Callable[[], Awaitable[None]]) -> None:
         """Run a probe in a task of the round. It does nothing between two rounds, or while the probe with this `key` is running."""
@@ -269,14 +273,14 @@ class FitnessCheck:
             finally:
                 self._tasks.remove(key)
 
-        if self._broker.rounds.serving and key not in self._tasks:
+        if self._rounds.serving and key not in self._tasks:
             self._tasks.add(key)
-            self._broker.nursery.start_soon(run)
+            self._round.require().nursery.start_soon(run)
 
     async def _probe_disk(self) -> None:
         """Probe the disk. Repeat that as long as it is slow, until the time for probes is over."""
         while (began := trio.current_time()) < self._probes_until:
-            has_succeeded = await self._broker.host.probe_disk(self._broker.store.config.commit_log_path)
+            has_succeeded = await self._host.probe_disk(self._store.config.commit_log_path)
             self._probed_at = trio.current_time() if has_succeeded else -inf
             if trio.current_time() < began + LATE_MIN_S:
                 return
@@ -286,7 +290,7 @@ class FitnessCheck:
 
         The time for which a call to the disk blocks the loop is subtracted, because that delay is the disk's fault.
         """
-        meter = self._broker.host.disk_meter
+        meter = self._host.disk_meter
         while trio.current_time() < self._probes_until:
             due = meter.clock() + TICK_S
             await trio.sleep(TICK_S)
@@ -298,7 +302,9 @@ class FitnessCheck:
         """Send a cheap request to a name server, and note the result in `pings`. Any answer counts, also an error code."""
         pings.asked_at = trio.current_time()
         try:
-            await self._broker.remoting.request(address, RequestCode.GET_KV_CONFIG, {"namespace": ROSTER, "key": "?"}, timeout=SILENT_S)
+            await self._round.require().remoting.request(
+                address, RequestCode.GET_KV_CONFIG, {"namespace": ROSTER, "key": "?"}, timeout=SILENT_S
+            )
             pings.answered_at = trio.current_time()
             pings.failures = 0
             if pings.answered_at > pings.asked_at + QUICK_S:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 
 import trio
 
 from trmq.errors import TooManyFiles
+from trmq.log import Store
 from trmq.runtime.signals import Signal
 
 logger = logging.getLogger("trmq.broker")
@@ -17,20 +17,18 @@ AGAIN_S = 60.0
 
 
 class DiskFullReporter:
-    """Call `refused` for each refused request, and clear `last` after a commit. `says` returns why the store refuses all writes."""
+    """Call `refused` for each refused request, and clear `last` after a commit."""
 
-    def __init__(self, says: Callable[[], str | None]) -> None:
-        self._says = says
+    def __init__(self) -> None:
         self.last = ""
         """The last error text, or "" if a commit has succeeded since."""
         self.refusal = Signal()
         """Set when the disk has refused a request."""
         self._told_at = -AGAIN_S
 
-    @property
-    def problem(self) -> str:
-        """Why requests are refused; empty if they are not."""
-        return self._says() or self.last
+    def problem(self, store: Store) -> str:
+        """Why the requests to this store are refused; empty if they are not."""
+        return store.refuse_writes or self.last
 
     def refused(self, error: Exception) -> None:
         self.last = str(error)

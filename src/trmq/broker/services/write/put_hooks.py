@@ -1,6 +1,6 @@
 """Put hooks: some messages wait in a system topic before they reach their own topic.
 
-`BrokerState.put` offers each `PutRequest` to the hooks of the features. The first hook that returns another one decides where the
+`Appender.put` offers each `PutRequest` to the hooks of the features. The first hook that returns another one decides where the
 message is stored. Its feature reads it there, and `RealTopics` puts it into its own topic. The usual half messages and timers
 skip the hooks (`handlers.produce.fast_paths`).
 

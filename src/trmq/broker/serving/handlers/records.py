@@ -6,14 +6,9 @@ that topic must point at the offset.
 
 from __future__ import annotations
 
-from typing import Protocol
-
-from trmq.broker.services.access.guard import Guard
 from trmq.broker.services.access.policy import is_internal
-from trmq.broker.tables.deletion import DeletedTopics
-from trmq.broker.tables.offsets import OffsetTable
+from trmq.broker.state.open_store import OpenStore
 from trmq.common.record import decode_record
-from trmq.log import Store
 from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, REAL_TOPIC
 from trmq.remoting import Connection
 from trmq.wire.command import Command
@@ -23,23 +18,15 @@ UNCOMMITTED = HALF_TOPIC, CHECK_MAX_TOPIC
 """Their messages may never reach their real topic, so a right on that topic does not open them."""
 
 
-class RecordSource(Protocol):
-    """The log, and what decides who may see a record of it."""
-
-    deleted: DeletedTopics
-    guard: Guard
-    offsets: OffsetTable
-    store: Store
-
-
 def permitted_record(
-    broker: RecordSource, conn: Connection, command: Command, offset: int, *actions: str, group: str = "", also_hidden: bool = False
+    opened: OpenStore, conn: Connection, command: Command, offset: int, *actions: str, group: str = "", also_hidden: bool = False
 ) -> memoryview | None:
     """`store.record(offset)`. Raises `RemoteProtocolError` unless the request's user has one of `actions` on the message's topic.
 
     If `group` pops the message from Apache's `%RETRY%GROUP_TOPIC`, it counts as one of TOPIC. A group gives back what it has received, so
     it also gets a message that was purged or has expired since."""
-    view = broker.store.record(offset)
+    broker = opened.broker
+    view = opened.store.record(offset)
     guard = broker.guard
     may_be_hidden = bool(broker.deleted.table) and not (group or also_hidden)
     if view is None or not (may_be_hidden or guard.limits(command)):
@@ -49,7 +36,7 @@ def permitted_record(
         return None
     if not guard.limits(command):
         return view
-    queue = broker.store.queue(message.topic, message.queue_id)
+    queue = opened.store.queue(message.topic, message.queue_id)
     if queue is None or not queue.stored_from <= message.queue_offset < queue.max_offset:
         return None
     if (unit := queue.unit(message.queue_offset)) is None or unit[0] != offset:

@@ -14,21 +14,16 @@ A restart records nothing, and ends nothing. A record counts until retention has
 from __future__ import annotations
 
 from functools import partial
-from typing import Protocol
 
 import msgspec
 
 from trmq.broker.base.reading_rule import must_read
-from trmq.broker.services.clients.holders import Holders
-from trmq.broker.tables.deletion import DeletedTopics
-from trmq.broker.tables.divergences import Divergence, Divergences
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.tables.divergences import Divergence
 from trmq.common.generations import generation_of
-from trmq.config import BrokerConfig
-from trmq.host import Host
 from trmq.log import Store
-from trmq.replica.standing.assignment import Failover
-from trmq.replica.standing.group_file import GroupFile
-from trmq.replica.standing.identity import CLEAN, Identity
+from trmq.replica.standing.identity import CLEAN
 from trmq.wire.headers.replica import JoinResponse
 
 KEPT_MIN_MS = 3_600_000
@@ -53,109 +48,90 @@ def has_expired(store: Store, one: Divergence) -> bool:
     return one.end < store.min_phy or age_ms(store, one.end, one.ms) > kept_ms(store)
 
 
-class LogHistory(Protocol):
-    """A log, and what is known of the masters that have written it."""
-
-    deleted: DeletedTopics
-    divergences: Divergences
-    failover: Failover | None
-    identity: Identity
-    is_slave: bool
-    phy_at_start: int
-    store: Store
-
-
-def _drop_expired(broker: LogHistory) -> None:
+def _drop_expired(opened: OpenStore) -> None:
     """Remove the expired divergences. If no divergence and no deletion is left, forget which readers were checked."""
+    broker = opened.broker
     table = broker.divergences
-    table.keep([one for one in table.known if not has_expired(broker.store, one)])
+    table.keep([one for one in table.known if not has_expired(opened.store, one)])
     if not table.known and not broker.deleted.table:
         table.forget_readers()
 
 
-class NewMaster(LogHistory, Protocol):
-    """What tells a new master whether it may lack messages."""
-
-    config: BrokerConfig
-    group_file: GroupFile
-    holders: Holders
-    host: Host
-    last_stop: str
-
-
-def note_new_master(broker: NewMaster) -> bool:
+def note_new_master(opened: OpenStore) -> bool:
     """Record the divergences of a broker that becomes the master: at its start, by a promotion, or by an election.
 
     Returns whether it may lack messages or queues. The caller must then save the role, which saves the record too, before the broker
     serves.
     """
-    identity = broker.identity
-    failover = broker.failover
-    end = broker.store.max_phy
-    _drop_expired(broker)
+    identity = opened.identity
+    failover = opened.failover
+    end = opened.store.max_phy
+    _drop_expired(opened)
     if failover is None:
         is_forced = False
-        is_new_store = broker.last_stop == "new" and not identity.succeeds_another_master
+        is_new_store = opened.last_stop == "new" and not identity.succeeds_another_master
     else:
         is_forced = generation_of(failover.serving.epoch) > generation_of(failover.position()[0])
-        is_new_store = not end and broker.last_stop in CLEAN and not is_forced
-    may_lack_messages = is_forced or is_new_store or _may_lack_messages(broker)
-    broker.holders.log_may_lack_acks = may_lack_messages
+        is_new_store = not end and opened.last_stop in CLEAN and not is_forced
+    may_lack_messages = is_forced or is_new_store or _may_lack_messages(opened)
+    opened.broker.holders.log_may_lack_acks = may_lack_messages
     if may_lack_messages:
         # The winner of a forced switch may have written on while it was cut off. It cannot know where the other site's log left its own.
-        _add(broker, Divergence(0 if is_forced else end, end, broker.store.now_ms(), is_new_store))
-    may_lack_queues = broker.group_file.may_lack_queues and _succeeds_another_master(broker)
+        _add(opened, Divergence(0 if is_forced else end, end, opened.store.now_ms(), is_new_store))
+    may_lack_queues = opened.group_file.may_lack_queues and _succeeds_another_master(opened)
     if may_lack_queues:  # a record of its own, because the former master can end the other one
-        _add(broker, Divergence(end, end, broker.store.now_ms(), lacks_only_queues=True))
+        _add(opened, Divergence(end, end, opened.store.now_ms(), lacks_only_queues=True))
     return may_lack_queues or (may_lack_messages and not is_new_store)
 
 
-def _succeeds_another_master(broker: NewMaster) -> bool:
+def _succeeds_another_master(opened: OpenStore) -> bool:
     """Whether another broker may have been the master just before this one."""
-    identity = broker.identity
-    failover = broker.failover
+    identity = opened.identity
+    failover = opened.failover
     if failover is None:
         return identity.succeeds_another_master
     return not (identity.was_master and failover.serving.epoch == failover.position()[0] + 1)
 
 
-def _may_lack_messages(broker: NewMaster) -> bool:
+def _may_lack_messages(opened: OpenStore) -> bool:
     """Whether consumers may have read messages that this new master's log lacks."""
-    identity = broker.identity
-    failover = broker.failover
+    broker = opened.broker
+    identity = opened.identity
+    failover = opened.failover
     if failover is None:
         # Under SYNC_FLUSH, only a slave can have shown a record that was not flushed here.
-        shows_only_flushed = broker.last_stop == "trmq" and broker.store.config.sync_flush and not broker.group_file.known.slaves
-        return identity.succeeds_another_master if shows_only_flushed else identity.may_lack_records(broker.host, broker.last_stop)
+        shows_only_flushed = opened.last_stop == "trmq" and opened.store.config.sync_flush and not opened.group_file.known.slaves
+        return identity.succeeds_another_master if shows_only_flushed else identity.may_lack_records(broker.host, opened.last_stop)
     last_epoch = failover.position()[0]
     # Under SYNC_FLUSH a log is intact after a power cut. But where slaves show uncommitted records, they may have shown unflushed ones.
-    has_all_it_showed = failover.replica.intact and (broker.config.keeps_committed or not broker.store.config.sync_flush)
-    if not _succeeds_another_master(broker) and has_all_it_showed:
+    has_all_it_showed = failover.replica.intact and (broker.config.keeps_committed or not opened.store.config.sync_flush)
+    if not _succeeds_another_master(opened) and has_all_it_showed:
         return False
     # Where consumers read only committed records, a winner has them all, if the election could show that its log is intact. Nothing
     # was committed before the first epoch.
     return not (broker.config.keeps_committed and failover.serving.intact and last_epoch)
 
 
-def note_lacking_messages(broker: LogHistory, slave_end: int | None = None) -> None:
+def note_lacking_messages(opened: OpenStore, slave_end: int | None = None) -> None:
     """Record a divergence, because another broker has, or had, messages that this log lacks.
 
     Only the master of a manual group does so, and only if no known loss explains it. `slave_end` is the end of the slave's log, if a slave
     has shown the difference.
     """
+    broker = opened.broker
     table = broker.divergences
-    start = broker.phy_at_start
+    start = opened.phy_at_start
     is_older_tail = slave_end is not None and slave_end <= start
     is_explained = any(one.end >= start or is_older_tail for one in table.losses)
-    if broker.failover is not None or broker.is_slave or is_explained:
+    if opened.failover is not None or broker.is_slave or is_explained:
         return
-    _drop_expired(broker)
-    is_new_store = any(one.is_new_store for one in table.known) and not table.losses and not broker.identity.log_id
+    _drop_expired(opened)
+    is_new_store = any(one.is_new_store for one in table.known) and not table.losses and not opened.identity.log_id
     replaces_a_lost_disk = slave_end is not None and is_new_store  # it may have restarted since
-    _add(broker, Divergence(0 if replaces_a_lost_disk else start, broker.store.max_phy, broker.store.now_ms()))
+    _add(opened, Divergence(0 if replaces_a_lost_disk else start, opened.store.max_phy, opened.store.now_ms()))
 
 
-def note_whole_former_master(broker: LogHistory, end: int) -> None:
+def note_whole_former_master(broker: BrokerProcess, end: int) -> None:
     """Remove the divergence of a promotion that has turned out to lose nothing.
 
     The former master follows with all that it has ever stored, up to `end`. If two losses are recorded at that offset, both stay, because
@@ -167,59 +143,59 @@ def note_whole_former_master(broker: LogHistory, end: int) -> None:
         table.keep([one for one in table.known if one not in losses])
 
 
-def _add(broker: LogHistory, new: Divergence) -> None:
-    broker.divergences.add(new)
-    _note_in_role_file(broker)
+def _add(opened: OpenStore, new: Divergence) -> None:
+    opened.broker.divergences.add(new)
+    _note_in_role_file(opened)
 
 
 # --- slaves, and earlier releases
 
 
-def with_divergences(broker: LogHistory, answer: JoinResponse) -> JoinResponse:
+def with_divergences(opened: OpenStore, answer: JoinResponse) -> JoinResponse:
     """Add the known divergences to a master's answer to a JOIN. `parted_at` is for slaves of earlier releases."""
-    known = msgspec.json.encode(broker.divergences.known).decode()
-    return msgspec.structs.replace(answer, divergences=known, parted_at=_recent_point(broker))
+    known = msgspec.json.encode(opened.broker.divergences.known).decode()
+    return msgspec.structs.replace(answer, divergences=known, parted_at=_recent_point(opened))
 
 
-def follow_divergences(broker: LogHistory, told: JoinResponse) -> None:
+def follow_divergences(opened: OpenStore, told: JoinResponse) -> None:
     """Take the master's records from its answer. The slave must save them before it copies."""
     if told.divergences is not None:
-        broker.divergences.keep(msgspec.json.decode(told.divergences, type=list[Divergence]))
+        opened.broker.divergences.keep(msgspec.json.decode(told.divergences, type=list[Divergence]))
     elif told.parted_at is not None:
-        _adopt(broker, told.whole_below or told.parted_at, broker.store.now_ms())
-    _note_in_role_file(broker)
+        _adopt(opened, told.whole_below or told.parted_at, opened.store.now_ms())
+    _note_in_role_file(opened)
 
 
-async def adopt_earlier_releases_doubt(broker: LogHistory) -> None:
+async def adopt_earlier_releases_doubt(opened: OpenStore) -> None:
     """Record the divergences that an earlier release has left in this store.
 
     Such a release keeps a recent loss in the role's file, and finds a forced switch in the epochs.
     """
-    saved = broker.identity
-    store = broker.store
-    table = broker.divergences
-    switches = [] if broker.failover is None or table.latest_ms else broker.failover.epochs.forced_switches()
+    saved = opened.identity
+    store = opened.store
+    table = opened.broker.divergences
+    switches = [] if opened.failover is None or table.latest_ms else opened.failover.epochs.forced_switches()
     if switches and store.min_phy <= (start := switches[-1]) < store.max_phy:
         table.add(Divergence(0, start, await must_read(store.disk, partial(store.stored_from_ms, start))))
-    if saved.parted_ms > max(table.latest_ms, broker.store.now_ms() - EARLIER_RELEASE_MS) and not saved.began_empty:
-        _adopt(broker, max(saved.parted_at, saved.whole_below), saved.parted_ms)
+    if saved.parted_ms > max(table.latest_ms, opened.store.now_ms() - EARLIER_RELEASE_MS) and not saved.began_empty:
+        _adopt(opened, max(saved.parted_at, saved.whole_below), saved.parted_ms)
 
 
-def _adopt(broker: LogHistory, at: int, ms: int) -> None:
+def _adopt(opened: OpenStore, at: int, ms: int) -> None:
     """Record a loss that an earlier release has reported, unless it is known already."""
-    if at != NO_LOSS and all(one.at != at for one in broker.divergences.losses):
-        broker.divergences.add(Divergence(at, max(at, broker.store.max_phy), ms))
+    if at != NO_LOSS and all(one.at != at for one in opened.broker.divergences.losses):
+        opened.broker.divergences.add(Divergence(at, max(at, opened.store.max_phy), ms))
 
 
-def _recent_point(broker: LogHistory) -> int | None:
+def _recent_point(opened: OpenStore) -> int | None:
     """The lowest log offset of the losses within `EARLIER_RELEASE_MS`, or None."""
-    return min((one.at for one in broker.divergences.losses if one.ms > broker.store.now_ms() - EARLIER_RELEASE_MS), default=None)
+    return min((one.at for one in opened.broker.divergences.losses if one.ms > opened.store.now_ms() - EARLIER_RELEASE_MS), default=None)
 
 
-def _note_in_role_file(broker: LogHistory) -> None:
+def _note_in_role_file(opened: OpenStore) -> None:
     """Copy the recent loss into the fields of the role's file that earlier releases read. This does not write the file."""
-    saved = broker.identity
-    at = _recent_point(broker)
+    saved = opened.identity
+    at = _recent_point(opened)
     saved.parted_at = saved.whole_below = at or 0
-    saved.parted_ms = 0 if at is None else broker.divergences.latest_ms
+    saved.parted_ms = 0 if at is None else opened.broker.divergences.latest_ms
     saved.began_empty = False

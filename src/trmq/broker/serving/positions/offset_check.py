@@ -13,20 +13,19 @@ from bisect import bisect_left
 from collections.abc import Hashable, Iterator
 from contextlib import suppress
 from math import inf
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import trio
 
-from trmq.broker.features.compaction.service import Compaction
 from trmq.broker.services.clients.history import ConnectionHistory, Served, remember
-from trmq.broker.services.clients.registry import Clients, version_ms
-from trmq.broker.services.stats import BrokerStats
-from trmq.broker.tables.deletion import GROUP, DeletedTopics
-from trmq.broker.tables.divergences import ANY_MEMBER, NEVER_READ, Divergence, Divergences, Reading
-from trmq.broker.tables.offsets import OffsetTable
+from trmq.broker.services.clients.registry import version_ms
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.tables.deletion import GROUP
+from trmq.broker.tables.divergences import ANY_MEMBER, NEVER_READ, Divergence, Reading
 from trmq.common import client_times
 from trmq.errors import RemoteProtocolError
-from trmq.log import Queue, Store
+from trmq.log import Queue
 from trmq.log.base.index_files import UNUSABLE
 from trmq.remoting import Connection
 from trmq.wire.codes import ResponseCode
@@ -72,29 +71,16 @@ class Choice(NamedTuple):
 NO_CHOICE = Choice(False, False)
 
 
-class OffsetEvidence(Protocol):
-    """The parts of the broker that know the facts about an offset."""
-
-    clients: Clients[Connection]
-    compaction: Compaction
-    deleted: DeletedTopics
-    divergences: Divergences
-    is_slave: bool
-    offsets: OffsetTable
-    stats: BrokerStats
-    store: Store
-
-
-def in_doubt(broker: OffsetEvidence, topic: str) -> bool:
+def in_doubt(broker: BrokerProcess, topic: str) -> bool:
     """Whether a divergence of the log, or a deletion of this topic, is recorded."""
     return bool(broker.divergences.known) or topic in broker.deleted.table
 
 
-def check_pull(broker: OffsetEvidence, conn: Connection, command: Command, header: PullMessage) -> Verdict:
+def check_pull(opened: OpenStore, conn: Connection, command: Command, header: PullMessage) -> Verdict:
     """Judge the offset of a pull. The first verdict `AWAIT_HEARTBEAT` starts the time for which the heartbeat is awaited."""
     is_tool = header.consumer_group == TOOLS_GROUP and header.last_read is None  # trmq's readers use that group too
-    choice = Choice(is_tool or _is_chosen(broker, command), _choice_precedes_topic(broker, command, header))
-    verdict = _check(broker, conn, header, header.queue_offset, choice=choice)
+    choice = Choice(is_tool or _is_chosen(opened.broker, command), _choice_precedes_topic(opened, command, header))
+    verdict = _check(opened, conn, header, header.queue_offset, choice=choice)
     due = conn.states[ConnectionHistory].heartbeat_due
     key = (header.consumer_group, header.topic)
     if verdict is AWAIT_HEARTBEAT and key not in due:
@@ -102,18 +88,19 @@ def check_pull(broker: OffsetEvidence, conn: Connection, command: Command, heade
     return verdict
 
 
-def checked_commit(broker: OffsetEvidence, conn: Connection, header: Request) -> int:
+def checked_commit(opened: OpenStore, conn: Connection, header: Request) -> int:
     """The offset to store for a commit. It is lowered if the consumer may have read messages that this log lacks."""
+    broker = opened.broker
     if not in_doubt(broker, header.topic):
         return header.commit_offset
-    verdict = _check(broker, conn, header, header.commit_offset, is_commit=True)
+    verdict = _check(opened, conn, header, header.commit_offset, is_commit=True)
     if isinstance(verdict, Plain):
         return header.commit_offset
     note_correction(broker, conn, header, kind="commit", asked=header.commit_offset, given=verdict.offset)
     return verdict.offset
 
 
-def note_correction(broker: OffsetEvidence, conn: Connection, header: Request, kind: str, asked: int, given: int) -> None:
+def note_correction(broker: BrokerProcess, conn: Connection, header: Request, kind: str, asked: int, given: int) -> None:
     """Count a "pull" or a "commit" that did not get its offset. A consumer repeats its commit every few seconds, which is logged once."""
     broker.stats.offset_corrections += 1
     corrected = conn.states[ConnectionHistory].corrected
@@ -127,7 +114,7 @@ def note_correction(broker: OffsetEvidence, conn: Connection, header: Request, k
         )
 
 
-def _correction(broker: OffsetEvidence, header: Request, kind: str) -> Hashable:
+def _correction(broker: BrokerProcess, header: Request, kind: str) -> Hashable:
     """The key in `ConnectionHistory.corrected`. After another change, the same offset is corrected anew."""
     return _place(header), kind, broker.divergences.added, broker.deleted.table.get(header.topic)
 
@@ -136,25 +123,26 @@ def _correction(broker: OffsetEvidence, header: Request, kind: str) -> Hashable:
 
 
 def _check(
-    broker: OffsetEvidence, conn: Connection, header: Request, offset: int, *, is_commit: bool = False, choice: Choice = NO_CHOICE
+    opened: OpenStore, conn: Connection, header: Request, offset: int, *, is_commit: bool = False, choice: Choice = NO_CHOICE
 ) -> Verdict:
     """Gather the facts about `offset`, find the earliest change that it may precede, and return the rule's verdict."""
-    queue = broker.store.find_queue(header.topic, header.queue_id)
+    broker = opened.broker
+    queue = opened.store.find_queue(header.topic, header.queue_id)
     # Nearly every request ends at one of these two shortcuts. A contract proves that the rule would accept it too.
     is_plain = header.last_read is None and not broker.is_slave and not (isinstance(header, PullMessage) and header.own_place)
     if is_plain and queue is not None and offset <= queue.next_offset and was_served(broker, conn, header, queue):
         return ACCEPT
-    trail = compared(broker, queue, header.last_read) if header.last_read and queue is not None else Compared()
+    trail = compared(opened, queue, header.last_read) if header.last_read and queue is not None else Compared()
     if offset <= trail.same:
         return ACCEPT
-    facts = _facts(broker, conn, header, queue, offset, trail, is_commit=is_commit, choice=choice)
-    changes = _changes(broker, conn, header, facts, trail, _first_ms(broker, header))
+    facts = _facts(opened, conn, header, queue, offset, trail, is_commit=is_commit, choice=choice)
+    changes = _changes(opened, conn, header, facts, trail, _first_ms(opened, header))
     phy = min((phy for phy, change in changes if may_precede(facts, change)), default=None)
-    return judge_offset(facts, None if phy is None else _first_offset(broker, header, queue, phy))
+    return judge_offset(facts, None if phy is None else _first_offset(opened, header, queue, phy))
 
 
 def _facts(
-    broker: OffsetEvidence,
+    opened: OpenStore,
     conn: Connection,
     header: Request,
     queue: Queue | None,
@@ -165,6 +153,7 @@ def _facts(
     choice: Choice = NO_CHOICE,
 ) -> Facts:
     """What the broker knows about this request, its consumer and its queue. `Facts` explains each field."""
+    broker = opened.broker
     group = header.consumer_group
     history = conn.states[ConnectionHistory]
     known = broker.clients.consumers.get(group)
@@ -189,7 +178,7 @@ def _facts(
         is_push=is_push,
         broadcasting=known is not None and known.broadcasting,
         is_member=is_member,
-        subscribed_ms=trail.differs_ms or _subscribed_ms(broker, conn, header, is_push=is_push),
+        subscribed_ms=trail.differs_ms or _subscribed_ms(opened, conn, header, is_push=is_push),
         heartbeat_may_help=not is_member and will_send_heartbeat and needs_heartbeat and not has_waited,
         served=was_served(broker, conn, header, queue),
         given_out=queue is not None and offset in history.given.get(queue.number, ()),
@@ -200,8 +189,9 @@ def _facts(
     )
 
 
-def _subscribed_ms(broker: OffsetEvidence, conn: Connection, header: Request, *, is_push: bool) -> int:
+def _subscribed_ms(opened: OpenStore, conn: Connection, header: Request, *, is_push: bool) -> int:
     """When the consumer subscribed, as far as the broker can tell. 0 means unknown, and 1 means before every change."""
+    broker = opened.broker
     group = header.consumer_group
     is_pull = isinstance(header, PullMessage)
     if (group, header.topic) in conn.states[ConnectionHistory].heartbeat_due and (is_push or not is_pull):
@@ -209,7 +199,7 @@ def _subscribed_ms(broker: OffsetEvidence, conn: Connection, header: Request, *,
         return 1
     if (member := broker.clients.member(group, conn)) is not None:
         # Its clock may be ahead, but it has subscribed no later than its first heartbeat here.
-        return min(member.since_ms, broker.store.now_ms() - int((trio.current_time() - member.first_heard) * 1000))
+        return min(member.since_ms, opened.store.now_ms() - int((trio.current_time() - member.first_heard) * 1000))
     if isinstance(header, PullMessage):
         return version_ms(header.sub_version)
     # A commit before the heartbeat. Until a consumer has been checked in this queue, the time of another member stands in.
@@ -218,22 +208,23 @@ def _subscribed_ms(broker: OffsetEvidence, conn: Connection, header: Request, *,
 
 
 def _changes(
-    broker: OffsetEvidence, conn: Connection, header: Request, facts: Facts, trail: Compared, first_ms: int | None
+    opened: OpenStore, conn: Connection, header: Request, facts: Facts, trail: Compared, first_ms: int | None
 ) -> Iterator[tuple[int, Change]]:
     """The changes of the queue, each with the log offset from which its messages may differ."""
+    broker = opened.broker
     table = broker.divergences
     member = broker.clients.member(header.consumer_group, conn)
     of_client = NEVER_READ if member is None else table.reading(_place(header), member.client_id, facts.offset)
     of_group = table.reading(_place(header), ANY_MEMBER, facts.offset)
     for one in table.known:
-        if one.lacks_only_queues and not _is_concerned(broker, header, one):
+        if one.lacks_only_queues and not _is_concerned(opened, header, one):
             continue
         change = Change(
             ms=one.ms,
-            age_ms=age_ms(broker.store, one.end, one.ms),
+            age_ms=age_ms(opened.store, one.end, one.ms),
             is_deletion=False,
             is_new_store=one.is_new_store,
-            has_expired=has_expired(broker.store, one),
+            has_expired=has_expired(opened.store, one),
             trail_is_newer=trail.phy >= one.end,
             group_is_newer=False,
             client_has_read=of_client.ms >= one.ms,
@@ -242,7 +233,7 @@ def _changes(
         yield one.at, change
     if (end := broker.deleted.table.get(header.topic)) is not None:
         # The store keeps no time of a deletion. But it is older than the first message of the new queue.
-        age = 0 if first_ms is None else age_ms(broker.store, end, first_ms)
+        age = 0 if first_ms is None else age_ms(opened.store, end, first_ms)
         # Only the process that has seen the deletion can tell an older member from a later run of a job.
         may_be_older = header.topic not in broker.deleted.seen and 0 < facts.subscribed_ms < (first_ms or inf)
         change = Change(
@@ -250,7 +241,7 @@ def _changes(
             age_ms=age,
             is_deletion=True,
             is_new_store=False,
-            has_expired=age > kept_ms(broker.store),
+            has_expired=age > kept_ms(opened.store),
             trail_is_newer=trail.same > 0,
             group_is_newer=table.made_at.get(GROUP + header.consumer_group, 0) > end,
             client_has_read=of_client.deleted_at == end,
@@ -259,20 +250,20 @@ def _changes(
         yield 0, change
 
 
-def may_have_begun_again(broker: OffsetEvidence, header: Request) -> bool:
+def may_have_begun_again(opened: OpenStore, header: Request) -> bool:
     """Whether a master may have begun this queue at 0 again, although another broker knew where it ended."""
-    promotions = (one for one in broker.divergences.known if one.lacks_only_queues and not has_expired(broker.store, one))
-    return any(_is_concerned(broker, header, one) for one in promotions)
+    promotions = (one for one in opened.broker.divergences.known if one.lacks_only_queues and not has_expired(opened.store, one))
+    return any(_is_concerned(opened, header, one) for one in promotions)
 
 
-def _is_concerned(broker: OffsetEvidence, header: Request, promotion: Divergence) -> bool:
+def _is_concerned(opened: OpenStore, header: Request, promotion: Divergence) -> bool:
     """Whether this queue may have begun at 0 again at the `promotion` of a master that lacked some queues.
 
     That is so if the topic is older than the promotion, and the queue got its first message after it, or has none.
     """
-    if broker.divergences.made_at.get(header.topic, -1) >= promotion.end:
+    if opened.broker.divergences.made_at.get(header.topic, -1) >= promotion.end:
         return False
-    queue = broker.store.find_queue(header.topic, header.queue_id)
+    queue = opened.store.find_queue(header.topic, header.queue_id)
     return queue is None or not queue.index.holds_below(1, promotion.at)
 
 
@@ -281,29 +272,29 @@ def _place(header: Request) -> str:
     return f"{header.topic}@{header.consumer_group}@{header.queue_id}"
 
 
-def _first_ms(broker: OffsetEvidence, header: Request) -> int | None:
+def _first_ms(opened: OpenStore, header: Request) -> int | None:
     """When the queue got its first message, if its topic was deleted and created again."""
-    if header.topic in broker.deleted.table:
+    if header.topic in opened.broker.deleted.table:
         with suppress(*UNUSABLE):
-            return broker.store.store_time(header.topic, header.queue_id, 0)
+            return opened.store.store_time(header.topic, header.queue_id, 0)
     return None
 
 
-def _first_offset(broker: OffsetEvidence, header: Request, queue: Queue | None, phy: int) -> int:
+def _first_offset(opened: OpenStore, header: Request, queue: Queue | None, phy: int) -> int:
     """The first offset at or after log offset `phy`. If that record has expired, a snapshot may still have later messages."""
     if queue is None:
         return 0
     found = queue.index.find(phy)
-    return found if found > queue.index.min_offset else broker.compaction.min_offset(header.topic, header.queue_id)
+    return found if found > queue.index.min_offset else opened.compaction.min_offset(header.topic, header.queue_id)
 
 
-def compared(broker: OffsetEvidence, queue: Queue, trail: str) -> Compared:
+def compared(opened: OpenStore, queue: Queue, trail: str) -> Compared:
     """Compare a consumer's trail with this queue. A *mark* is one message of the trail: its offset, log offset and store time.
 
     A mark beyond the queue's end is a mismatch on a master, but a slave may only lag.
     """
     index = queue.index
-    store = broker.store
+    store = opened.store
 
     def is_missing(mark: Mark) -> bool:
         with suppress(*UNUSABLE):
@@ -314,7 +305,7 @@ def compared(broker: OffsetEvidence, queue: Queue, trail: str) -> Compared:
 
     end = index.max_offset
     # A master whose queue has all its appended messages cannot lag. A mark beyond its end names a message that it has lost.
-    if not broker.is_slave and queue.next_offset == end:
+    if not opened.broker.is_slave and queue.next_offset == end:
         end = NO_END
     # Retention has removed the records of older marks, so they cannot be compared.
     marks = [mark for mark in read_trail(trail) if mark.phy >= store.min_phy]
@@ -327,31 +318,32 @@ def compared(broker: OffsetEvidence, queue: Queue, trail: str) -> Compared:
     return found if matches == len(marks) else found._replace(differs=marks[matches].offset, differs_ms=marks[matches].store_ms)
 
 
-def committed_here(broker: OffsetEvidence, header: Request, end: int) -> int:
+def committed_here(broker: BrokerProcess, header: Request, end: int) -> int:
     """The group's committed offset. 0 if there is none, or if it is beyond the queue's `end`."""
     offset = broker.offsets.query(header.consumer_group, header.topic, header.queue_id) or 0
     return offset if offset <= end else 0
 
 
-def _is_chosen(broker: OffsetEvidence, command: Command) -> bool:
+def _is_chosen(broker: BrokerProcess, command: Command) -> bool:
     """Whether the request says that an application or a tool has chosen its offset."""
     claim = command.ext.get(OFFSET_CHOSEN)
     # UNPROVEN comes from another broker, which forwards a request for a static topic. It holds unless this broker knows of a loss.
     return claim is not None and not (claim == UNPROVEN and broker.divergences.may_reuse_offsets)
 
 
-def _choice_precedes_topic(broker: OffsetEvidence, command: Command, header: PullMessage) -> bool:
+def _choice_precedes_topic(opened: OpenStore, command: Command, header: PullMessage) -> bool:
     """Whether a reader chose its offset before the topic was created again and got the queue's first message."""
     ago_ms = command.ext.get(CHOSEN_AGO_MS, "")[:18]
-    return ago_ms.isdecimal() and (_first_ms(broker, header) or 0) > broker.store.now_ms() - int(ago_ms)
+    return ago_ms.isdecimal() and (_first_ms(opened, header) or 0) > opened.store.now_ms() - int(ago_ms)
 
 
-def commits_a_choice(broker: OffsetEvidence, conn: Connection, command: Command, header: UpdateConsumerOffset) -> bool:
+def commits_a_choice(opened: OpenStore, conn: Connection, command: Command, header: UpdateConsumerOffset) -> bool:
     """Whether this commit comes from a seek, or from a tool such as `mqadmin cloneGroupOffset`.
 
     A tool is recognised because it is no member of the group, and waits for the answer. But a Java application looks the same before its
     first heartbeat. So after a loss, a doubtful offset raises `RemoteProtocolError` once, and is accepted when it is repeated.
     """
+    broker = opened.broker
     if _is_chosen(broker, command):
         return True
     if header.last_read is not None or broker.clients.member(header.consumer_group, conn) is not None or not command.awaits_answer:
@@ -362,7 +354,7 @@ def commits_a_choice(broker: OffsetEvidence, conn: Connection, command: Command,
     if (
         broker.divergences.may_reuse_offsets
         and refused.get(key) != offset
-        and _check(broker, conn, header, offset, is_commit=True) is not ACCEPT
+        and _check(opened, conn, header, offset, is_commit=True) is not ACCEPT
     ):
         remember(refused, key, offset)
         raise RemoteProtocolError(f"offset {offset} may be of a lost part of the log: repeat this to insist", ResponseCode.SYSTEM_BUSY)
@@ -372,24 +364,25 @@ def commits_a_choice(broker: OffsetEvidence, conn: Connection, command: Command,
 # --- consumers that have been checked
 
 
-def was_served(broker: OffsetEvidence, conn: Connection, header: Request, queue: Queue | None) -> bool:
+def was_served(broker: BrokerProcess, conn: Connection, header: Request, queue: Queue | None) -> bool:
     """Whether a pull of this queue was answered on this connection since the last change."""
     served = None if queue is None else conn.states[ConnectionHistory].served.get((header.consumer_group, queue.number))
     return served is not None and served.divergences == broker.divergences.added
 
 
-def as_served(broker: OffsetEvidence, conn: Connection, group: str) -> Served:
+def as_served(broker: BrokerProcess, conn: Connection, group: str) -> Served:
     """The entry of `ConnectionHistory.served` for an answer now."""
     return Served(broker.divergences.added, broker.clients.member(group, conn) is not None)
 
 
-def mark_served(broker: OffsetEvidence, conn: Connection, header: PullMessage) -> None:
+def mark_served(opened: OpenStore, conn: Connection, header: PullMessage) -> None:
     """Trust this consumer's next offsets: on this connection, and once it has named itself, on each later one and at each later master.
 
     Call this only when a pull is answered. A commit may lag far behind the offset read in another log."""
+    broker = opened.broker
     group = header.consumer_group
     history = conn.states[ConnectionHistory]
-    queue = broker.store.find_queue(header.topic, header.queue_id)
+    queue = opened.store.find_queue(header.topic, header.queue_id)
     if queue is None or history.served.get((group, queue.number)) == (served := as_served(broker, conn, group)):
         return
     # False if the connection was served before, and only the consumer's heartbeat is new.
@@ -398,8 +391,8 @@ def mark_served(broker: OffsetEvidence, conn: Connection, header: PullMessage) -
     if broker.is_slave or header.own_place:
         return
     # An entry is needed if this consumer would be doubted without one, whatever offset within the queue it has by then.
-    facts = _facts(broker, conn, header, queue, 0, Compared())
-    changes = _changes(broker, conn, header, facts, Compared(), None)
+    facts = _facts(opened, conn, header, queue, 0, Compared())
+    changes = _changes(opened, conn, header, facts, Compared(), None)
     if any(may_precede(facts, change._replace(client_has_read=False, group_has_read=False)) for _, change in changes):
         table = broker.divergences
         member = broker.clients.member(group, conn)

@@ -3,29 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Protocol
 
 from trmq.broker.base.turns import clock_ms
 from trmq.broker.features.lite import search as lite
-from trmq.broker.features.lite.service import LiteTopics
 from trmq.broker.features.pop import modes
 from trmq.broker.features.pop import search as pop
-from trmq.broker.features.pop.modes import ModeTable
-from trmq.broker.features.pop.service import Pops
-from trmq.broker.features.timers.service import TimerService
 from trmq.broker.features.transactions import service as transactions
-from trmq.broker.features.transactions.service import Transactions
 from trmq.broker.services.clients import registry
-from trmq.broker.services.clients.holds import HoldDriver
-from trmq.broker.services.clients.registry import Clients
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.broker.tables import locks, offsets
-from trmq.broker.tables.groups import GroupTable
-from trmq.broker.tables.locks import QueueLocks
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.tables.topics import TopicTable
 from trmq.common.usage import FULL_FIELD, NEARLY_FULL, NEARLY_FULL_FIELD, Usage
 from trmq.config import BrokerConfig
-from trmq.remoting import Connection
 
 DELETE_GROUPS = "delete unused groups, or set idleGroupExpirySec"
 SPREAD = "spread the topics over more broker groups"
@@ -40,29 +32,12 @@ def offset_usage(offsets: OffsetTable) -> Usage:
     return Usage("offsets", offsets.count(), offsets.count_max, f"new groups cannot save their progress: {DELETE_GROUPS}")
 
 
-class Limited(Protocol):
-    """The parts that have such a limit."""
-
-    clients: Clients[Connection]
-    config: BrokerConfig
-    groups: GroupTable
-    holds: HoldDriver[Connection]
-    lite: LiteTopics
-    locks: QueueLocks
-    modes: ModeTable
-    offsets: OffsetTable
-    pops: Pops
-    timers: TimerService
-    topics: TopicTable
-    transactions: Transactions
-
-
-def usages(broker: Limited) -> list[Usage]:
+def usages(round_: Round) -> list[Usage]:
     """How full each limit of this broker is. Empty for a slave, because its tables are its master's."""
-    return [] if broker.config.is_slave else [*_of_tables(broker), *_of_clients(broker), *_of_messages(broker)]
+    return [] if round_.broker.config.is_slave else [*_of_tables(round_.broker), *_of_clients(round_), *_of_messages(round_.opened)]
 
 
-def _of_tables(broker: Limited) -> Iterator[Usage]:
+def _of_tables(broker: BrokerProcess) -> Iterator[Usage]:
     yield topic_usage(broker.config, broker.topics)
     yield offset_usage(broker.offsets)
     advice = f"a new group may skip messages in queues without a commit: {DELETE_GROUPS}"
@@ -71,7 +46,8 @@ def _of_tables(broker: Limited) -> Iterator[Usage]:
     yield Usage("request_modes", sum(map(len, broker.modes.table.values())), modes.MODES_MAX, advice)
 
 
-def _of_clients(broker: Limited) -> Iterator[Usage]:
+def _of_clients(round_: Round) -> Iterator[Usage]:
+    broker = round_.broker
     config = broker.config
     clients = broker.clients
     # Only running groups count. An automatic group without members is removed when a new one needs room.
@@ -80,26 +56,26 @@ def _of_clients(broker: Limited) -> Iterator[Usage]:
     yield Usage("running_automatic_groups", running, config.auto_create_subscription_group_max, advice)
     yield Usage("group_members", clients.member_count, registry.MEMBERS_MAX, f"new members are refused: {SPREAD}")
     yield Usage("subscription_units", clients.weight, registry.WEIGHT_MAX, f"new topics and tags of consumers are refused: {SPREAD}")
-    yield Usage("queue_locks", broker.locks.count(clock_ms()), locks.LOCKS_MAX, f"orderly consumers get no new queue: {SPREAD}")
+    yield Usage("queue_locks", round_.locks.count(clock_ms()), locks.LOCKS_MAX, f"orderly consumers get no new queue: {SPREAD}")
     yield Usage("held_pulls", broker.holds.holds.weight, config.holds_max, "further pulls cannot wait for messages: raise holdsMax")
     advice = "new ones are refused: raise maxLiteSubscriptionCount"
-    yield Usage("lite_subscriptions", broker.lite.subscribers.count, config.max_lite_subscription_count, advice)
+    yield Usage("lite_subscriptions", round_.opened.lite.subscribers.count, config.max_lite_subscription_count, advice)
 
 
-def _of_messages(broker: Limited) -> Iterator[Usage]:
+def _of_messages(opened: OpenStore) -> Iterator[Usage]:
     advice = f"pops get no new messages: acknowledge them, {DELETE_GROUPS}"
-    yield Usage("popped_messages", broker.pops.table.leased, pop.LEASES_MAX, advice)
-    yield Usage("popped_lite_messages", broker.lite.loans.leased, lite.LEASES_MAX, "pops get no new messages: acknowledge them")
+    yield Usage("popped_messages", opened.pops.table.leased, pop.LEASES_MAX, advice)
+    yield Usage("popped_lite_messages", opened.lite.loans.leased, lite.LEASES_MAX, "pops get no new messages: acknowledge them")
     advice = "new ones are refused: start the producers that can end them"
-    yield Usage("open_transactions", len(broker.transactions.ledger or ()), transactions.OPEN_MAX, advice)
-    timers = 0 if broker.timers.pending is None else sum(map(len, broker.timers.pending.timers.values()))
-    yield Usage("pending_timers", timers, broker.config.timer_pending_max, "new ones are refused: raise timerPendingMax")
+    yield Usage("open_transactions", len(opened.transactions.ledger or ()), transactions.OPEN_MAX, advice)
+    timers = 0 if opened.timers.pending is None else sum(map(len, opened.timers.pending.timers.values()))
+    yield Usage("pending_timers", timers, opened.broker.config.timer_pending_max, "new ones are refused: raise timerPendingMax")
 
 
-def report(broker: Limited) -> dict[str, str]:
+def report(round_: Round) -> dict[str, str]:
     """The keys of GET_BROKER_RUNTIME_INFO that name the full and the nearly full limits."""
     texts: dict[str, list[str]] = {}
-    for usage in usages(broker):
+    for usage in usages(round_):
         if usage.share >= NEARLY_FULL:
             texts.setdefault(FULL_FIELD if usage.share >= 1 else NEARLY_FULL_FIELD, []).append(str(usage))
     return {key: ". ".join(some) for key, some in texts.items()}

@@ -13,6 +13,7 @@ from trmq.broker.base.census import recall_mark
 from trmq.broker.base.turns import Work
 from trmq.broker.features.transactions import half
 from trmq.broker.features.transactions.ledger import State
+from trmq.broker.state.open_store import OpenStore
 from trmq.broker.tables.deletion import DeletedTopics
 from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord
@@ -35,8 +36,6 @@ from trmq.message import (
 from trmq.remoting import Wait
 from trmq.wire.fate import Detour, DetourState
 from trmq.wire.recall import clock_ahead_ms, first_offset
-
-from .waiting import WaitingSource
 
 FOR_EVER = (1 << 63) - 1
 LOOKED_MAX = 5_000
@@ -103,16 +102,16 @@ def due_ms(store: Store, message: StoredMessage) -> int:
     return store.corrected(message.phy_offset, named_ms)
 
 
-def is_unfinished(broker: WaitingSource, message: StoredMessage) -> bool:
+def is_unfinished(opened: OpenStore, message: StoredMessage) -> bool:
     """Whether the broker has yet to handle this record of a system topic. A slave judges a timer by its time, and knows no transaction."""
     offset = message.queue_offset
     if message.topic == SCHEDULE_TOPIC:
-        return offset >= broker.delay.level(message.queue_id + 1).offset
+        return offset >= opened.delay.level(message.queue_id + 1).offset
     if message.topic == TIMER_TOPIC:
-        pending = broker.timers.pending
+        pending = opened.timers.pending
         is_timer = TIMER_DEL_UNIQKEY not in message.properties
-        return is_timer and (due_ms(broker.store, message) > broker.store.now_ms() if pending is None else pending.has(offset))
-    ledger = broker.transactions.ledger
+        return is_timer and (due_ms(opened.store, message) > opened.store.now_ms() if pending is None else pending.has(offset))
+    ledger = opened.transactions.ledger
     return message.topic == HALF_TOPIC and ledger is not None and ledger.state(offset) == State.OPEN
 
 
@@ -123,20 +122,20 @@ def is_recalled(timer: StoredMessage, others: Sequence[StoredMessage]) -> bool:
     return any((first_offset(timer) or 0) < (first_offset(one) or FOR_EVER) for one in own)
 
 
-def detour_of(broker: WaitingSource, records: Sequence[StoredMessage]) -> Detour | None:
+def detour_of(opened: OpenStore, records: Sequence[StoredMessage]) -> Detour | None:
     """What has become of a message that is not in its topic. `records` are its records in the system topics, newest first."""
     last = next((one for one in records if TIMER_DEL_UNIQKEY not in one.properties), None)
     if last is None:
         return None
     if last.topic in (SCHEDULE_TOPIC, TIMER_TOPIC):
-        state: DetourState = "recalled" if is_recalled(last, records) else "timer" if is_unfinished(broker, last) else "ended"
-        return Detour(state, due_ms(broker.store, last))
-    ledger = broker.transactions.ledger
+        state: DetourState = "recalled" if is_recalled(last, records) else "timer" if is_unfinished(opened, last) else "ended"
+        return Detour(state, due_ms(opened.store, last))
+    ledger = opened.transactions.ledger
     outcome = None if ledger is None or last.topic != HALF_TOPIC else ledger.state(last.queue_offset)
     if last.topic == CHECK_MAX_TOPIC:
         state = "discarded"
     else:
-        state = "transaction" if outcome == State.OPEN else "rolled_back" if _has_rolled_back(broker.store, outcome) else "ended"
+        state = "transaction" if outcome == State.OPEN else "rolled_back" if _has_rolled_back(opened.store, outcome) else "ended"
     own_id = message_id(encode_host(last.store_host), last.phy_offset)
     return Detour(state, records[-1].store_ms, last.properties.get(PRODUCER_GROUP, ""), half.checks_of(last), own_id)
 

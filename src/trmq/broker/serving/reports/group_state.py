@@ -22,7 +22,9 @@ from trmq.broker.features.pop.progress import Progress
 from trmq.broker.services.clients.offset_watch import Age, Track
 from trmq.broker.services.clients.registry import ConsumerGroup
 from trmq.broker.services.stats import GROUP_GET_NUMS, POPPED_AGAIN_NUMS, SNDBCK_PUT_NUMS, TOPIC_PUT_NUMS
-from trmq.broker.state import BrokerState
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError
 from trmq.host import address_text
 from trmq.log import Queue
@@ -54,8 +56,10 @@ class StateReader:
     With `all_queues`, it also lists the queues without a lag, and reads every age.
     """
 
-    def __init__(self, broker: BrokerState, *, all_queues: bool = False) -> None:
-        self._broker = broker
+    def __init__(self, round_: Round, *, all_queues: bool = False) -> None:
+        self._broker = round_.broker
+        self._opened = round_.opened
+        self._round = round_
         self._all_queues = all_queues
         self._reads = 0
         self._pace = Pace()
@@ -88,7 +92,7 @@ class StateReader:
         """Count the waiting timers and delayed messages, once for each look. The retries that wait for their time are among them."""
         self._has_counted = True
         with suppress(RemoteProtocolError):
-            self._timers = await census_of(self._broker, "timers", COUNT_S)
+            self._timers = await census_of(self._round, "timers", COUNT_S)
 
     def in_topics(self, name: str, topics: Iterable[str]) -> Work[GroupState]:
         """The group's settings, members and dead letters, and its state in these topics."""
@@ -109,7 +113,7 @@ class StateReader:
             if (config := broker.topics.get(topic)) is not None:  # it may be deleted between two steps
                 state.topics.append((yield from self._topic(name, topic, config.read_queue_nums)))
         if dlq_topic(name) in broker.topics:
-            state.dead_letters = (yield from self._read(partial(_dead_letters, broker, name))) or 0
+            state.dead_letters = (yield from self._read(partial(_dead_letters, self._opened, name))) or 0
         if self._pace.due():
             yield
         return state
@@ -117,18 +121,19 @@ class StateReader:
     def _topic(self, group: str, topic: str, queue_count: int) -> Work[TopicState]:
         """The group's state in one topic: its queues, its rates, and why its pulls are refused."""
         broker = self._broker
+        opened = self._opened
         key = f"{topic}@{group}"
         may_read = self.may_read
         state = TopicState(topic, queue_count)
         track = broker.housekeeping.offset_watch.track(key, trio.current_time())
         is_popped = False
         for queue_id in range(queue_count):
-            found = yield from self._read(partial(_owed, broker, group, topic, queue_id))
+            found = yield from self._read(partial(_owed, opened, group, topic, queue_id))
             # Messages that the group's filter rejects are no lag. Each further read tries the filter on more of the fetched ones.
             while found is not None and found[1].may_shrink and self._reads < READS_MAX:
                 self._reads += 1
                 yield
-                found = yield from self._read(partial(_owed, broker, group, topic, queue_id))
+                found = yield from self._read(partial(_owed, opened, group, topic, queue_id))
             if found is not None and (self._all_queues or found[1].in_flight or found[1].ready):
                 state.queues.append((yield from self._queue(group, *found, track, may_read=may_read)))
             elif self._all_queues:  # the queue has never had a message, or is damaged
@@ -149,7 +154,7 @@ class StateReader:
         topic = queue.topic
         queue_id = queue.queue_id
         state = QueueState(queue_id, its.end, its.oldest, its.in_flight, its.ready, owner=_puller(broker, group, topic, queue_id))
-        lock = broker.locks.lease(group, MessageQueue(topic, broker.config.broker_name, queue_id), broker.clock_ms())
+        lock = self._round.locks.lease(group, MessageQueue(topic, broker.config.broker_name, queue_id), broker.clock_ms())
         state.lock_holder, state.lock_left_ms = lock or ("", 0)
         if its.popped is not None:
             _add_oldest_lease(state, its.popped, broker.clients.consumers.get(group), broker.now_ms())
@@ -168,7 +173,7 @@ class StateReader:
             state.still_ms = int(min(state.still_ms, 1000 * (now - track.resumed_at)))
         state.has_moved = queue_id in track.moved
         if self._all_queues and its.oldest:
-            state.last_ms = (yield from self._read(partial(broker.store.store_time, topic, queue_id, its.oldest - 1))) or 0
+            state.last_ms = (yield from self._read(partial(self._opened.store.store_time, topic, queue_id, its.oldest - 1))) or 0
         return state
 
     def _age_ms(self, track: Track, queue: Queue, offset: int, *, is_unfetched: bool, may_read: bool) -> Work[int]:
@@ -177,16 +182,15 @@ class StateReader:
         `is_unfetched` chooses the entry of `track`: for the first message that was never fetched, or for the first unfinished one. If a
         read is needed without `may_read`, the result is the age that was last reported, or `UNKNOWN`.
         """
-        broker = self._broker
         known = track.ages.get((queue.queue_id, is_unfetched))
         if known is not None and (known.queue_number, known.offset) == (queue.number, offset):
             stored_ms = known.stored_ms
         elif may_read:
             self._reads += 1
-            stored_ms = (yield from self._read(partial(broker.store.store_time, queue.topic, queue.queue_id, offset))) or 0
+            stored_ms = (yield from self._read(partial(self._opened.store.store_time, queue.topic, queue.queue_id, offset))) or 0
         else:
             return UNKNOWN if known is None else known.age_ms
-        age_ms = max(0, broker.now_ms() - stored_ms) if stored_ms else 0
+        age_ms = max(0, self._broker.now_ms() - stored_ms) if stored_ms else 0
         track.ages[queue.queue_id, is_unfetched] = Age(queue.number, offset, stored_ms, age_ms)
         return age_ms
 
@@ -198,29 +202,29 @@ class StateReader:
             return None
 
 
-def _owed(broker: BrokerState, group: str, topic: str, queue_id: int) -> tuple[Queue, Owed] | None:
+def _owed(opened: OpenStore, group: str, topic: str, queue_id: int) -> tuple[Queue, Owed] | None:
     """The queue and the group's lag in it. None if the store has no such queue."""
-    queue = broker.store.find_queue(topic, queue_id)
+    queue = opened.store.find_queue(topic, queue_id)
     if queue is None:
         return None
-    its = owed(broker, group, topic, queue)
+    its = owed(opened, group, topic, queue)
     # The group is offline, so nothing is in flight. The next member fetches again what the stopped ones had.
-    if its.popped is None and group not in broker.clients.consumers:
+    if its.popped is None and group not in opened.broker.clients.consumers:
         its = its._replace(unfetched=its.oldest, in_flight=0, ready=its.in_flight + its.ready)
     return queue, its
 
 
-def _dead_letters(broker: BrokerState, group: str) -> int:
-    index = broker.store.queue(dlq_topic(group), 0)
+def _dead_letters(opened: OpenStore, group: str) -> int:
+    index = opened.store.queue(dlq_topic(group), 0)
     return 0 if index is None else index.max_offset - index.min_offset
 
 
-def _in_last_minute(broker: BrokerState, name: str, key: str) -> int:
+def _in_last_minute(broker: BrokerProcess, name: str, key: str) -> int:
     windows = broker.stats.windows(name, key)
     return 0 if windows is None else windows[0].sum
 
 
-def _still_ms(broker: BrokerState, group: str, topic: str, queue: QueueState, track: Track) -> int:
+def _still_ms(broker: BrokerProcess, group: str, topic: str, queue: QueueState, track: Track) -> int:
     """For at least how long the group's offset in the queue has not moved. 0 if a standstill says nothing about the consumers."""
     # A commit of a static topic reaches only its newest part, so the older ones stay behind although they are consumed.
     if track.is_left or broker.topics.was_remapped(topic):
@@ -243,7 +247,7 @@ def _add_members(state: GroupState, online: ConsumerGroup[Connection]) -> None:
     state.broadcasts = online.all_broadcast
 
 
-def _puller(broker: BrokerState, group: str, topic: str, queue_id: int) -> str:
+def _puller(broker: BrokerProcess, group: str, topic: str, queue_id: int) -> str:
     """The client id of the member that has pulled this queue last, or the address of a puller that is no member. "" if there is none."""
     conn = broker.clients.pullers.get(group, topic, queue_id)
     online = broker.clients.consumers.get(group)
@@ -270,7 +274,7 @@ def _add_oldest_lease(state: QueueState, popped: Progress, online: ConsumerGroup
         state.attempts = lease.times
 
 
-def _refusal(broker: BrokerState, group: str, topic: str) -> str:
+def _refusal(broker: BrokerProcess, group: str, topic: str) -> str:
     """Which setting makes `handlers.consume.pull.check` refuse the group, as a text for an operator. "" if none does."""
     settings = broker.groups.get(group)
     config = broker.topics.get(topic)

@@ -9,24 +9,22 @@ what the cleaner keeps for it (`kept_offset`), without the fetched messages that
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 import trio
 
-from trmq.broker.features.compaction.service import Compaction
 from trmq.broker.features.pop.progress import Place, Progress
 from trmq.broker.features.pop.search import YOUNG_BYTES
-from trmq.broker.features.pop.service import Pops
 from trmq.broker.features.retention.holding import is_kept_for, kept_offset, reads_since_ms
-from trmq.broker.services.clients.housekeeping import ClientHousekeeping
 from trmq.broker.services.clients.offset_watch import Unwanted
 from trmq.broker.services.clients.registry import Clients
 from trmq.broker.services.clients.subscription import Subscription
-from trmq.broker.tables.groups import GroupTable
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.tables.topics import TopicTable
 from trmq.errors import CorruptRecord, RemoteProtocolError
-from trmq.log import Queue, Store
+from trmq.log import Queue
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import RETRY_PREFIX
 from trmq.remoting import Connection
@@ -80,20 +78,7 @@ def _kept_for(topics: TopicTable, topic: str) -> tuple[str, ...]:
     return () if config is None else RetentionRule.of(config.attributes).groups
 
 
-class LagSource(Protocol):
-    """What holds the progress of the groups, and the ends of the queues."""
-
-    clients: Clients[Connection]
-    compaction: Compaction
-    groups: GroupTable
-    housekeeping: ClientHousekeeping
-    offsets: OffsetTable
-    pops: Pops
-    store: Store
-    topics: TopicTable
-
-
-def consumed_topics(broker: LagSource, group: str, known: Iterable[str]) -> list[str]:
+def consumed_topics(broker: BrokerProcess, group: str, known: Iterable[str]) -> list[str]:
     """The topics in which a group has a lag. `known` are its `known_topics`."""
     online = broker.clients.consumers.get(group)
     settings = broker.groups.get(group)
@@ -115,32 +100,34 @@ def _has_left(clients: Clients[Connection], topics: TopicTable, group: str, topi
     return clients.has_left(group, topic) and not topic.startswith(RETRY_PREFIX) and group not in _kept_for(topics, topic)
 
 
-def owed(broker: LagSource, group: str, topic: str, queue: Queue) -> Owed:
+def owed(opened: OpenStore, group: str, topic: str, queue: Queue) -> Owed:
     """Compute the group's lag in one queue. This may read the disk for a group with a filter, or without an offset in the queue."""
+    broker = opened.broker
     queue_id = queue.queue_id
     end = queue.index.max_offset
     is_kept = is_kept_for(broker.topics, group, topic)
     committed = kept_offset(broker.offsets, group, topic, queue_id) if is_kept else broker.offsets.query(group, topic, queue_id)
-    first = broker.compaction.min_offset(topic, queue_id)
-    oldest = min(end, max(first, _start(broker, group, topic, queue) if committed is None else committed))
-    popped = broker.pops.table.get(Place(group, topic, queue_id))
+    first = opened.compaction.min_offset(topic, queue_id)
+    oldest = min(end, max(first, _start(opened, group, topic, queue) if committed is None else committed))
+    popped = opened.pops.table.get(Place(group, topic, queue_id))
     if popped is not None and popped.floor == oldest:
         unfetched = min(end, popped.next)
         due = len(popped.due)
         return Owed(oldest, unfetched, end, len(popped.leases) - due, due + end - unfetched, popped)
     unfetched = min(end, max(oldest, broker.offsets.query_pull(group, topic, queue_id) or 0))
     may_shrink = False
-    if oldest < unfetched and (unwanted := _unwanted(broker, group, queue, range(oldest, unfetched))) is not None:
+    if oldest < unfetched and (unwanted := _unwanted(opened, group, queue, range(oldest, unfetched))) is not None:
         oldest = min(unwanted.offsets.stop, unfetched)
         may_shrink = oldest < unfetched and not unwanted.is_whole and group in broker.clients.consumers
     return Owed(oldest, unfetched, end, in_flight=unfetched - oldest, ready=end - unfetched, popped=None, may_shrink=may_shrink)
 
 
-def _unwanted(broker: LagSource, group: str, queue: Queue, fetched: range) -> Unwanted | None:
+def _unwanted(opened: OpenStore, group: str, queue: Queue, fetched: range) -> Unwanted | None:
     """Find the messages at the start of `fetched` that the group's filter rejects. Each call reads as much as one pull.
 
     Java's lite pull consumer commits only behind a message that it has returned, so its offset stays before these.
     """
+    broker = opened.broker
     by_queue = broker.housekeeping.offset_watch.track(f"{queue.topic}@{group}", trio.current_time()).unwanted
     known = by_queue.get(queue.queue_id)
     online = broker.clients.consumers.get(group)
@@ -156,7 +143,7 @@ def _unwanted(broker: LagSource, group: str, queue: Queue, fetched: range) -> Un
         known = Unwanted(queue.number, subscription, range(fetched.start, fetched.start), is_whole=False)
     if not known.is_whole and (offset := known.offsets.stop) < fetched.stop:
         try:
-            pull = broker.compaction.pull(queue.topic, queue.queue_id, offset, 1, 1, subscription.filter, unpacks=False)
+            pull = opened.compaction.pull(queue.topic, queue.queue_id, offset, 1, 1, subscription.filter, unpacks=False)
         except (CorruptRecord, *UNUSABLE):  # what cannot be judged counts as lag
             return None
         stop = max(offset, pull.next_offset - pull.count)
@@ -171,14 +158,15 @@ def _has_filter(subscription: Subscription) -> bool:
         return False
 
 
-def _start(broker: LagSource, group: str, topic: str, queue: Queue) -> int:
+def _start(opened: OpenStore, group: str, topic: str, queue: Queue) -> int:
     """The offset at which a group without a committed offset would begin.
 
     It gets all of a young queue (`YOUNG_BYTES`). Of another queue, it gets the messages since it has subscribed.
     """
+    broker = opened.broker
     index = queue.index
     since_ms = reads_since_ms(broker.topics, broker.offsets, group, topic)
     first = index.unit(0) if index.min_offset == 0 else None
-    if not since_ms or topic.startswith(RETRY_PREFIX) or (first is not None and broker.store.max_phy - first[0] <= YOUNG_BYTES):
+    if not since_ms or topic.startswith(RETRY_PREFIX) or (first is not None and opened.store.max_phy - first[0] <= YOUNG_BYTES):
         return 0
-    return broker.compaction.offset_by_time(topic, queue.queue_id, since_ms)
+    return opened.compaction.offset_by_time(topic, queue.queue_id, since_ms)

@@ -10,7 +10,7 @@ from typing import Any
 
 from trmq.broker.services.access.guard import Guard
 from trmq.broker.serving.handlers.admin.replicated import CALLERS_IP, ON_BEHALF_OF
-from trmq.broker.state import Handler
+from trmq.broker.state.round import Handler
 from trmq.config.updates import ADDRESS_KEYS, UPDATABLE
 from trmq.errors import RemoteProtocolError
 from trmq.remoting import Answer, Connection, HandlerSteps
@@ -90,7 +90,7 @@ def with_audit(handler: Handler, header: type[Header] | None) -> Handler:
     """Wrap the handler of a change, so that each request leaves a line in the audit log."""
     names = (*(() if header is None else (wire_name for _, wire_name in header_fields(header))), ON_BEHALF_OF, CALLERS_IP)
 
-    return lambda broker, conn, command: _audited(broker.guard, conn, command, names, partial(handler, broker, conn, command))
+    return lambda round_, conn, command: _audited(round_.broker.guard, conn, command, names, partial(handler, round_, conn, command))
 
 
 def _audited(guard: Guard, conn: Connection, command: Command, names: tuple[str, ...], run: Callable[[], Answer]) -> Answer:

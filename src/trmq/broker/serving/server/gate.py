@@ -6,13 +6,11 @@ Source: `AuthenticationPipeline`, `AuthorizationPipeline`. Upholds P-ACC-1, P-AC
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
-from typing import Protocol
 
-from trmq.broker.services.access.guard import ConnectionUsers, Guard, allows
+from trmq.broker.services.access.guard import ConnectionUsers, allows
 from trmq.broker.services.access.reply_address import mark_request, may_be_request
 from trmq.broker.services.access.users import Account
-from trmq.broker.services.clients.registry import Clients
-from trmq.broker.services.write.send_limits import SendLimits
+from trmq.broker.state.process import BrokerProcess
 from trmq.config import BrokerConfig
 from trmq.config.fields import parse_codes
 from trmq.remoting import Answer, Connection, Deferred, HandlerSteps, Service
@@ -47,25 +45,13 @@ def admin_codes(config: BrokerConfig) -> frozenset[int]:
     return parse_codes(config.admin_requests) or frozenset(code for code, request in REQUESTS.items() if is_admin(request))
 
 
-class Guarded(Protocol):
-    """The parts that decide whether a request passes, and word a refusal."""
-
-    clients: Clients[Connection]
-    config: BrokerConfig
-    guard: Guard
-    send_limits: SendLimits
-
-    @property
-    def public_address(self) -> str: ...
-
-
 class Gate:
     """A `remoting.Service` that checks each request's user and rights, and then passes it to `port`.
 
     It refuses the request codes in `elsewhere`, which only the admin listener serves.
     """
 
-    def __init__(self, broker: Guarded, port: Service, runs: Runs | None, elsewhere: frozenset[int]) -> None:
+    def __init__(self, broker: BrokerProcess, port: Service, runs: Runs | None, elsewhere: frozenset[int]) -> None:
         self._runs = runs
         self._broker = broker
         self._guard = broker.guard

@@ -21,9 +21,11 @@ import trio
 
 from trmq import kernel
 from trmq.broker.base.commit.pending_acks import RunAnswer, SendAnswer, Stored
+from trmq.broker.base.latest import Latest
 from trmq.broker.services.clients.history import ConnectionHistory
 from trmq.broker.serving.switching.forwarding import FORWARDED, Forwarder
-from trmq.broker.state import BrokerState
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.errors import DiskFailed, DiskFull
 from trmq.host import Address
 from trmq.message import encode_host
@@ -47,28 +49,40 @@ _UNFINISHED = (GeneratorType, Job)
 
 
 class MainPort:
-    """The broker as a `remoting.Service`: passes requests to the handlers of its present role, and keeps the tables of connections."""
+    """The broker as a `remoting.Service`: passes requests to the handlers of its present role, and keeps the tables of connections.
 
-    def __init__(self, broker: BrokerState, forwarder: Forwarder | None = None, pulls: PullRuns | None = None) -> None:
-        self.broker = broker
+    A port is opened within a round. After a hand-over it stays open for the next rounds, so it looks the round up for each request.
+    """
+
+    def __init__(
+        self, opened: OpenStore, latest_round: Latest[Round], forwarder: Forwarder | None = None, pulls: PullRuns | None = None
+    ) -> None:
+        self.broker = opened.broker
+        self._batcher = opened.batcher
+        self._latest_round = latest_round
         self._forwarder = forwarder
-        self.runs = Runs(broker.config, rare_properties(broker), SendRuns(broker), pulls) if kernel.compiled else None
+        self.runs = (
+            Runs(opened.broker.config, rare_properties(opened.put_hooks), SendRuns(opened, latest_round), pulls)
+            if kernel.compiled
+            else None
+        )
 
     def handle(self, conn: Connection, command: Command) -> Answer:
         """Run the request's handler. Around a hand-over, a send is forwarded to the new master instead."""
         broker = self.broker
+        round_ = self._latest_round.require()
         if self._forwarder is not None:
             if command.code in FORWARDED and self._forwarder.takes(conn, command):
                 broker.rounds.senders[conn] = None
                 self._forwarder.forward(conn, command)
                 return None
             if broker.rounds.between:
-                return refuse_leaving(broker, conn, command)
-        handler = broker.handlers.get(command.code)
+                return refuse_leaving(round_, conn, command)
+        handler = round_.handlers.get(command.code)
         if handler is None:
             return _not_supported(command)
         try:
-            answer = handler(broker, conn, command)
+            answer = handler(round_, conn, command)
         except NeedsMaster as error:
             return error.answer(command)
         except DiskFull as error:
@@ -87,7 +101,7 @@ class MainPort:
         batch: list[Stored] = deferred  # type: ignore[assignment]  # every Deferred of a broker is a Stored
         if isinstance(batch[0], (RunAnswer, SendAnswer)):
             self.broker.rounds.senders[conn] = None
-        return self.broker.batcher.add(conn, batch, self.broker.replication.policy.quorum())
+        return self._batcher.add(conn, batch, self._latest_round.require().replication.policy.quorum())
 
     def opened(self, conn: Connection) -> None:
         """Set up a new connection: the kernel's fast paths, the born host of its messages, and its history of offsets."""
@@ -99,7 +113,7 @@ class MainPort:
         conn.states[ConnectionHistory] = self.broker.housekeeping.histories[conn] = ConnectionHistory()
 
     def closed(self, conn: Connection) -> None:
-        self.broker.replication.joined.pop(conn, None)
+        self._latest_round.require().replication.joined.pop(conn, None)
         self.broker.rounds.senders.pop(conn, None)
         self.broker.rounds.forwarded.pop(conn, None)
         self.broker.send_origins.closed(conn)
@@ -166,12 +180,14 @@ def _local(port: MainPort) -> Service:
 class Ports:
     """Opens and closes all ports for clients. They run in `nursery`, which outlives the rounds."""
 
-    def __init__(self, broker: BrokerState, nursery: trio.Nursery) -> None:
-        self._broker = broker
+    def __init__(self, opened: OpenStore, latest_round: Latest[Round], nursery: trio.Nursery) -> None:
+        self._broker = opened.broker
+        self._opened = opened
+        self._latest_round = latest_round
         self._nursery = nursery
         self._open: tuple[trio.CancelScope, trio.Event] | None = None
         """While the ports are open: the scope that closes them, and the event that is set when they have closed."""
-        self._pulls = PullRuns(broker) if kernel.compiled else None
+        self._pulls = PullRuns(opened, latest_round) if kernel.compiled else None
 
     async def open(self) -> None:
         """Serve the role of this round, and start the listeners unless they were kept open. Raises `ConfigError` for a busy port."""
@@ -183,7 +199,7 @@ class Ports:
         closed = trio.Event()
         try:
             async with trio.open_nursery() as nursery:
-                await _listen(self._broker, nursery, self._pulls)
+                await _listen(self._opened, self._latest_round, nursery, self._pulls)
                 task_status.started((nursery.cancel_scope, closed))
         finally:
             closed.set()
@@ -216,25 +232,32 @@ class Ports:
             await conn.interrupt()  # the end of a hold may begin a job
 
 
-async def _listen(broker: BrokerState, nursery: trio.Nursery, pulls: PullRuns | None) -> None:
+async def _listen(opened: OpenStore, latest_round: Latest[Round], nursery: trio.Nursery, pulls: PullRuns | None) -> None:
     """Start the listener of each configured port in `nursery`. They share one budget of connections and buffers."""
-    forwarder = None if broker.failover is None else Forwarder(broker, nursery)
+    broker = opened.broker
+    forwarder = None if opened.failover is None else Forwarder(opened, latest_round.require().remoting, nursery)
     config = broker.config
     limits = Limits.of(broker.config)
     ip = config.bind_address
     port = broker.address[1]
     budget = broker.budget or server_budget(broker.host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
     serve = partial(serve_remoting, meter=broker.stats.requests)
-    bound: Address = await nursery.start(serve, broker.host, _guarded(MainPort(broker, forwarder, pulls)), (ip, port), limits, budget)
+    bound: Address = await nursery.start(
+        serve, broker.host, _guarded(MainPort(opened, latest_round, forwarder, pulls)), (ip, port), limits, budget
+    )
     broker.address = bound
     if bound[1] != port:  # the system chose a free port
-        broker.use_store_host(broker.store_host)
+        opened.use_store_host(broker.store_host)
     if config.listen_port > VIP_PORT_STEP:
-        await nursery.start(serve, broker.host, _guarded(VipPort(broker, forwarder)), (ip, port - VIP_PORT_STEP), limits, budget)
+        await nursery.start(
+            serve, broker.host, _guarded(VipPort(opened, latest_round, forwarder)), (ip, port - VIP_PORT_STEP), limits, budget
+        )
     if broker.local_port is not None:
-        await nursery.start(serve, broker.local_port.host(broker.host), _local(MainPort(broker, forwarder, pulls)), bound, limits, budget)
+        await nursery.start(
+            serve, broker.local_port.host(broker.host), _local(MainPort(opened, latest_round, forwarder, pulls)), bound, limits, budget
+        )
     if config.admin_listen_port:
-        admin = AdminPort(broker, forwarder)
+        admin = AdminPort(opened, latest_round, forwarder)
         address = (config.admin_bind_address or ip, config.admin_listen_port)
         gate = Gate(broker, admin, admin.runs, frozenset())
         await nursery.start(partial(serve, key="adminListenPort"), broker.host, gate, address, limits, budget)

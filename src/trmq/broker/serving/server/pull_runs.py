@@ -21,11 +21,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from trmq import kernel
+from trmq.broker.base.latest import Latest
 from trmq.broker.services.clients.history import ConnectionHistory
 from trmq.broker.services.clients.holds import Hold
 from trmq.broker.serving.handlers.consume import pull
 from trmq.broker.serving.positions.offset_check import as_served, in_doubt
-from trmq.broker.state import BrokerState
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.common.message_filter import TAG
 from trmq.errors import TrmqError
 from trmq.log.base.index_files import UNIT_SIZE
@@ -62,8 +64,11 @@ Facts: TypeAlias = tuple[object, ...]
 class PullRuns:
     """Makes and keeps the kernel's decisions about pulls. A broker with the kernel has one, which its ports share."""
 
-    def __init__(self, broker: BrokerState) -> None:
+    def __init__(self, opened: OpenStore, latest_round: Latest[Round]) -> None:
+        broker = opened.broker
         self.broker = broker
+        self.opened = opened
+        self._latest_round = latest_round
         self._decided: OrderedDict[bytes, Decision | Unusual] = OrderedDict()
         """By shape, the oldest first. An entry is valid only while its `facts` are the present ones."""
         self._facts: Facts = ()
@@ -77,10 +82,11 @@ class PullRuns:
 
         Resets and the connection's history are looked up for each pull. A deletion that expires only ends a doubt."""
         broker = self.broker
-        if broker.is_slave or broker.rounds.between or (broker.failover is not None and not broker.replica.may_serve_reads):
+        opened = self.opened
+        if broker.is_slave or broker.rounds.between or (opened.failover is not None and not opened.replica.may_serve_reads):
             return None
         tables = broker.topics.version, broker.groups.version, broker.clients.changes, broker.deleted.changes
-        facts = broker.config, broker.handlers, tables, broker.store.queues_dropped, broker.divergences.added
+        facts = broker.config, self._latest_round.require().handlers, tables, opened.store.queues_dropped, broker.divergences.added
         if facts != self._facts:
             self._facts = facts
         return self._facts
@@ -143,7 +149,7 @@ class PullRuns:
     def _moment(self, facts: Facts | None) -> Moment:
         """The present state for the kernel: the facts, the newest writes, the lowest log offset to serve, and pending resets."""
         broker = self.broker
-        log = broker.store.log
+        log = self.opened.store.log
         return facts, log.blocks.recent, max(log.min_phy, log.max_phy - broker.memory_reach), bool(broker.offsets.resets)
 
     def _record_later(self) -> None:
@@ -174,7 +180,7 @@ class PullRuns:
             return False
         self._decided.pop(shape, None)
         try:
-            decision = _decision(self.broker, run.command(run.at), facts)
+            decision = _decision(self._latest_round.require(), run.command(run.at), facts)
         except TrmqError:  # the handler finds the same refusal
             return False
         if decision is None:
@@ -187,13 +193,15 @@ class PullRuns:
         return True
 
 
-def _decision(broker: BrokerState, command: Command, facts: Facts) -> Decision | Unusual | None:
+def _decision(round_: Round, command: Command, facts: Facts) -> Decision | Unusual | None:
     """Decide who serves the pulls of this shape. Raises the refusal of `pull.check`.
 
     The kernel gets a `Decision` for a long poll of an ordinary queue that has had a message, if it selects by a few tags at most.
     `Unusual` leaves the shape to the handler until the facts change. None leaves only this pull to the handler, because the next one may
     be judged otherwise under the same facts.
     """
+    broker = round_.broker
+    opened = round_.opened
     header = command.header(PullMessage)
     config = broker.config
     group = header.consumer_group
@@ -206,18 +214,18 @@ def _decision(broker: BrokerState, command: Command, facts: Facts) -> Decision |
     wait_ms = pull.hold_ms(config, header) if header.sys_flag & PULL_SUSPEND else 0
     if wait_ms <= 0 or header.lite_topic or header.own_place or (header.expression_type or TAG) != TAG:
         return Unusual(facts)
-    if broker.handlers[command.code] is not pull.pull_message or pull.reads_differently(broker, topic_config):
+    if round_.handlers[command.code] is not pull.pull_message or pull.reads_differently(broker, topic_config):
         return Unusual(facts)
-    if (queue := broker.store.opened_queue((topic, header.queue_id))) is None or not queue.index.max_offset:
+    if (queue := opened.store.opened_queue((topic, header.queue_id))) is None or not queue.index.max_offset:
         return None
-    subscription = pull.check(broker, header)
+    subscription = pull.check(opened, header)
     codes = None if subscription.tags is None else subscription.tags.codes
     if subscription.kind != TAG or len(codes or ()) > TAGS_MAX:
         return Unusual(facts)
     most, size = pull.asked(header, config.max_transfer_count_on_message_in_memory, config.max_transfer_bytes_on_message_in_memory)
-    broker.store.log.blocks.keep_recent_writes()
+    opened.store.log.blocks.keep_recent_writes()
     known = KnownPull(
-        broker=broker,
+        round=round_,
         command=pull.lean(command),
         header=replace(header, proxy_froward_client_id=None),
         group=group,
@@ -254,7 +262,7 @@ class Unusual(Struct, gc=False):
 class KnownPull(Struct, kw_only=True, eq=False):
     """Python's part of a `Decision`: what is needed to record the kernel's answers, or to turn its hold into an ordinary one."""
 
-    broker: BrokerState
+    round: Round
     command: Command
     header: PullMessage
     """Of the first pull. Later ones have other offsets."""
@@ -274,12 +282,12 @@ class KnownPull(Struct, kw_only=True, eq=False):
 
         The kernel asks once for a connection, and not for each pull.
         """
-        pull.note_puller(self.broker, conn, self.header)
+        pull.note_puller(self.round.broker, conn, self.header)
         history = conn.states[ConnectionHistory]
-        is_checked = history.served.get((self.group, self.queue_number)) == as_served(self.broker, conn, self.group)
+        is_checked = history.served.get((self.group, self.queue_number)) == as_served(self.round.broker, conn, self.group)
         if (self.in_doubt or self.group in history.trail_groups) and not is_checked:
             return True
-        return self.queue_id in self.broker.offsets.resets.get(self.name, ())
+        return self.queue_id in self.round.broker.offsets.resets.get(self.name, ())
 
     def ordinary_hold(
         self, conn: Connection, opaque: int, asked_offset: int, commit_offset: int, offset: int, deadline: float
@@ -290,5 +298,5 @@ class KnownPull(Struct, kw_only=True, eq=False):
         """
         command = replace(self.command, opaque=opaque)
         header = replace(self.header, queue_offset=asked_offset, commit_offset=commit_offset)
-        held = pull.HeldPull(self.broker, command, header, self.deleted_ms, self.divergences)
+        held = pull.HeldPull(self.round, command, header, self.deleted_ms, self.divergences)
         return Hold(conn, (self.topic, self.queue_id), offset, deadline, held)

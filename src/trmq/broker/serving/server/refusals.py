@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Protocol
-
-from trmq.broker.services.cluster.replication import Replication
-from trmq.broker.services.stats import BrokerStats
 from trmq.broker.serving.handlers.admin import access
 from trmq.broker.serving.handlers.produce import sendback
 from trmq.broker.serving.switching.stand_in import stands_in
-from trmq.broker.state import Handler
-from trmq.config import BrokerConfig
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Handler, Round
 from trmq.remoting import Answer, Connection
 from trmq.remoting.client import parse_address
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -41,7 +37,7 @@ def as_slave(request: Request) -> Handler:
     Producers and consumers get the response codes that Apache's slaves give them. A change of a user goes on to the master.
     """
     if request.code in OF_POPS:
-        return lambda broker, conn, command: (request.handler if stands_in(broker) else _refuse_change)(broker, conn, command)
+        return lambda round_, conn, command: (request.handler if stands_in(round_) else _refuse_change)(round_, conn, command)
     if request.code == RequestCode.CONSUMER_SEND_MSG_BACK:
         return _send_back_at_slave
     if request.code == RequestCode.END_TRANSACTION:
@@ -59,58 +55,52 @@ def while_leaving(request: Request) -> Handler:
     return refuse_leaving
 
 
-class Refusing(sendback.PassingOn, Protocol):
-    """What a refusal names and counts. A message that Go's client gives back goes on to the master instead."""
-
-    config: BrokerConfig
-    replication: Replication
-    stats: BrokerStats
-
-    @property
-    def public_address(self) -> str: ...
-
-
-def _refused(broker: Refusing, command: Command, code: ResponseCode, remark: str) -> Answer:
+def _refused(broker: BrokerProcess, command: Command, code: ResponseCode, remark: str) -> Answer:
     if code != ResponseCode.NO_PERMISSION:
         broker.stats.put_failed += 1
     return not_master_answer(command, code, remark)
 
 
-def _refuse_write(broker: Refusing, conn: Connection, command: Command) -> Answer:
+def _refuse_write(round_: Round, conn: Connection, command: Command) -> Answer:
     remark = "service not available now: this broker is a slave, messages are sent to the master of its group"
-    return _refused(broker, command, ResponseCode.SERVICE_NOT_AVAILABLE, remark)
+    return _refused(round_.broker, command, ResponseCode.SERVICE_NOT_AVAILABLE, remark)
 
 
-def _send_back_at_slave(broker: Refusing, conn: Connection, command: Command) -> Answer:
+def _send_back_at_slave(round_: Round, conn: Connection, command: Command) -> Answer:
     """Refuse a send-back. If its client would take the refusal for a success (`is_blind_send_back`), pass it to the master."""
-    master = broker.replication.followed
+    broker = round_.broker
+    master = round_.replication.followed
     # A slave with only haMasterAddress knows its master by the HA port, which takes no requests.
     if master is not None and is_blind_send_back(command) and parse_address(master.name) != master.ha_address:
-        return sendback.pass_on(broker, conn, command, master.name)
+        return sendback.pass_on(round_, conn, command, master.name)
     remark = f"no master available along with {broker.config.broker_ip1}"
     return _refused(broker, command, ResponseCode.SYSTEM_ERROR, remark)
 
 
-def _refuse_end(broker: Refusing, conn: Connection, command: Command) -> Answer:
-    return _refused(broker, command, ResponseCode.SLAVE_NOT_AVAILABLE, "this broker is a slave: end the transaction at its master")
+def _refuse_end(round_: Round, conn: Connection, command: Command) -> Answer:
+    return _refused(round_.broker, command, ResponseCode.SLAVE_NOT_AVAILABLE, "this broker is a slave: end the transaction at its master")
 
 
-def _refuse_change(broker: Refusing, conn: Connection, command: Command) -> Answer:
-    remark = f"the broker at {broker.public_address} is a slave: ask the master of {broker.config.broker_name}"
-    return _refused(broker, command, ResponseCode.NO_PERMISSION, remark)
+def _refuse_change(round_: Round, conn: Connection, command: Command) -> Answer:
+    remark = f"the broker at {round_.broker.public_address} is a slave: ask the master of {round_.broker.config.broker_name}"
+    return _refused(round_.broker, command, ResponseCode.NO_PERMISSION, remark)
 
 
-def _refuse_replaced(broker: Refusing, conn: Connection, command: Command) -> Answer:
+def _refuse_replaced(round_: Round, conn: Connection, command: Command) -> Answer:
     """Refuse a request, and name the new master. A send-back whose client ignores refusals is passed to that master."""
+    broker = round_.broker
     name = broker.config.broker_name
-    there = broker.replication.newer
+    there = round_.replication.newer
     if is_blind_send_back(command):
-        return sendback.pass_on(broker, conn, command, there)
+        return sendback.pass_on(round_, conn, command, there)
     remark = f"service not available now: this broker was replaced, the master of {name} is at {there}"
     return _refused(broker, command, ResponseCode.SERVICE_NOT_AVAILABLE, remark)
 
 
-def refuse_leaving(broker: Refusing, conn: Connection, command: Command) -> Answer:
+def refuse_leaving(round_: Round, conn: Connection, command: Command) -> Answer:
     return _refused(
-        broker, command, ResponseCode.SERVICE_NOT_AVAILABLE, "service not available now: this broker is stopping or changing its role"
+        round_.broker,
+        command,
+        ResponseCode.SERVICE_NOT_AVAILABLE,
+        "service not available now: this broker is stopping or changing its role",
     )

@@ -32,7 +32,8 @@ from trmq.broker.serving.handlers.admin import (
 from trmq.broker.serving.handlers.admin import server as admin
 from trmq.broker.serving.handlers.consume import ack, assignment, client, keeping, lite, offset, pop, pull
 from trmq.broker.serving.handlers.produce import reply, resend, send, sendback, timer, transaction
-from trmq.broker.state import BrokerState, Handler
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Handler, Round
 from trmq.errors import RemoteProtocolError
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire.codes import RequestCode as Code
@@ -264,7 +265,7 @@ def handlers(refusal: Callable[[Request], Handler] | None = None) -> dict[int, H
     return table
 
 
-def _has_large_tables(broker: BrokerState) -> bool:
+def _has_large_tables(broker: BrokerProcess) -> bool:
     offsets = broker.offsets
     tables = broker.topics.table, broker.groups.table, broker.clients.producers, offsets.table, offsets.began, offsets.pulled
     return any(len(table) > SMALL_TABLE_MAX for table in tables)
@@ -279,11 +280,12 @@ def check_body_size(command: Command, size_max: int) -> None:
 def in_steps(handler: Handler, *, copies_table: bool) -> Handler:
     """Wrap a handler so that other connections get a turn after it. Refuses a body above requestBodyBytesMax."""
 
-    def steps(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+    def steps(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
+        broker = round_.broker
         check_body_size(command, broker.config.request_body_bytes_max)
         if copies_table and _has_large_tables(broker):
             yield
-        answer = handler(broker, conn, command)
+        answer = handler(round_, conn, command)
         while isinstance(answer, Generator):
             answer = yield from answer
         if isinstance(answer, Job):
@@ -296,8 +298,8 @@ def in_steps(handler: Handler, *, copies_table: bool) -> Handler:
 def _begun_if_small(in_steps: Handler) -> Handler:
     """Wrap a handler that works in steps, so that a small request needs no turn if it has only one step."""
 
-    def begin(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-        steps = in_steps(broker, conn, command)
+    def begin(round_: Round, conn: Connection, command: Command) -> Answer:
+        steps = in_steps(round_, conn, command)
         if len(command.body) > SMALL_BODY_BYTES or not isinstance(steps, Generator):
             return steps
         try:

@@ -16,21 +16,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
-from trmq.broker.base.commit.ack_service import AckService
 from trmq.broker.base.commit.pending_acks import RunAnswer, Stored
-from trmq.broker.base.transitions import Transitions
-from trmq.broker.features.dedup.duplicates import Duplicates
-from trmq.broker.features.dedup.origins import Origins
+from trmq.broker.base.latest import Latest
 from trmq.broker.features.dedup.recent_keys import key_hash
-from trmq.broker.features.feature import BrokerServices
-from trmq.broker.features.timers.service import TimerService
-from trmq.broker.features.transactions.service import Transactions
-from trmq.broker.services.cluster.replication import Replication
-from trmq.broker.services.write.kernel_writer import KernelWriter
+from trmq.broker.services.write.put_hooks import PutHooks
 from trmq.broker.serving.handlers.produce.fast_paths import OF_HOOKS
-from trmq.log import Store
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.message import PRODUCER_GROUP, TIMERS, TRAN_MSG
 from trmq.remoting import Connection
 from trmq.wire.codes import RequestCode
@@ -47,36 +41,20 @@ SENDS, BATCHES, COMMITS = (Command(int(code), 0) for code in (RequestCode.SEND_M
 _END = attrgetter("end")
 
 
-def rare_properties(broker: BrokerServices) -> tuple[list[bytes], list[bytes]]:
+def rare_properties(put_hooks: PutHooks) -> tuple[list[bytes], list[bytes]]:
     """The names of the properties that leave a send to its handler: for an ordinary message, and for a timer or a half message."""
-    rare = broker.put_hooks.rare
+    rare = put_hooks.rare
     # With PRODUCER_GROUP, the messages of a batch do not get the request's properties. Only the handler knows that rule.
     of_plain = rare | {PRODUCER_GROUP}
     of_waiting = (rare - {TRAN_MSG, *TIMERS}) | OF_HOOKS
     return [name.encode() for name in of_plain], [name.encode() for name in of_waiting]
 
 
-class Storing(Protocol):
-    """What the kernel's sends use of the broker. A port outlives a round, so read each part at its use."""
-
-    accepts_sends: bool
-    acks: AckService
-    duplicates: Duplicates | None
-    kernel_writer: KernelWriter | None
-    replication: Replication
-    rounds: Transitions
-    send_origins: Origins
-    store: Store
-    timers: TimerService
-    transactions: Transactions
-    writable: bool
-
-    def unique_key(self) -> str: ...
-
-
 class SendRuns:
-    def __init__(self, broker: Storing) -> None:
-        self._broker = broker
+    def __init__(self, opened: OpenStore, latest_round: Latest[Round]) -> None:
+        self._broker = opened.broker
+        self._opened = opened
+        self._latest_round = latest_round
 
     def take(self, conn: Connection, run: FrameRun, permits: Callable[[int], bool] | None = None) -> list[Stored] | None:
         """Append the next requests of the run, as far as they are plain, and advance `run.at`. None leaves the next one to its handler.
@@ -85,12 +63,14 @@ class SendRuns:
         Under access control, `permits` gets the number of a send in the run, and says whether its user may send it.
         """
         broker = self._broker
+        opened = self._opened
+        round_ = self._latest_round.require()
         sends = run.frames
         # This broker is a slave, was replaced, is leaving its role, or is read-only. The handler tells the producer which.
-        if not broker.accepts_sends or not broker.writable:
+        if not round_.accepts_sends or not broker.writable:
             return None
         # The key index lags. The handler makes the senders of many keys wait; the kernel would let the backlog grow without limit.
-        if broker.store.keys_behind:
+        if opened.store.keys_behind:
             return None
         # This broker has handed over, and forwards sends to the new master. Between two roles it must store nothing. And while earlier
         # sends of this connection are forwarded, a send that is stored here would overtake them.
@@ -101,18 +81,18 @@ class SendRuns:
             return None
         # Too few replicas are in sync, or this master is losing its role. Then a send that waits for replicas is refused before it is
         # stored. A commit always waits for them.
-        policy = broker.replication.policy
+        policy = round_.replication.policy
         needs_replicas = policy.gated and (sends.waits or sends.has_transactions)
         if needs_replicas and policy.refusal():
             return None
         waiting = self._waiting(sends, has_access_control=permits is not None) if sends.has_timers or sends.has_transactions else None
         # There is no target while the disk is full or the log is paused.
-        writer = broker.kernel_writer
+        writer = round_.kernel_writer
         if writer is None or (target := writer.target()) is None:
             return None
         admit = self._admit if permits is None else partial(self._admit, permits=permits)
         # A call back into Python is costly. Without rights or duplicates to check, only a send that lacks a UNIQ_KEY needs one.
-        admit_each = permits is not None or broker.duplicates is not None
+        admit_each = permits is not None or opened.duplicates is not None
         encoded, frames, timers, commits = sends.append(run.at, target, conn.born_host, admit, admit_each, waiting)
         # The log offset after each request that the kernel took.
         _, _, _, _, ends, _ = encoded
@@ -121,14 +101,14 @@ class SendRuns:
         run.at += len(ends)
         writer.append(encoded)
         if timers:
-            broker.timers.note_admitted(timers)
+            opened.timers.note_admitted(timers)
         request = BATCHES if sends.has_batches else SENDS
         # One-way sends have no frames.
         if not commits:
             return [RunAnswer(request, frames or None, ends[-1], sends.waits, ends)]
-        broker.transactions.note_committed(commits)
+        opened.transactions.note_committed(commits)
         # As the handler does for each commit. A new slave that skips the older log must not count for this answer (`AckService.answered`).
-        broker.acks.repeats_end = ends[-1]
+        round_.acks.repeats_end = ends[-1]
         # Each commit gets an answer of its own, because it waits for flush and slaves even if the sends around it do not.
         answers = [_answer_to_commit(end, asked) for _, end, _, _, asked in commits]
         if send_ends := sorted(set(ends).difference([answer.end for answer in answers])):
@@ -142,16 +122,16 @@ class SendRuns:
         Returns the wall clock, the rules for timers (None: no timers), whether it may take half messages, and the function that finds the
         half message of a commit (None: no commits).
         """
-        broker = self._broker
-        now_ms = broker.store.now_ms()
-        timer_rules = broker.timers.rules_for_run(sends.count) if sends.has_timers else None
+        opened = self._opened
+        now_ms = opened.store.now_ms()
+        timer_rules = opened.timers.rules_for_run(sends.count) if sends.has_timers else None
         # A commit needs the right to its half message's topic, which `permits` cannot know. So Python takes both steps of a transaction.
         if not sends.has_transactions or has_access_control:
             return now_ms, timer_rules, False, None
         # A commit copies its half message, which is usually among the log's newest writes.
-        broker.store.log.blocks.keep_recent_writes()
-        takes_half_messages = broker.transactions.refusal() is None
-        return now_ms, timer_rules, takes_half_messages, broker.transactions.open_half
+        opened.store.log.blocks.keep_recent_writes()
+        takes_half_messages = opened.transactions.refusal() is None
+        return now_ms, timer_rules, takes_half_messages, opened.transactions.open_half
 
     def _admit(self, number: int, topic: str, unique: str | None, phy: int, permits: Callable[[int], bool] | None = None) -> str | None:
         """The kernel asks this before it encodes send `number` for log offset `phy`. Returns its UNIQ_KEY, or None to stop the run."""
@@ -159,7 +139,7 @@ class SendRuns:
             return None
         if unique is None:
             unique = self._broker.unique_key()
-        duplicates = self._broker.duplicates
+        duplicates = self._opened.duplicates
         if duplicates is None or not unique:
             return unique
         # If the window of recent keys has this one, the producer may have missed an answer and be trying again. Storing the send would

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from trmq.broker.base.turns import finished
 from trmq.broker.services.cluster.cluster_lookup import ASK_S
+from trmq.broker.state.round import Round
 from trmq.broker.tables.mappings import with_returned, without_moved
 from trmq.errors import TrmqError
 from trmq.route.selection import mapping_infos
@@ -25,7 +26,7 @@ from trmq.wire.bodies.route import KVTable, TopicRouteData
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.roster import ROSTER, RosterEntry
 
-from .remapping import Remapper, ask, config_at, watch_remapping
+from .remapping import ask, config_at, watch_remapping
 
 logger = logging.getLogger("trmq.broker")
 
@@ -35,38 +36,40 @@ SENDS_WAIT_S = 1.5
 """Enough for two tries of the first check."""
 
 
-async def watch_mappings(broker: Remapper) -> None:
+async def watch_mappings(round_: Round) -> None:
     """Compare the mappings with those of the other groups: often while a topic is unchecked, later at `PERIOD_S`. Never returns."""
-    unchecked = broker.routes.unchecked
+    unchecked = round_.broker.routes.unchecked
     while True:
         async with trio.open_nursery() as nursery:
-            for topic in sorted(unchecked or broker.topics.mappings):
-                nursery.start_soon(_check, broker, topic)
+            for topic in sorted(unchecked or round_.broker.topics.mappings):
+                nursery.start_soon(_check, round_, topic)
         await trio.sleep(RETRY_S if unchecked else PERIOD_S)
 
 
-async def _check(broker: Remapper, topic: str) -> None:
+async def _check(round_: Round, topic: str) -> None:
     """Compare one topic's mapping with the groups that have a higher epoch. Sends may begin when all of them have answered.
 
     All name servers are asked, because one that has just started may not know the leader.
     """
+    broker = round_.broker
     led = {broker.config.broker_name}
-    found = [await _newer_groups(broker, name_server, topic, led) for name_server in broker.config.namesrv_addresses]
+    found = [await _newer_groups(round_, name_server, topic, led) for name_server in broker.config.namesrv_addresses]
     newer = sorted({address for addresses in found for address in addresses or ()})
     others = list[QueueMapping]()
-    answered = [await _follow(broker, address, topic, others) for address in newer]
+    answered = [await _follow(round_, address, topic, others) for address in newer]
     if all(answered) and any(addresses is not None for addresses in found):
         broker.routes.unchecked.discard(topic)
-        if others and await _are_all_groups(broker, topic, led):  # a queue may have moved on, to a group that is down
-            _take_returned(broker, topic, others)
+        if others and await _are_all_groups(round_, topic, led):  # a queue may have moved on, to a group that is down
+            _take_returned(round_, topic, others)
 
 
-async def _are_all_groups(broker: Remapper, topic: str, names: set[str]) -> bool:
+async def _are_all_groups(round_: Round, topic: str, names: set[str]) -> bool:
     """Whether `names` has each group that may have the topic, according to the name servers' roster. False without a roster."""
+    broker = round_.broker
     listed = set[str]()
     for name_server in broker.config.namesrv_addresses:
         with suppress(TrmqError, OSError):
-            body = await ask(broker, name_server, RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": ROSTER}, timeout=ASK_S)
+            body = await ask(round_, name_server, RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": ROSTER}, timeout=ASK_S)
             async for name, text in paced((await finished(decode_in_steps(body, KVTable))).table.items()):
                 entry = RosterEntry.decode(text)
                 if entry.cluster == broker.config.broker_cluster_name if entry.topics is None else topic in entry.topics:
@@ -74,8 +77,9 @@ async def _are_all_groups(broker: Remapper, topic: str, names: set[str]) -> bool
     return bool(listed) and listed <= names
 
 
-def _take_returned(broker: Remapper, topic: str, others: list[QueueMapping]) -> None:
+def _take_returned(round_: Round, topic: str, others: list[QueueMapping]) -> None:
     """Lead the queues that have moved to this group without this broker's knowledge. They would have no leader otherwise."""
+    broker = round_.broker
     if (own := broker.topics.mappings.get(topic)) is None or (whole := with_returned(own, others)) == own:
         return
     logger.warning("this broker leads the queues %s of the static topic %s, by the mappings of other groups", sorted(whole.led()), topic)
@@ -83,16 +87,16 @@ def _take_returned(broker: Remapper, topic: str, others: list[QueueMapping]) -> 
     epoch = max(one.epoch for one in (own, *others))
     count = max(config.read_queue_nums, *(part.queue_id + 1 for _, part in whole.own()))
     broker.topics.update(replace(config, read_queue_nums=count, write_queue_nums=count), replace(whole, epoch=epoch))
-    watch_remapping(broker, topic)
+    watch_remapping(round_, topic)
 
 
-async def _newer_groups(broker: Remapper, name_server: str, topic: str, led: set[str]) -> list[str] | None:
+async def _newer_groups(round_: Round, name_server: str, topic: str, led: set[str]) -> list[str] | None:
     """An address of each other group with a higher epoch. None if the name server does not answer.
 
     The groups of the route that have a master are added to `led`."""
     with suppress(TrmqError, OSError):
-        answer = await broker.remoting.request(name_server, RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": topic}, timeout=ASK_S)
-        if answer.code == ResponseCode.TOPIC_NOT_EXIST or (own := broker.topics.mappings.get(topic)) is None:
+        answer = await round_.remoting.request(name_server, RequestCode.GET_ROUTEINFO_BY_TOPIC, {"topic": topic}, timeout=ASK_S)
+        if answer.code == ResponseCode.TOPIC_NOT_EXIST or (own := round_.broker.topics.mappings.get(topic)) is None:
             return []
         if answer.code == ResponseCode.SUCCESS:
             route = await finished(decode_in_steps(answer.body, TopicRouteData))
@@ -103,10 +107,11 @@ async def _newer_groups(broker: Remapper, name_server: str, topic: str, led: set
     return None
 
 
-async def _follow(broker: Remapper, address: str, topic: str, others: list[QueueMapping]) -> bool:
+async def _follow(round_: Round, address: str, topic: str, others: list[QueueMapping]) -> bool:
     """Give up the queues that have moved by that broker's mapping, and add it to `others`. Returns whether it has answered."""
+    broker = round_.broker
     try:
-        other = (await config_at(broker, address, topic, timeout=ASK_S)).mapping_detail
+        other = (await config_at(round_, address, topic, timeout=ASK_S)).mapping_detail
     except (TrmqError, OSError):
         return False
     own = broker.topics.mappings.get(topic)

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from math import inf
-from typing import Protocol
 
-from trmq.broker.services.cluster.routes import Routes
-from trmq.broker.tables.topics import TopicTable
+from trmq.broker.state.round import Round
 from trmq.config import BrokerConfig
 from trmq.errors import ConnectionLost, RemoteProtocolError, RequestTimeout
-from trmq.remoting import RemotingClient
 from trmq.wire.bodies.mapping import Part
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
@@ -44,22 +41,14 @@ def naming(topic: str, part: Part) -> dict[str, str]:
     return {"topic": topic, "queueId": str(part.queue_id), "lo": "false"}
 
 
-class RouteFinder(Protocol):
-    """What it takes to know the mapping of a static topic, and to reach its other groups."""
-
-    config: BrokerConfig
-    remoting: RemotingClient
-    routes: Routes
-    topics: TopicTable
-
-
-async def forward(broker: RouteFinder, topic: str, part: Part, code: int, fields: Mapping[str, str]) -> Command:
+async def forward(round_: Round, topic: str, part: Part, code: int, fields: Mapping[str, str]) -> Command:
     """Ask the master of the part's group. A slave is never asked: if it lags, a consumer would leave the part before its end."""
-    address = await broker.routes.master(broker.remoting, broker.config.namesrv_addresses, topic, part.bname)
+    broker = round_.broker
+    address = await broker.routes.master(round_.remoting, broker.config.namesrv_addresses, topic, part.bname)
     problem = "it has no master now"
     if address is not None:
         try:
-            return await broker.remoting.request(address, code, {**fields, **naming(topic, part), "bname": part.bname}, timeout=FORWARD_S)
+            return await round_.remoting.request(address, code, {**fields, **naming(topic, part), "bname": part.bname}, timeout=FORWARD_S)
         except (ConnectionLost, RequestTimeout) as error:
             problem = str(error)
     remark = f"an older part of this queue of the static topic {topic} is at {part.bname}, and {problem}; try again"

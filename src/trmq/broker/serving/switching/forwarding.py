@@ -12,21 +12,17 @@ import heapq
 from collections.abc import Callable
 from functools import partial
 from itertools import count
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 import trio
 
-from trmq.broker.base.transitions import Transitions
-from trmq.broker.services.access.guard import Guard
 from trmq.broker.services.cluster.cluster_lookup import ASK_S, is_master
-from trmq.broker.services.write.send_limits import SendLimits
+from trmq.broker.state.open_store import OpenStore
 from trmq.common import client_times
-from trmq.config import BrokerConfig
 from trmq.errors import ConnectionLost, RequestTimeout, TrmqError
 from trmq.host import WouldBlock
 from trmq.remoting import Connection, RemotingClient
 from trmq.remoting.service import failure
-from trmq.replica.standing.assignment import Failover
 from trmq.runtime.signals import Broadcast
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
@@ -46,22 +42,11 @@ BUFFER_SHARE = 8
 """The waiting sends may use bufferBytesMax divided by this."""
 
 
-class FormerMaster(Protocol):
-    """What a broker uses to pass sends on to its successor."""
-
-    config: BrokerConfig
-    failover: Failover | None
-    guard: Guard
-    remoting: RemotingClient
-    rounds: Transitions
-    send_limits: SendLimits
-
-
-def forwards(broker: FormerMaster) -> bool:
+def forwards(opened: OpenStore) -> bool:
     """Whether the broker is handing over, or has done so within handOverDrainMs."""
-    if broker.failover is not None and (rule := broker.failover.serving.rule) is not None:
+    if opened.failover is not None and (rule := opened.failover.serving.rule) is not None:
         return rule.transferring or (rule.over and rule.began_transfer)
-    return trio.current_time() < broker.rounds.handed_over_at + broker.config.hand_over_drain_ms / 1000
+    return trio.current_time() < opened.broker.rounds.handed_over_at + opened.broker.config.hand_over_drain_ms / 1000
 
 
 class Waiting(NamedTuple):
@@ -77,10 +62,12 @@ class Waiting(NamedTuple):
 class Forwarder:
     """Forwards sends in the order of their arrival. Its tasks run in `nursery`, which ends with the ports."""
 
-    def __init__(self, broker: FormerMaster, nursery: trio.Nursery) -> None:
-        self._broker = broker
+    def __init__(self, opened: OpenStore, remoting: RemotingClient, nursery: trio.Nursery) -> None:
+        self._broker = opened.broker
+        self._opened = opened
+        self._remoting = remoting
         self._nursery = nursery
-        self._wait_s = client_times.master_wait_s(broker.config.client_send_timeout_s)
+        self._wait_s = client_times.master_wait_s(opened.broker.config.client_send_timeout_s)
         self._line: list[Waiting] = []  # a heap: a refused send gets its place back
         self._numbers = count()
         self._bytes = self._asked = 0
@@ -94,7 +81,7 @@ class Forwarder:
     def takes(self, conn: Connection, command: Command) -> bool:
         """Whether this request of `FORWARDED` is for the successor. It must have passed the access control. Raises `WouldBlock`."""
         broker = self._broker
-        if not (broker.rounds.between or forwards(broker)) or command.language == OWN_LANGUAGE:
+        if not (broker.rounds.between or forwards(self._opened)) or command.language == OWN_LANGUAGE:
             # Earlier sends of this connection are still being forwarded. This one must not overtake them.
             if conn in broker.rounds.forwarded:
                 raise WouldBlock(partial(self._wait_while, lambda: conn in broker.rounds.forwarded))
@@ -135,7 +122,7 @@ class Forwarder:
 
     async def _run(self) -> None:
         """Forward the sends in order until the line is empty. Refuse those whose deadline has passed, or whose sender has gone."""
-        failover = self._broker.failover
+        failover = self._opened.failover
         assert failover is not None
         while self._line:
             # A sender that has closed its connection sends again on another. This send must not be stored after that one.
@@ -153,21 +140,21 @@ class Forwarder:
 
     async def _find_master(self) -> None:
         """Try once to reach the successor. Sets `_master` if the broker that the election names answers as the master."""
-        broker = self._broker
-        assert broker.failover is not None
+        opened = self._opened
+        assert opened.failover is not None
         await self._wait_while(lambda: self._asked > 0)  # the sends under way may return to the line
         await trio.sleep(AGAIN_S)  # no notice says when the successor serves
-        assignment = broker.failover.assignment
+        assignment = opened.failover.assignment
         paused = assignment.rule is not None and assignment.rule.transferring
         if not assignment.master or paused:
             return
-        older = broker.remoting.connected(assignment.master)
+        older = self._remoting.connected(assignment.master)
         asked_at = trio.current_time()
-        if await is_master(broker.remoting, broker.config, assignment.master):
-            self._master = broker.remoting.connected(assignment.master)
+        if await is_master(self._remoting, self._broker.config, assignment.master):
+            self._master = self._remoting.connected(assignment.master)
             self._master_epoch = assignment.epoch
         elif older is not None and trio.current_time() > asked_at + ASK_S / 2:
-            broker.remoting.abandon(assignment.master)  # the connection may lead to a dead machine whose name the successor has taken
+            self._remoting.abandon(assignment.master)  # the connection may lead to a dead machine whose name the successor has taken
 
     async def _ask(self, master: Connection, send: Waiting, *, task_status: trio.TaskStatus[None]) -> None:
         """Send one request to the successor, and pass its answer to the client.

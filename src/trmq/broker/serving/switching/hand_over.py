@@ -11,24 +11,20 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 from math import inf
-from typing import Protocol
 
 import trio
 
-from trmq.broker.base.commit.ack_service import AckService
+from trmq.broker.base.latest import Latest
 from trmq.broker.base.transitions import Transitions
-from trmq.broker.services.changes.base import SLAVES_S, Changes
-from trmq.broker.services.clients.registry import Clients
+from trmq.broker.services.changes.base import SLAVES_S
 from trmq.broker.services.cluster.cluster_lookup import is_master, registered_master
-from trmq.broker.services.cluster.replication import Replication
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, NotNow, TrmqError
-from trmq.host import Host
-from trmq.log import Store
 from trmq.remoting import Connection, RemotingClient
 from trmq.replica.commit import CommitRule
-from trmq.replica.standing.assignment import Failover
-from trmq.replica.standing.replica_state import ReplicaState
 from trmq.wire.hand_over import OWN_LANGUAGE
 
 from .forwarding import AGAIN_S, WAIT_S
@@ -45,19 +41,7 @@ OWN_CLIENTS_S = 1.0
 LOOK_S = 0.25
 
 
-class Leader(Protocol):
-    """The parts of an elected master that a transfer pauses, or waits for."""
-
-    acks: AckService
-    changes: Changes
-    config: BrokerConfig
-    failover: Failover | None
-    nursery: trio.Nursery
-    replication: Replication
-    store: Store
-
-
-async def transfer(broker: Leader, broker_id: int, *, is_urgent: bool = False, needs_whole_log: bool = False) -> None:
+async def transfer(round_: Round, broker_id: int, *, is_urgent: bool = False, needs_whole_log: bool = False) -> None:
     """Hand the master's role over to the slave `broker_id`. Returns when the elector has begun to move the role.
 
     It must run within the master's round. Raises `TrmqError`.
@@ -65,15 +49,16 @@ async def transfer(broker: Leader, broker_id: int, *, is_urgent: bool = False, n
     An urgent transfer hardly waits for this broker's disk. So sends may fail, and consumers may repeat the last second, as after a crash.
     With `needs_whole_log`, it fails unless the slave copies the rest of the log in time.
     """
-    assert broker.failover is not None
-    failover = broker.failover
-    rule = broker.failover.serving.rule
-    master = broker.replication.master
+    opened = round_.opened
+    assert opened.failover is not None
+    failover = opened.failover
+    rule = opened.failover.serving.rule
+    master = round_.replication.master
     assert rule is not None
     assert master is not None
     if not is_urgent:
-        await broker.changes.write()
-        await broker.changes.progress_at_slaves(SLAVES_S)
+        await round_.changes.write()
+        await round_.changes.progress_at_slaves(SLAVES_S)
     if rule.draining:
         raise NotNow("this master is handing over already: try again later")
     rule.set_draining(True)
@@ -81,12 +66,12 @@ async def transfer(broker: Leader, broker_id: int, *, is_urgent: bool = False, n
         with trio.move_on_after(COPY_S):
             await master.log_copied()
         with trio.move_on_after(COPY_S if is_urgent else inf):
-            await broker.acks.answered(broker.store.log.next_phy)
+            await round_.acks.answered(opened.store.log.next_phy)
         # Without allAckInSyncStateSet, a controller would elect a member that lacks committed records.
-        if needs_whole_log and rule.replicas.identified.get(broker_id, -1) < broker.store.max_phy:
+        if needs_whole_log and rule.replicas.identified.get(broker_id, -1) < opened.store.max_phy:
             with trio.move_on_after(WAIT_S - 2 * COPY_S):
                 await master.log_copied_by(broker_id)
-            if rule.replicas.identified.get(broker_id, -1) < broker.store.max_phy:
+            if rule.replicas.identified.get(broker_id, -1) < opened.store.max_phy:
                 raise ConfigError("it has not copied the whole log yet")
         with trio.move_on_after(WAIT_S, shield=True) as asking:  # its success may end the round before the controller's answer is read
             await failover.elector.transfer(broker_id)
@@ -94,9 +79,9 @@ async def transfer(broker: Leader, broker_id: int, *, is_urgent: bool = False, n
         rule.set_draining(rule.over)
         raise
     failover.wake.set()
-    replaced = broker.config.enable_controller_mode and not asking.cancelled_caught
+    replaced = round_.broker.config.enable_controller_mode and not asking.cancelled_caught
     if not rule.over and not replaced:
-        broker.nursery.start_soon(_resume, rule, broker_id)
+        round_.nursery.start_soon(_resume, rule, broker_id)
 
 
 async def _resume(rule: CommitRule, broker_id: int) -> None:
@@ -117,63 +102,62 @@ async def successor_registered(config: BrokerConfig, remoting: RemotingClient, r
                 await trio.sleep(AGAIN_S)  # Apache's name server sends no notice
 
 
-class StoppingLeader(Leader, Protocol):
-    """What a master that is to stop uses to hand over, and to serve its producers until they have left."""
-
-    clients: Clients[Connection]
-    host: Host
-    replica: ReplicaState
-    rounds: Transitions
-
-
-async def drain(broker: StoppingLeader) -> None:
+async def drain(latest_store: Latest[OpenStore], latest_round: Latest[Round]) -> None:
     """Before a stop, hand the role over and keep forwarding the sends of producers with an old route.
 
-    Returns when no producer needs this broker any more, or when no other broker can serve them.
+    Returns when no producer needs this broker any more, or when no other broker can serve them. This may be called at any time, and it
+    outlives the round in which it was called.
     """
-    if broker.failover is None or not (drain_s := _drain_s(broker)):
+    opened = latest_store.value
+    if opened is None or opened.failover is None:
         return
-    broker.replica.stop_began()
-    if (rule := broker.failover.serving.rule) is not None and rule.on_change is not None:  # it serves
+    broker = opened.broker
+    if not (drain_s := _drain_s(broker)):
+        return
+    opened.replica.stop_began()
+    if (rule := opened.failover.serving.rule) is not None and rule.on_change is not None:  # it serves
+        round_ = latest_round.require()
         tried = trio.Event()
-        broker.nursery.start_soon(_try_each_slave, broker, rule, tried)
+        round_.nursery.start_soon(_try_each_slave, round_, rule, tried)
         await tried.wait()
         if not rule.over:
             return
     if (left_s := broker.rounds.handed_over_at + drain_s - trio.current_time()) > OWN_CLIENTS_S:
         logger.info("producers may have an old route, so this broker forwards their sends for up to %.0f s (handOverDrainMs)", left_s)
     async with trio.open_nursery() as nursery:  # a repair of the store would end the broker's own client
-        await _linger(broker, RemotingClient(broker.host, nursery, credentials=broker.config.inner_credentials), drain_s)
+        await _linger(latest_store, RemotingClient(broker.host, nursery, credentials=broker.config.inner_credentials), drain_s)
         nursery.cancel_scope.cancel()
 
 
-async def _linger(broker: StoppingLeader, client: RemotingClient, drain_s: float) -> None:
+async def _linger(latest_store: Latest[OpenStore], client: RemotingClient, drain_s: float) -> None:
     """Wait until `drain_s` after the hand-over, while the broker forwards sends.
 
     Returns earlier if forwarding has been useless for `WAIT_S`: no producer needs it, or no master answers.
     """
-    assert broker.failover is not None
+    broker = latest_store.require().broker
     useful_at = trio.current_time()
     # A client that only announces its producer later has a new route: it is a consumer too, and sends its heartbeats to the slaves.
     earlier = broker.clients.producing(())
     while trio.current_time() < min(broker.rounds.handed_over_at + drain_s, useful_at + WAIT_S):
         await trio.sleep(LOOK_S)
-        master = broker.failover.assignment.master if broker.config.is_slave else ""
+        failover = latest_store.require().failover
+        assert failover is not None
+        master = failover.assignment.master if broker.config.is_slave else ""
         if master and _drain_s(broker, earlier) >= drain_s and await is_master(client, broker.config, master):
             useful_at = trio.current_time()
 
 
-async def _try_each_slave(broker: StoppingLeader, rule: CommitRule, tried: trio.Event) -> None:
+async def _try_each_slave(round_: Round, rule: CommitRule, tried: trio.Event) -> None:
     """Try a transfer to each slave that counts for the quorum, the one with the longest log first.
 
     A successful transfer ends the round, which cancels this task. `tried` is set in any case.
     """
     try:
         with trio.move_on_after(2 * WAIT_S):
-            for slave in sorted(broker.replication.slaves(), key=lambda slave: -slave.acked):
+            for slave in sorted(round_.replication.slaves(), key=lambda slave: -slave.acked):
                 if slave.broker_id is not None and slave.broker_id in (rule.quorum.among or ()):
                     with suppress(TrmqError):
-                        await transfer(broker, slave.broker_id)
+                        await transfer(round_, slave.broker_id)
                         await trio.sleep(ELECTION_S + LOOK_S)
             if rule.over or rule.draining:
                 await trio.sleep_forever()
@@ -181,7 +165,7 @@ async def _try_each_slave(broker: StoppingLeader, rule: CommitRule, tried: trio.
         tried.set()
 
 
-def _drain_s(broker: StoppingLeader, among: set[Connection] | None = None) -> float:
+def _drain_s(broker: BrokerProcess, among: set[Connection] | None = None) -> float:
     """The time that the connected producers need to find a new master. One that has sent nothing counts only if it is `among` these."""
     announced = broker.clients.producing(())
     languages = {conn.language for conn in (*broker.rounds.senders, *(announced if among is None else announced & among))}

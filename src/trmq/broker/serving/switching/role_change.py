@@ -8,96 +8,77 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
-from typing import Protocol
 
 import trio
 
-from trmq.broker.base.transitions import RoleChange, Transitions
+from trmq.broker.base.transitions import RoleChange
 from trmq.broker.base.version import next_version
-from trmq.broker.features.compaction.service import Compaction
 from trmq.broker.services.cluster.cluster_lookup import refuse_duplicate_broker
 from trmq.broker.services.cluster.missed_rights import refuse_old_rights
-from trmq.broker.services.cluster.replication import Replication
-from trmq.broker.services.fitness.reserve import Reserve
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.broker.tables.log_start import ELECTION_BYTES
-from trmq.broker.tables.metadata import Metadata
-from trmq.broker.tables.updates import UpdateTable
 from trmq.common.broker_roles import ROLES
-from trmq.config import BrokerConfig, Loaded, changed, noted, updates
-from trmq.errors import ConfigError, DiskFull
-from trmq.host import Host
-from trmq.log import Store
-from trmq.remoting import RemotingClient
-from trmq.replica.standing.replica_state import ReplicaState
-from trmq.wire.bodies.route import DataVersion
+from trmq.config import BrokerConfig, changed, noted, updates
+from trmq.errors import ConfigError, DiskFull, NotNow
 
 logger = logging.getLogger("trmq.broker")
 
 NO_ROOM = "the disk has no room to save a new role: free some space, or stop this broker and set the role in its file"
 
 
-class RoleCandidate(Protocol):
-    """What `request_change` uses of the broker to check a new role."""
+async def request_change(broker: BrokerProcess, round_: Round | None, change: RoleChange) -> None:
+    """Ask the present round to end for this change. Raises `ConfigError` if it cannot be made: the broker then serves as before.
 
-    compaction: Compaction
-    config: BrokerConfig
-    host: Host
-    is_slave: bool
-    remoting: RemotingClient
-    replica: ReplicaState
-    replication: Replication
-    rounds: Transitions
-    store: Store
-
-    @property
-    def public_address(self) -> str: ...
-
-
-async def request_change(broker: RoleCandidate, change: RoleChange) -> None:
-    """Ask the present round to end for this change. Raises `ConfigError` if it cannot be made: the broker then serves as before."""
+    `round_` is None if the broker has not begun to serve.
+    """
     if broker.config.elects:
         raise ConfigError("an election chooses the master of this group: use `trmq ha transfer` to move that role")
     config, _ = _with_role(broker.config, change)
-    if not config.is_slave and (newer := broker.replication.newer):
-        raise ConfigError(f"this master was replaced by the one at {newer}: make it a slave first")
-    if not config.is_slave and (refusal := broker.replica.refusal_to_lead):
-        raise ConfigError(refusal)
+    if not config.is_slave:
+        _check_may_lead(_begun(round_))
     # The broker has this role already, and no other change is under way.
     if config == broker.config and broker.rounds.change is None:
         change.done.set()
         return
     await refuse_duplicate_broker(broker.host, config, broker.public_address)
     if broker.is_slave and not config.is_slave:
-        if (topic := await broker.compaction.incomplete()) is not None:
-            raise ConfigError(
-                f"this slave lacks the older keys of the compaction topic {topic}: let it copy a snapshot from its master; if that "
-                "master's store is lost, start this broker with brokerId=0 and a master's brokerRole"
-            )
-        await refuse_old_rights(broker.remoting, config, broker.store.last_store_ms)
-        await _check_ha_port(broker)
+        await _check_promotion(_begun(round_), config)
     total, free = broker.host.disk.space("")
     if total and free < ELECTION_BYTES:
         raise ConfigError(NO_ROOM)
     broker.rounds.change_role(change)
 
 
-class RoleHolder(Protocol):
-    """What `apply_change` uses of the broker to set and save a new role."""
-
-    config: BrokerConfig
-    config_version: DataVersion
-    configured: Loaded[BrokerConfig]
-    metadata: Metadata
-    replica: ReplicaState
-    replication: Replication
-    reserve: Reserve
-    updates: UpdateTable
-
-    def now_ms(self) -> int: ...
-    def use_config(self, config: BrokerConfig) -> None: ...
+def _begun(round_: Round | None) -> Round:
+    """Return the round. Raises `NotNow` if there is none yet, because only a round tells whether this broker may be the master."""
+    if round_ is None:
+        raise NotNow("the broker is still starting: try again later")
+    return round_
 
 
-async def apply_change(broker: RoleHolder, change: RoleChange) -> None:
+def _check_may_lead(round_: Round) -> None:
+    """Raises `ConfigError` if this broker was replaced as the master, or its log must not lead."""
+    if newer := round_.replication.newer:
+        raise ConfigError(f"this master was replaced by the one at {newer}: make it a slave first")
+    if refusal := round_.opened.replica.refusal_to_lead:
+        raise ConfigError(refusal)
+
+
+async def _check_promotion(round_: Round, config: BrokerConfig) -> None:
+    """Raises `ConfigError` if this slave lacks something that it needs as a master with this `config`."""
+    opened = round_.opened
+    if (topic := await opened.compaction.incomplete()) is not None:
+        raise ConfigError(
+            f"this slave lacks the older keys of the compaction topic {topic}: let it copy a snapshot from its master; if that "
+            "master's store is lost, start this broker with brokerId=0 and a master's brokerRole"
+        )
+    await refuse_old_rights(round_.remoting, config, opened.store.last_store_ms)
+    await _check_ha_port(round_.broker)
+
+
+async def apply_change(opened: OpenStore, former_round: Round | None, change: RoleChange) -> None:
     """Set the new role in the configuration, and save it. Call this between two rounds.
 
     The end of the last round may have shown damage: then a slave stays a slave.
@@ -106,7 +87,8 @@ async def apply_change(broker: RoleHolder, change: RoleChange) -> None:
     which might never come: between two rounds nobody consumes, and a slave removes no file. It does wait for a descriptor, as the later
     steps do.
     """
-    if change.role != "SLAVE" and (refusal := broker.replica.refusal_to_lead):
+    broker = opened.broker
+    if change.role != "SLAVE" and (refusal := opened.replica.refusal_to_lead):
         logger.error("%s", refusal)
         return
     former = RoleChange(broker.config.broker_role, broker.config.broker_id)
@@ -115,12 +97,13 @@ async def apply_change(broker: RoleHolder, change: RoleChange) -> None:
         await broker.reserve.with_descriptors(broker.metadata.write)
     if broker.metadata.is_marked(updates.PATH):
         logger.error("%s", NO_ROOM)
-        was_replaced = bool(broker.replication.newer)  # a new round as the master would take sends again, and they would be lost
+        # After a replacement, a new round as the master would take sends again, and they would be lost.
+        was_replaced = former_round is not None and bool(former_round.replication.newer)
         if not was_replaced:
             _set_role(broker, former)
 
 
-def _set_role(broker: RoleHolder, change: RoleChange) -> None:
+def _set_role(broker: BrokerProcess, change: RoleChange) -> None:
     config, keys = _with_role(broker.config, change)
     logger.info("changing the role from %s to %s, brokerId=%d", broker.config.broker_role, config.broker_role, config.broker_id)
     broker.use_config(config)
@@ -139,7 +122,7 @@ def _with_role(config: BrokerConfig, change: RoleChange) -> tuple[BrokerConfig, 
     return config, keys
 
 
-async def _check_ha_port(broker: RoleCandidate) -> None:
+async def _check_ha_port(broker: BrokerProcess) -> None:
     """Listen on the HA port for a moment, to see that it is free.
 
     A slave does not listen on its HA port, so another process may have it. A master without that port would have to stop.

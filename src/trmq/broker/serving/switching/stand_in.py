@@ -15,19 +15,13 @@ from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import Protocol
 
 import trio
 
 from trmq.broker.features.pop.journal import UNUSABLE_PAUSE_S
-from trmq.broker.features.pop.service import Pops
 from trmq.broker.services.cluster.cluster_lookup import is_master
-from trmq.broker.services.cluster.registration import Registration
-from trmq.broker.services.cluster.replication import Replication
-from trmq.config import BrokerConfig
+from trmq.broker.state.round import Round
 from trmq.log.base.index_files import UNUSABLE
-from trmq.remoting import RemotingClient
-from trmq.replica.standing.assignment import Failover
 
 logger = logging.getLogger("trmq.broker")
 
@@ -37,66 +31,54 @@ AGAIN_S = 1.0
 """The slave refuses pops for this time before it asks the master again."""
 
 
-class StandIn(Protocol):
-    """What a slave uses to notice that its master is gone, and to serve pops."""
-
-    config: BrokerConfig
-    failover: Failover | None
-    nursery: trio.Nursery
-    pops: Pops
-    registration: Registration
-    remoting: RemotingClient
-    replication: Replication
-
-
-def stands_in(broker: StandIn) -> bool:
+def stands_in(round_: Round) -> bool:
     """Whether this slave serves pops, acks and related requests now.
 
     The first such request starts `_stand_in`, and waits for it in `Pops.check`.
     """
-    if not _lacks_master(broker):
+    if not _lacks_master(round_):
         return False
-    pops = broker.pops
+    pops = round_.opened.pops
     if not pops.stands_in and trio.current_time() >= pops.stood_in_at + AGAIN_S:
-        pops.begin_as_slave(partial(_lacks_master, broker))
-        broker.replication.linked.clear()
-        broker.nursery.start_soon(_stand_in, broker)
+        pops.begin_as_slave(partial(_lacks_master, round_))
+        round_.replication.linked.clear()
+        round_.nursery.start_soon(_stand_in, round_)
     return pops.stands_in
 
 
-def _lacks_master(broker: StandIn) -> bool:
-    return broker.failover is None and broker.config.slave_read_enable and not broker.replication.link_is_up
+def _lacks_master(round_: Round) -> bool:
+    return round_.opened.failover is None and round_.broker.config.slave_read_enable and not round_.replication.link_is_up
 
 
-async def _master_answers(broker: StandIn) -> bool:
+async def _master_answers(round_: Round) -> bool:
     """Whether the last known master answers as a master.
 
     A missing link does not prove that it is gone. A slave also has no link while it starts, and while its master refuses it.
     """
-    if (known := broker.registration.master) is not None:
+    if (known := round_.broker.registration.master) is not None:
         with trio.move_on_after(ANSWER_S):
-            return await is_master(broker.remoting, broker.config, known[0])
+            return await is_master(round_.remoting, round_.broker.config, known[0])
     return False
 
 
-async def _stand_in(broker: StandIn) -> None:
+async def _stand_in(round_: Round) -> None:
     """If the master is gone, read the journal and let the slave serve pops until it has a link again."""
-    linked = broker.replication.linked
+    linked = round_.replication.linked
     try:
-        if await _master_answers(broker):
+        if await _master_answers(round_):
             return
         try:
-            await broker.pops.load()
+            await round_.opened.pops.load()
         except UNUSABLE as error:
             logger.error("this slave serves no pops, because it cannot read which messages are popped: %s", error)
             await trio.sleep(UNUSABLE_PAUSE_S)
             return
         logger.warning(
-            "broker %s has no master, so this slave serves pops; orderly groups and dead letters wait", broker.config.broker_name
+            "broker %s has no master, so this slave serves pops; orderly groups and dead letters wait", round_.broker.config.broker_name
         )
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(broker.pops.expire)
+            nursery.start_soon(round_.opened.pops.expire)
             await linked.wait()
             nursery.cancel_scope.cancel()
     finally:
-        broker.pops.end_as_slave()
+        round_.opened.pops.end_as_slave()

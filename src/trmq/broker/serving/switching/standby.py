@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Protocol
-
 from msgspec.structs import replace
 
+from trmq.broker.state.open_store import OpenStore
 from trmq.broker.tables.forced_tails import ForcedTails
-from trmq.config import BrokerConfig
 from trmq.log import Store
 from trmq.replica.commit import CommitRule
 from trmq.replica.standing.assignment import Failover
@@ -17,21 +15,12 @@ from trmq.wire.hand_over import NeedsMaster
 from trmq.wire.names import TOOLS_GROUP
 
 
-class SiteMember(Protocol):
-    """A broker that may be a standby."""
-
-    config: BrokerConfig
-    failover: Failover | None
-    is_slave: bool
-
-    @property
-    def public_address(self) -> str: ...
-
-
-def refuse_at_standby(broker: SiteMember, group: str, code: ResponseCode = ResponseCode.SERVICE_NOT_AVAILABLE) -> None:
+def refuse_at_standby(opened: OpenStore, group: str, code: ResponseCode = ResponseCode.SERVICE_NOT_AVAILABLE) -> None:
     """Raises `NeedsMaster` for a consumer's request at a standby. Its client keeps its offset, and tries again. Tools may read here."""
-    if broker.is_slave and broker.failover is not None and broker.failover.is_standby and group != TOOLS_GROUP:
-        raise NeedsMaster(f"the broker at {broker.public_address} is a standby: ask the master of {broker.config.broker_name}", code)
+    if opened.broker.is_slave and opened.failover is not None and opened.failover.is_standby and group != TOOLS_GROUP:
+        raise NeedsMaster(
+            f"the broker at {opened.broker.public_address} is a standby: ask the master of {opened.broker.config.broker_name}", code
+        )
 
 
 def with_log_state(store: Store, forced_tails: ForcedTails, failover: Failover, state: SiteState) -> SiteState:

@@ -8,23 +8,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager, suppress
-from typing import Protocol
 
 import trio
 
-from trmq.broker.base.transitions import Transitions
-from trmq.broker.services.clients.housekeeping import ClientHousekeeping
-from trmq.broker.services.clients.registry import Clients
-from trmq.broker.services.stats import BrokerStats
 from trmq.broker.serving.reports.capacity import offset_usage, topic_usage
-from trmq.broker.tables.deletion import DeletedTopics
-from trmq.broker.tables.groups import GroupTable
-from trmq.broker.tables.offsets import OffsetTable
-from trmq.broker.tables.topics import TopicTable
+from trmq.broker.state.round import Round
 from trmq.common.usage import NEARLY_FULL, Usage, UsageLog
-from trmq.config import BrokerConfig
-from trmq.log import Store
-from trmq.remoting import Connection
 from trmq.wire.names import retry_topic
 
 from .sweep import GRACE_S, Sweep
@@ -41,23 +30,6 @@ LOOKS_AN_EXPIRY = 10
 """The number of sweeps within idleGroupExpirySec."""
 
 
-class Watched(Protocol):
-    """The tables whose changes may give a sweep a reason."""
-
-    clients: Clients[Connection]
-    config: BrokerConfig
-    deleted: DeletedTopics
-    groups: GroupTable
-    housekeeping: ClientHousekeeping
-    nursery: trio.Nursery
-    offsets: OffsetTable
-    on_topics: Callable[[], None]
-    rounds: Transitions
-    stats: BrokerStats
-    store: Store
-    topics: TopicTable
-
-
 class Leftovers:
     """Starts the sweeps of one round, one at a time.
 
@@ -65,18 +37,15 @@ class Leftovers:
     """
 
     def __init__(
-        self,
-        broker: Watched,
-        usages: Callable[[], list[Usage]],
-        may_sweep: Callable[[], bool],
-        new_sweep: Callable[[Container[str]], Sweep],
+        self, round_: Round, usages: Callable[[], list[Usage]], may_sweep: Callable[[], bool], new_sweep: Callable[[Container[str]], Sweep]
     ) -> None:
-        self._broker = broker
+        self._broker = round_.broker
+        self._round = round_
         self._usages = usages
         self._may_sweep = may_sweep
         self._new_sweep = new_sweep
         self._log = UsageLog(logger)
-        self._inherited = frozenset(broker.groups.table)
+        self._inherited = frozenset(round_.broker.groups.table)
         self._is_running = False
         self._is_wanted = False
         self._has_rest = False
@@ -133,7 +102,7 @@ class Leftovers:
         broker = self._broker
         is_new_master = trio.current_time() < broker.rounds.serves_since + GRACE_S
         tables = broker.groups.version, broker.topics.version, broker.clients.changes, broker.deleted.changes
-        return broker.store.min_phy, tables, is_new_master
+        return self._round.opened.store.min_phy, tables, is_new_master
 
     def _interval_s(self) -> float:
         """The time after which a sweep runs without another reason."""
@@ -145,7 +114,7 @@ class Leftovers:
         self._is_wanted = True
         if not self._is_running:
             self._is_running = True
-            self._broker.nursery.start_soon(self._run)
+            self._round.nursery.start_soon(self._run)
 
     async def _run(self) -> None:
         """Run sweeps while one is wanted, with a pause after each."""

@@ -30,7 +30,8 @@ from trmq.broker.services.fitness.rule import OUTAGES, ailments
 from trmq.broker.serving.reports.capacity import offset_usage, topic_usage
 from trmq.broker.serving.reports.lag import known_topics
 from trmq.broker.serving.reports.waiting import census_of
-from trmq.broker.state import BrokerState
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.broker.tables import offsets
 from trmq.broker.tables.attributes import is_compacted
 from trmq.broker.tables.topics import width
@@ -62,9 +63,9 @@ COUNT_S = 60.0
 """How long a sweep waits for the census of waiting retries."""
 
 
-def may_sweep(broker: BrokerState) -> bool:
+def may_sweep(opened: OpenStore) -> bool:
     """Whether this broker is a working master, and its queues show no records that a failover can remove."""
-    return bool(broker.rounds.serving) and broker.delay.working and not broker.unsure()
+    return bool(opened.broker.rounds.serving) and opened.delay.working and not opened.unsure()
 
 
 def owner_of(topic: str) -> str | None:
@@ -78,11 +79,13 @@ def owner_of(topic: str) -> str | None:
 class Sweep:
     """One pass through the tables: it removes idle groups, then expired offsets, then empty retry and dead-letter topics."""
 
-    def __init__(self, broker: BrokerState, inherited: Container[str] = ()) -> None:
+    def __init__(self, round_: Round, inherited: Container[str] = ()) -> None:
         """`inherited` has the groups that existed when this broker became the master."""
-        self._broker = broker
+        self._broker = round_.broker
+        self._opened = round_.opened
+        self._round = round_
         self._pace = Pace()
-        self._served_s = trio.current_time() - broker.rounds.serves_since
+        self._served_s = trio.current_time() - round_.broker.rounds.serves_since
         self._may_run = inherited if self._served_s < GRACE_S else ()
         """These groups may have consumers that hold offsets, and have not found this master yet."""
         self._awaited: set[str] = set()
@@ -107,7 +110,7 @@ class Sweep:
         return self._has_rest
 
     def _check_role(self) -> None:
-        if not may_sweep(self._broker):
+        if not may_sweep(self._opened):
             raise RemoteProtocolError("this broker is not the working master any more", ResponseCode.SYSTEM_BUSY)
 
     def _is_offline(self, group: str) -> bool:
@@ -126,7 +129,7 @@ class Sweep:
         """Remove the group's offsets and pop state in a topic. Unless it shall return `as_new`, it then starts at the first message."""
         self._check_role()
         for queue_id in self._broker.offsets.queues_of(group, topic):
-            self._broker.pops.table.drop(Place(group, topic, queue_id))
+            self._opened.pops.table.drop(Place(group, topic, queue_id))
         self._broker.offsets.forget(f"{topic}@{group}", as_new=as_new)
 
     # --- idle groups
@@ -137,13 +140,14 @@ class Sweep:
         `known` has the topics of each group.
         """
         broker = self._broker
+        opened = self._opened
         groups = self._broker.groups
         expiry_s = broker.config.idle_group_expiry_sec
         # This master has only just begun, so running consumers may not have found it yet.
         if self._served_s < min(expiry_s / 2, GRACE_S):
             return
         # During an outage, consumers may be unable to return. So all idle times begin again.
-        if expiry_s and ailments(broker.fitness.measure()) & OUTAGES:
+        if expiry_s and ailments(opened.fitness.measure()) & OUTAGES:
             expiry_s = 0
         async for group in paced(list({**groups.idle_since, **groups.table, **known} if expiry_s else groups.idle_since), self._pace):
             self._check_role()
@@ -154,7 +158,7 @@ class Sweep:
                 groups.note_idle(group, None)
             elif group not in groups.idle_since:
                 if len(groups.idle_since) < IDLE_MAX:
-                    groups.note_idle(group, (broker.store.max_phy - 1, broker.now_ms()))
+                    groups.note_idle(group, (opened.store.max_phy - 1, broker.now_ms()))
             elif self._idle_s(group) >= broker.config.idle_group_expiry_sec:
                 logger.info("group %s is removed with its offsets: it had no consumer for idleGroupExpirySec", group)
                 for topic in topics:
@@ -165,12 +169,13 @@ class Sweep:
     def _idle_s(self, group: str) -> float:
         """For how long the group has been idle. As for retention, neither a correction of the clock nor an outage counts."""
         broker = self._broker
-        last_phy = self._broker.store.max_phy - 1
+        opened = self._opened
+        last_phy = self._opened.store.max_phy - 1
         phy, noted_ms = broker.groups.idle_since[group]
-        since_ms = max(noted_ms, broker.store.ages_from(phy, noted_ms))
+        since_ms = max(noted_ms, opened.store.ages_from(phy, noted_ms))
         # The clock forgets a correction or an outage when retention deletes that part of the log. So save the adjusted time, with a later
         # log offset. But not while one lies at the log's end, because it would be counted again.
-        if since_ms > noted_ms and broker.store.ages_from(last_phy, since_ms) == since_ms:
+        if since_ms > noted_ms and opened.store.ages_from(last_phy, since_ms) == since_ms:
             broker.groups.note_idle(group, (last_phy, since_ms))
         return (broker.now_ms() - since_ms) / 1000
 
@@ -203,7 +208,9 @@ class Sweep:
         if topic in broker.topics.mappings or is_compacted(broker.topics.get(topic)):  # their messages outlive those of the queues
             return False
         self._has_rest = True
-        places = [(queue, at) for queue_id, at in table.table[key].items() if (queue := broker.store.queue(topic, queue_id)) is not None]
+        places = [
+            (queue, at) for queue_id, at in table.table[key].items() if (queue := self._opened.store.queue(topic, queue_id)) is not None
+        ]
         has_missed = any(at < queue.stored_from for queue, at in places)
         points_at_nothing = all(at < queue.stored_from or queue.stored_from == queue.max_offset for queue, at in places)
         return points_at_nothing and (has_missed or needs_room)
@@ -228,8 +235,8 @@ class Sweep:
         if not (candidates := of_gone | dict.fromkeys(unused if excess else ())):
             return []
         self._has_rest = True
-        self._queue_ids = broker.store.indexes.of_topics(candidates)
-        waiting = await census_of(broker, "timers", COUNT_S)
+        self._queue_ids = self._opened.store.indexes.of_topics(candidates)
+        waiting = await census_of(self._round, "timers", COUNT_S)
         found = list[str]()
         if waiting.uncounted:
             raise RemoteProtocolError("the waiting retries are not counted yet", ResponseCode.SYSTEM_BUSY)
@@ -269,7 +276,7 @@ class Sweep:
 
     def _queues(self, topic: str) -> list[Queue]:
         queue_ids = {*range(width(self._broker.topics.table[topic])), *self._queue_ids.get(topic, ())}
-        return [queue for queue_id in sorted(queue_ids) if (queue := self._broker.store.find_queue(topic, queue_id)) is not None]
+        return [queue for queue_id in sorted(queue_ids) if (queue := self._opened.store.find_queue(topic, queue_id)) is not None]
 
     def _is_spare(self, topic: str) -> bool:
         """Whether the topic is unused and empty now."""
@@ -301,7 +308,7 @@ class Sweep:
             with suppress(*UNUSABLE):
                 async with broker.deleted.turn:
                     if topic in self._queue_ids:
-                        await broker.changes.check()
+                        await self._round.changes.check()
                     await disk.ready()
                     end = await loaded(disk, self._waiting_from) if topic in self._queue_ids else None
                     remove_new_offsets = await finished(removal(topic))
@@ -322,7 +329,7 @@ class Sweep:
         """
         broker = self._broker
         self._check_role()
-        async with nullcontext() if end is None else broker.changes.deleting(topic, end):
+        async with nullcontext() if end is None else self._round.changes.deleting(topic, end):
             # The group has returned during the commit, and its message has joined an open write. The next master applies the deletion
             # from the log, which keeps that message.
             if not self._is_empty(topic):
@@ -330,7 +337,7 @@ class Sweep:
             config = broker.topics.table[topic]
             is_wanted = not self._is_unused(topic)
             remove_offsets()
-            drop_topic(broker, topic, end)
+            drop_topic(self._opened, topic, end)
         # The group has returned during the commit, so create the topic again. Do that after the log's pause, so that the topic's record
         # comes before its next message.
         if is_wanted:
@@ -341,21 +348,20 @@ class Sweep:
         broker = self._broker
         broker.metadata.mark(offsets.PATH)
         await broker.metadata.confirmed()
-        broker.deleted.expire(broker.store.min_phy)
+        broker.deleted.expire(self._opened.store.min_phy)
 
     def _waiting_from(self) -> int:
         """The log offset below which no delayed message, timer or transaction waits. It is at most the confirm offset."""
-        return min(self._broker.store.confirm, *(feature.needed_from() for feature in self._broker.features))
+        return min(self._opened.store.confirm, *(feature.needed_from() for feature in self._opened.features))
 
     def _may_drop(self, topic: str, end: int | None) -> bool:
         """Whether the topic is still unused and empty, and a deletion at log offset `end` would cover all its records.
 
         A topic that never had a message needs no `end`, and so leaves no entry among the deletions.
         """
-        broker = self._broker
         if not self._is_spare(topic):
             return False
         if end is None:
             return not self._queues(topic)
-        is_news = end > max(broker.store.min_phy, broker.deleted.table.get(topic, 0))  # else the slaves would ignore it
+        is_news = end > max(self._opened.store.min_phy, self._broker.deleted.table.get(topic, 0))  # else the slaves would ignore it
         return is_news and all(queue.index.end_phy <= end for queue in self._queues(topic))

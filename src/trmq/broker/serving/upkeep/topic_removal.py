@@ -4,25 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext, suppress
-from typing import Protocol
 
 import trio
 
-from trmq.broker.base.commit.batcher import WriteBatcher
 from trmq.broker.base.turns import finished
 from trmq.broker.features.retention.service import TopicRetention
-from trmq.broker.services.changes.base import Changes
-from trmq.broker.services.clients.holds import HoldDriver
-from trmq.broker.services.cluster.registration import Registration
-from trmq.broker.services.stats import BrokerStats
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.broker.tables import offsets
 from trmq.broker.tables.deletion import PATH, DeletedTopics
 from trmq.broker.tables.metadata import Metadata
-from trmq.broker.tables.offsets import OffsetTable
-from trmq.broker.tables.topics import TopicTable
 from trmq.errors import ConfigError, DiskFull, RemoteProtocolError
 from trmq.log import Store
-from trmq.remoting import Connection
 from trmq.wire.codes import ResponseCode
 from trmq.wire.fastjson import Steps
 
@@ -31,104 +24,94 @@ FORGET_S = 15.0
 FAILURES = (RemoteProtocolError, DiskFull, ConfigError, OSError)
 
 
-class TopicRemover(Protocol):
-    """What a deletion uses of the broker: all that holds state of a topic, and all that makes the deletion durable."""
-
-    batcher: WriteBatcher
-    changes: Changes
-    deleted: DeletedTopics
-    holds: HoldDriver[Connection]
-    metadata: Metadata
-    nursery: trio.Nursery
-    offsets: OffsetTable
-    registration: Registration
-    stats: BrokerStats
-    store: Store
-    topics: TopicTable
-
-
-async def delete_topics(broker: TopicRemover, names: Iterable[str], *, unused: bool = False) -> None:
+async def delete_topics(round_: Round, names: Iterable[str], *, unused: bool = False) -> None:
     """Delete topics with their queues and offsets, durably, here and on the slaves. `unused` keeps topics that are created again meanwhile.
     Raises `RemoteProtocolError`, and deletes nothing, if the offset file cannot be written."""
+    broker = round_.broker
     topics = list(names)
-    if broker.changes.commits_first and not unused:
-        await broker.changes.check()
-        await _delete_committed(broker, topics)
+    if round_.changes.commits_first and not unused:
+        await round_.changes.check()
+        await _delete_committed(round_, topics)
     else:
         async with broker.deleted.turn:
-            await _delete_all(broker, topics, unused)
+            await _delete_all(round_.opened, topics, unused)
     with trio.CancelScope(shield=True):
-        await broker.changes.shared(PATH)
+        await round_.changes.shared(PATH)
     await broker.registration.topics_deleted(topics)
 
 
-async def _delete_committed(broker: TopicRemover, names: list[str]) -> None:
+async def _delete_committed(round_: Round, names: list[str]) -> None:
     """Delete topics in a group that commits each deletion as a record of the log first.
 
     The offsets need not leave the disk first: after a crash, the record removes them again. The work runs in a task of the round. So it
     outlives the client's connection, and holds up no change of the role.
     """
+    broker = round_.broker
+    opened = round_.opened
     done = trio.Event()
     errors = list[Exception]()
 
     async def delete() -> None:
         try:
             async with broker.deleted.turn:
-                await broker.store.disk.ready()
-                broker.deleted.expire(broker.store.min_phy)
+                await opened.store.disk.ready()
+                broker.deleted.expire(opened.store.min_phy)
                 removal = broker.offsets.removals(set(names))
                 for name in names:
-                    async with broker.changes.deleting(name) if "/" not in name else nullcontext():
-                        await _delete(broker, name, removal, unused=False)
+                    async with round_.changes.deleting(name) if "/" not in name else nullcontext():
+                        await _delete(opened, name, removal, unused=False)
                         broker.metadata.mark(offsets.PATH)
         except FAILURES as error:
             errors.append(error)
         done.set()
 
-    broker.nursery.start_soon(delete)
+    round_.nursery.start_soon(delete)
     await done.wait()
     if errors:
         raise errors[0]
 
 
-async def _delete_all(broker: TopicRemover, names: list[str], unused: bool) -> None:
+async def _delete_all(opened: OpenStore, names: list[str], unused: bool) -> None:
     """Write the offset file without these topics, and then delete them one by one. The caller holds `deleted.turn`."""
+    broker = opened.broker
     with trio.CancelScope(shield=True):  # finish even if the client disconnects; each wait has its own timeout
         broker.offsets.unwritten.update(names)
         try:
             await _forget_offsets(broker.metadata, names)
-            await broker.store.disk.ready()
-            broker.deleted.expire(broker.store.min_phy)
+            await opened.store.disk.ready()
+            broker.deleted.expire(opened.store.min_phy)
             removal = broker.offsets.removals(set(names))
             for name in names:
-                await _delete(broker, name, removal, unused)
+                await _delete(opened, name, removal, unused)
         finally:  # also after an error, or the offsets of a re-created topic would never be written
             broker.offsets.unwritten.difference_update(names)
 
 
-async def _delete(broker: TopicRemover, name: str, removal: Callable[[str], Steps[Callable[[], None]]], unused: bool) -> None:
+async def _delete(opened: OpenStore, name: str, removal: Callable[[str], Steps[Callable[[], None]]], unused: bool) -> None:
     """Delete one topic with its offsets. With `unused`, a topic that is in the table again stays."""
+    broker = opened.broker
     await trio.lowlevel.checkpoint()  # there may be thousands
     remove_offsets = await finished(removal(name))
     with suppress(DiskFull):
-        while len(broker.batcher):  # the messages sent so far belong to the deleted topic
-            await broker.batcher.commit()
+        while len(opened.batcher):  # the messages sent so far belong to the deleted topic
+            await opened.batcher.commit()
     broker.offsets.unwritten.discard(name)  # the topic may be created again while the others are being deleted
     if unused and name in broker.topics:
         broker.metadata.mark(offsets.PATH)
         return
     remove_offsets()
-    drop_topic(broker, name, None if "/" in name else broker.store.max_phy)
+    drop_topic(opened, name, None if "/" in name else opened.store.max_phy)
 
 
-def drop_topic(broker: TopicRemover, name: str, end: int | None) -> None:
+def drop_topic(opened: OpenStore, name: str, end: int | None) -> None:
     """The last step of a deletion. The topic's records below log offset `end` become void. None is for a topic that has no queue."""
+    broker = opened.broker
     queues = broker.topics.table[name].read_queue_nums if name in broker.topics else 0
     broker.topics.delete(name)
     broker.stats.forget(name)
     if end is not None:
-        broker.store.delete_topic(name)
-        broker.deleted.heard(name, end, broker.store.now_ms())
+        opened.store.delete_topic(name)
+        broker.deleted.heard(name, end, opened.store.now_ms())
         for queue_id in range(queues):
             broker.holds.arrived(name, queue_id, 0)
 

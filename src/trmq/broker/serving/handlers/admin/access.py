@@ -30,6 +30,8 @@ from trmq.broker.services.access.policy import (
 )
 from trmq.broker.services.access.users import PATH, TOO_LARGE, USER_BYTES_MAX, User, Users
 from trmq.broker.services.cluster.missed_rights import note_missed_change
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.errors import RemoteProtocolError
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.runtime.pacing import Pace
@@ -42,7 +44,7 @@ from trmq.wire.headers.access import DeleteAcl, ListAcls, ListUsers, OneAcl, One
 from trmq.wire.limits import RATES
 from trmq.wire.signature import AWAITS_USERS, GRPC_SIGNATURE, GRPC_TIME, GRPC_VALID, is_grpc_signature
 
-from .replicated import ON_BEHALF_OF, SharedChanges, check_first_caller, request_to_master
+from .replicated import ON_BEHALF_OF, check_first_caller, request_to_master
 
 logger = logging.getLogger("trmq.access")
 
@@ -52,8 +54,9 @@ PASSED_ON = ("username", "subject", "policyType", "resource")
 """The header fields that a slave copies when it passes a change on to its master."""
 
 
-def create_user(broker: SharedChanges, conn: Connection, command: Command) -> HandlerSteps:
+def create_user(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Create a user. If the user exists with the same password, type and status, the request counts as a repeat and succeeds."""
+    broker = round_.broker
     name = command.header(OneUser).username
     if not NAME.fullmatch(name):
         raise RemoteProtocolError("username must have 1 to 128 letters, digits or . @ % | + - _", ResponseCode.INVALID_PARAMETER)
@@ -66,14 +69,15 @@ def create_user(broker: SharedChanges, conn: Connection, command: Command) -> Ha
     account = broker.users.account(name)
     if old is not None and (account is None or account.secret != password or old.rights != user.rights):
         raise invalid("The user is existed")
-    return _save(broker, conn, command, user, account.secrets if account else (password,))
+    return _save(round_, conn, command, user, account.secrets if account else (password,))
 
 
-def copy_user(broker: SharedChanges, conn: Connection, command: Command) -> HandlerSteps:
+def copy_user(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Add a user of another broker group, with its policies, its sealed passwords and its send limit. `trmq cluster add` uses this.
 
     The body is one user's part of another group's answer to TRMQ_GET_USERS. A user that this group has stays as it is.
     """
+    broker = round_.broker
     name = command.header(OneUser).username
     _check_size(command)
     given = yield from decode_in_steps(command.body, Users)
@@ -88,34 +92,37 @@ def copy_user(broker: SharedChanges, conn: Connection, command: Command) -> Hand
         broker.users.save(user, *passwords)
         if rate:
             broker.users.limit_sends(name, rate)
-    return _when_safe(broker, command, name)
+    return _when_safe(round_, command, name)
 
 
-def update_user(broker: SharedChanges, conn: Connection, command: Command) -> HandlerSteps:
+def update_user(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Change a user's type, status, passwords or send limit. A field that the body leaves out keeps its value."""
+    broker = round_.broker
     name = command.header(OneUser).username
     info = yield from decode_in_steps(command.body, UserInfo)
     if (old := _changeable(broker, conn, command, name)) is None:
         raise invalid("The user is not exist")
     if info.trmq_send_rate and info.trmq_send_rate not in RATES:
         raise invalid(f"trmqSendRate is {info.trmq_send_rate}: give 1 to {RATES[-1]} messages a second, or 0 for no limit")
-    answer = _save(broker, conn, command, _with(old, info), _passwords_after(broker, name, info))
+    answer = _save(round_, conn, command, _with(old, info), _passwords_after(broker, name, info))
     if info.trmq_send_rate is not None:
         broker.users.limit_sends(name, info.trmq_send_rate)
     return answer
 
 
-def delete_user(broker: SharedChanges, conn: Connection, command: Command) -> Answer:
+def delete_user(round_: Round, conn: Connection, command: Command) -> Answer:
     """Delete a user with its policies. Deleting a user that does not exist succeeds."""
+    broker = round_.broker
     name = command.header(OneUser).username
     _changeable(broker, conn, command, name)
     if NAME.fullmatch(name):
         broker.users.put(name, None)
-    return _when_safe(broker, command, name)
+    return _when_safe(round_, command, name)
 
 
-def update_acl(broker: SharedChanges, conn: Connection, command: Command) -> HandlerSteps:
+def update_acl(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Add entries to a user's policies. Create and update are the same: each entry replaces the one for its resource and policy type."""
+    broker = round_.broker
     subject = command.header(OneAcl).subject
     _check_size(command)
     info = yield from decode_in_steps(command.body, AclInfo)
@@ -135,10 +142,10 @@ def update_acl(broker: SharedChanges, conn: Connection, command: Command) -> Han
         raise invalid(f"The subject of {subject[:200]} is not exist.")
     entries = {entry.key: entry for entry in old.entries} | given
     user = replace(old, entries=tuple(entries.values()))
-    return _save(broker, conn, command, user, warning=_without_effect(broker, user, given.values()))
+    return _save(round_, conn, command, user, warning=_without_effect(broker, user, given.values()))
 
 
-def _without_effect(broker: SharedChanges, user: User, entries: Iterable[Entry]) -> str | None:
+def _without_effect(broker: BrokerProcess, user: User, entries: Iterable[Entry]) -> str | None:
     """Return a warning if the new entries, or one of them, can have no effect.
 
     Such entries are stored anyway, because Apache's policies have them, and an operator writes policies before switching them on.
@@ -153,26 +160,28 @@ def _without_effect(broker: SharedChanges, user: User, entries: Iterable[Entry])
     return None
 
 
-def delete_acl(broker: SharedChanges, conn: Connection, command: Command) -> Answer:
+def delete_acl(round_: Round, conn: Connection, command: Command) -> Answer:
     """Remove a user's entry for one resource, or all its entries if the request names no resource."""
     header = command.header(DeleteAcl)
     key = (is_default_type(header.policy_type), checked_resource(header.resource)) if header.resource else None
-    if (old := _changeable(broker, conn, command, _name_of(header.subject))) is None:
+    if (old := _changeable(round_.broker, conn, command, _name_of(header.subject))) is None:
         raise invalid("The subject is not exist.")
-    return _save(broker, conn, command, replace(old, entries=tuple(entry for entry in old.entries if key not in (None, entry.key))))
+    return _save(round_, conn, command, replace(old, entries=tuple(entry for entry in old.entries if key not in (None, entry.key))))
 
 
-def pass_on(broker: SharedChanges, conn: Connection, command: Command) -> Answer:
+def pass_on(round_: Round, conn: Connection, command: Command) -> Answer:
     """A slave's handler for all changes: send the request to the master in the caller's name, and return the master's answer.
 
     The master must be a trmq broker, which the slave knows by its token. Apache's master would make the change with this broker's rights.
     """
-    master = broker.replication.followed
+    master = round_.replication.followed
     if master is None or master.token is None:
-        raise invalid(f"the broker at {broker.public_address} is a slave, and follows no trmq master now: ask the master of its group")
+        raise invalid(
+            f"the broker at {round_.broker.public_address} is a slave, and follows no trmq master now: ask the master of its group"
+        )
     _check_size(command)
     fields = {name: command.ext[name][:1_000] for name in PASSED_ON if name in command.ext}
-    request = request_to_master(broker, master.name, conn, command, fields, command.body)
+    request = request_to_master(round_, master.name, conn, command, fields, command.body)
 
     async def ask() -> bytes:
         answer = await request()
@@ -193,7 +202,7 @@ def _name_of(subject: str) -> str:
     return subject[len(SUBJECT_PREFIX) :]
 
 
-def _passwords_after(broker: SharedChanges, name: str, change: UserInfo) -> tuple[bytes, ...]:
+def _passwords_after(broker: BrokerProcess, name: str, change: UserInfo) -> tuple[bytes, ...]:
     """Return the passwords that the user has after this change, the newest first.
 
     `password` replaces all passwords. `trmq_added_password` adds a new one, and the present one stays valid as the old password.
@@ -217,7 +226,7 @@ def _passwords_after(broker: SharedChanges, name: str, change: UserInfo) -> tupl
     return present
 
 
-def _present_passwords(broker: SharedChanges, name: str) -> tuple[bytes, ...]:
+def _present_passwords(broker: BrokerProcess, name: str) -> tuple[bytes, ...]:
     if (account := broker.users.account(name)) is None:
         raise invalid(f"{name} was sealed with other innerClientAuthenticationCredentials: give that user a new password")
     return account.secrets
@@ -239,7 +248,7 @@ def _with(user: User, info: UserInfo) -> User:
     return user
 
 
-def _changeable(broker: SharedChanges, conn: Connection, command: Command, name: str) -> User | None:
+def _changeable(broker: BrokerProcess, conn: Connection, command: Command, name: str) -> User | None:
     """Check that this request may change the user `name`, and return that user, or None if it does not exist.
 
     Raises `RemoteProtocolError` if the request may not change it.
@@ -254,7 +263,7 @@ def _changeable(broker: SharedChanges, conn: Connection, command: Command, name:
     return user
 
 
-def _require_super(broker: SharedChanges, conn: Connection, command: Command) -> None:
+def _require_super(broker: BrokerProcess, conn: Connection, command: Command) -> None:
     """Under authentication, refuse the request unless a Super user has signed it. If a slave passes it on, its caller must be one too."""
     if broker.guard.authenticates:
         broker.guard.require(conn, command, broker.guard.caller(command), SUPER)
@@ -263,30 +272,32 @@ def _require_super(broker: SharedChanges, conn: Connection, command: Command) ->
 
 
 def _save(
-    broker: SharedChanges, conn: Connection, command: Command, user: User, passwords: tuple[bytes, ...] = (), warning: str | None = None
+    round_: Round, conn: Connection, command: Command, user: User, passwords: tuple[bytes, ...] = (), warning: str | None = None
 ) -> Job:
     """Store the user, and return the job that answers. Without `passwords`, the user keeps its present ones."""
+    broker = round_.broker
     if user.is_super:
         _require_super(broker, conn, command)
     existed = user.name in broker.users.table
     broker.users.save(user, *(passwords or _present_passwords(broker, user.name)))
-    return _when_safe(broker, command, user.name, warning, may_revoke=existed)
+    return _when_safe(round_, command, user.name, warning, may_revoke=existed)
 
 
-def _when_safe(broker: SharedChanges, command: Command, name: str, warning: str | None = None, *, may_revoke: bool = True) -> Job:
+def _when_safe(round_: Round, command: Command, name: str, warning: str | None = None, *, may_revoke: bool = True) -> Job:
     """Return the job that answers SUCCESS when the change of user `name` is on the disk and at the connected slaves.
 
     `may_revoke` is False if the change cannot take a right away, because the user is new.
     """
+    broker = round_.broker
     changed_ms = broker.now_ms()
 
     async def answer() -> bytes:
-        copies = await broker.changes.confirmed(PATH, broker.config.slave_timeout / 1000)
-        slaves = 0 if broker.config.elects else broker.group_file.known.slaves
+        copies = await round_.changes.confirmed(PATH, broker.config.slave_timeout / 1000)
+        slaves = 0 if broker.config.elects else round_.opened.group_file.known.slaves
         # A slave of this manual group may lack the change. Promoted, it would restore the revoked right. The note at the name servers makes
         # it refuse a promotion until it has caught up.
-        if may_revoke and slaves and (copies.lacks_slave or len(broker.replication.joined) < slaves):
-            await note_missed_change(broker.remoting, broker.config, changed_ms)
+        if may_revoke and slaves and (copies.lacks_slave or len(round_.replication.joined) < slaves):
+            await note_missed_change(round_.remoting, broker.config, changed_ms)
         if (remark := "; ".join(filter(None, (warning, copies.warning))) or None) is not None:
             logger.warning("user %r: %s", name[:128], remark)
         return encode_response(command, ResponseCode.SUCCESS, {REPLICATED: "true"}, remark=remark)
@@ -297,11 +308,12 @@ def _when_safe(broker: SharedChanges, command: Command, name: str, warning: str 
 # --- reading
 
 
-def get_user(broker: SharedChanges, conn: Connection, command: Command) -> Answer:
+def get_user(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer with a user's settings, or with an empty body if the user does not exist.
 
     A proxy also uses this request to have a gRPC client's signature checked. The answer has `GRPC_VALID` if the signature is right.
     """
+    broker = round_.broker
     name = command.header(OneUser).username
     fields = command.ext
     user = broker.users.get(name)
@@ -314,7 +326,8 @@ def get_user(broker: SharedChanges, conn: Connection, command: Command) -> Answe
     return encode_response(command, ResponseCode.SUCCESS, {key: "true" for key in facts if facts[key]} or None, body=body)
 
 
-def list_users(broker: SharedChanges, conn: Connection, command: Command) -> HandlerSteps:
+def list_users(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
+    broker = round_.broker
     part = command.header(ListUsers).filter or ""
     marked = broker.users.configured if MARK_CONFIGURED in command.ext else ()
 
@@ -324,25 +337,25 @@ def list_users(broker: SharedChanges, conn: Connection, command: Command) -> Han
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from _listed(broker, shown)))
 
 
-def get_acl(broker: SharedChanges, conn: Connection, command: Command) -> Answer:
+def get_acl(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer with a user's policies. The body is empty if the user has no entries."""
-    if (user := broker.users.get(_name_of(command.header(OneAcl).subject))) is None:
+    if (user := round_.broker.users.get(_name_of(command.header(OneAcl).subject))) is None:
         raise invalid("The subject is not exist.")
     info = _acl_info(user.name, user.entries)
     return encode_response(command, ResponseCode.SUCCESS, body=b"" if info is None else encode_body(info))
 
 
-def list_acls(broker: SharedChanges, conn: Connection, command: Command) -> HandlerSteps:
+def list_acls(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     header = command.header(ListAcls)
 
     def shown(user: User) -> AclInfo | None:
         wanted = user.entries if (header.subject_filter or "") in SUBJECT_PREFIX + user.name else ()
         return _acl_info(user.name, [entry for entry in wanted if (header.resource_filter or "") in entry.resource])
 
-    return encode_response(command, ResponseCode.SUCCESS, body=(yield from _listed(broker, shown)))
+    return encode_response(command, ResponseCode.SUCCESS, body=(yield from _listed(round_.broker, shown)))
 
 
-def _listed(broker: SharedChanges, shown: Callable[[User], UserInfo | AclInfo | None]) -> fastjson.Steps[bytes]:
+def _listed(broker: BrokerProcess, shown: Callable[[User], UserInfo | AclInfo | None]) -> fastjson.Steps[bytes]:
     """Encode what `shown` returns for each user as a JSON array, sorted by name. `shown` returns None to leave a user out.
 
     Like Apache's, the result is empty text if there is nothing to show.
@@ -358,7 +371,7 @@ def _listed(broker: SharedChanges, shown: Callable[[User], UserInfo | AclInfo | 
     return b"[%b]" % b",".join(texts) if texts else b""
 
 
-def _user_info(broker: SharedChanges, user: User) -> UserInfo:
+def _user_info(broker: BrokerProcess, user: User) -> UserInfo:
     status = "enable" if user.enabled else "disable"
     kind = "Super" if user.is_super else "Normal"
     configured = broker.users.configured.get(user.name)

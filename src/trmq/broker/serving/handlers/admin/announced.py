@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from typing import Protocol
 
 import attrs
 import trio
 
 from trmq.broker.base.own_name import check_own_name
 from trmq.broker.services.cluster.registration import Registration
-from trmq.broker.services.cluster.replication import Replication
+from trmq.broker.state.round import Round
 from trmq.common import client_times
-from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, RemoteProtocolError
-from trmq.replica.standing.group_file import GroupFile
 from trmq.wire.codes import ResponseCode
 
 logger = logging.getLogger("trmq.broker")
@@ -23,28 +20,13 @@ logger = logging.getLogger("trmq.broker")
 ONLY_ALONE = "the address of a broker with replicas or elections cannot change while it runs; change it in the file and restart"
 
 
-class Announcing(Protocol):
-    """The holders of a broker's address, and what shows that it has replicas."""
-
-    config: BrokerConfig
-    group_file: GroupFile
-    is_slave: bool
-    registration: Registration
-    replication: Replication
-
-    @property
-    def public_address(self) -> str: ...
-    @property
-    def store_host(self) -> bytes: ...
-    def use_store_host(self, store_host: bytes) -> None: ...
-    def reconfigure(self, config: BrokerConfig) -> None: ...
-
-
-def announce(broker: Announcing, values: Mapping[str, str]) -> None:
+def announce(round_: Round, values: Mapping[str, str]) -> None:
     """Apply the `ADDRESS_KEYS` among the checked `values`. Raises `RemoteProtocolError`, and then changes nothing."""
+    broker = round_.broker
+    opened = round_.opened
     config = broker.config
-    replication = broker.replication
-    has_slaves = broker.group_file.known.slaves or replication.joined or replication.policy.registered
+    replication = round_.replication
+    has_slaves = opened.group_file.known.slaves or replication.joined or replication.policy.registered
     if config.elects or broker.is_slave or has_slaves or replication.newer:
         raise RemoteProtocolError(ONLY_ALONE, ResponseCode.NO_PERMISSION)
     port = int(values.get("announcedPort") or values.get("listenPort") or config.announced_port)
@@ -54,7 +36,7 @@ def announce(broker: Announcing, values: Mapping[str, str]) -> None:
     except ConfigError as error:
         raise RemoteProtocolError(str(error), ResponseCode.NO_PERMISSION) from None
     broker.reconfigure(config)
-    broker.use_store_host(broker.store_host)
+    opened.use_store_host(broker.store_host)
     broker.registration.use_address(broker.public_address)
     logger.info("this broker announces %s until it stops, and listens where it did", broker.public_address)
 

@@ -12,12 +12,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 import trio
 
 from trmq.broker.base.turns import Work
-from trmq.broker.features.lite.service import LiteTopics, loan_place
+from trmq.broker.features.lite.service import loan_place
 from trmq.broker.features.pop.journal import record_at
 from trmq.broker.features.pop.progress import Place, Progress
 from trmq.broker.features.retention.holding import reads_since_ms
@@ -25,7 +25,8 @@ from trmq.broker.services.access.guard import allows
 from trmq.broker.services.access.policy import Need, on_group, on_topic
 from trmq.broker.services.clients.subscription import Subscription
 from trmq.broker.serving.reports.detours import detour_of, due_ms, is_unfinished, with_key
-from trmq.broker.serving.reports.lag import LagSource
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.common.record import decode_record, encode_record
 from trmq.errors import RemoteProtocolError
 from trmq.host import WouldBlock
@@ -59,39 +60,34 @@ from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.names import is_system_group
 from trmq.wire.waiting import WAITING_TOPICS
 
-from .waiting import WaitingSearched
-
 T = TypeVar("T")
 FILTER_CHARS_MAX = 200
 NO_INDEX = "The broker has no key index, so it cannot find retries, dead letters and delivered timers: set messageIndexEnable=true."
 
 
-class FateSource(LagSource, WaitingSearched, Protocol):
-    """The parts of the broker that know a group's state for a message."""
-
-    lite: LiteTopics
-
-
-def message_fate(broker: FateSource, conn: Connection, command: Command) -> HandlerSteps:
+def message_fate(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
+    broker = round_.broker
+    opened = round_.opened
     header = command.header(GetMessageFate)
-    broker.check_committed()
+    opened.check_committed()
 
     def may(need: Need) -> bool:
         return not broker.guard.limits(command) or allows(broker.guard.caller(command), need, conn)
 
-    body = yield from _Inquiry(broker, header, may).run()
+    body = yield from _Inquiry(opened, header, may).run()
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(body)))
 
 
 class _Inquiry:
     """Builds the answer to one request, in steps. `may` tells whether the request's user has a right."""
 
-    def __init__(self, broker: FateSource, header: GetMessageFate, may: Callable[[Need], bool]) -> None:
-        self._broker = broker
+    def __init__(self, opened: OpenStore, header: GetMessageFate, may: Callable[[Need], bool]) -> None:
+        self._broker = opened.broker
+        self._opened = opened
         self._header = header
         self._topic = header.topic
         self._may = may
-        self._fate = MessageFate(unknown=[NO_INDEX] if broker.store.index is None else [])
+        self._fate = MessageFate(unknown=[NO_INDEX] if opened.store.index is None else [])
         self._knows_leases = False
 
     def run(self) -> Work[MessageFate]:
@@ -101,7 +97,7 @@ class _Inquiry:
         original = yield from self._original()
         fate.groups = yield from self._groups(original)
         if original is not None:
-            first = yield from self._read(partial(self._broker.compaction.min_offset, topic, original.queue_id))
+            first = yield from self._read(partial(self._opened.compaction.min_offset, topic, original.queue_id))
             fate.ahead = max(0, original.queue_offset - first)
             fate.expired = original.queue_offset < first
         # Some copies lie in topics that all groups share, so they are searched only once: dead letters that were resent to the topic
@@ -124,14 +120,14 @@ class _Inquiry:
         """Return the result of `read`, after waiting for a cold read or a `WouldBlock` if necessary."""
         while True:
             try:
-                return (yield from read_in_steps(self._broker.store.disk, read))
+                return (yield from read_in_steps(self._opened.store.disk, read))
             except WouldBlock as blocked:
                 yield blocked.over
 
     def _wait_for_leases(self) -> Work[bool]:
         """Wait a short time for the pop journal to be read. Returns whether this broker knows the leases."""
         try:
-            yield from self._read(self._broker.pops.check)
+            yield from self._read(self._opened.pops.check)
         except RemoteProtocolError:  # a slave, or a new master with a long journal
             return False
         return True
@@ -144,7 +140,7 @@ class _Inquiry:
             return []
         return (
             yield from with_key(
-                self._broker.store, self._broker.deleted, topic, key, lambda one: one.properties.get(UNIQ_KEY) == key and wanted(one)
+                self._opened.store, self._broker.deleted, topic, key, lambda one: one.properties.get(UNIQ_KEY) == key and wanted(one)
             )
         )
 
@@ -169,7 +165,7 @@ class _Inquiry:
         for system_topic in WAITING_TOPICS:
             own = yield from self._copies(system_topic, lambda one: one.properties.get(REAL_TOPIC) == topic)
             records += [one for one in own if (is_same(one) or TIMER_DEL_UNIQKEY in one.properties) and one.phy_offset != given.phy_offset]
-        detour = detour_of(self._broker, sorted(records, key=lambda one: -one.phy_offset))
+        detour = detour_of(self._opened, sorted(records, key=lambda one: -one.phy_offset))
         # Search the topic itself last, because the message may be delivered during the searches above.
         delivered = yield from self._copies(topic, lambda one: is_same(one) and one.phy_offset > given.phy_offset)
         self._fate.detour = None if delivered else detour
@@ -180,7 +176,7 @@ class _Inquiry:
 
         For an expired record of the topic itself, the result is a placeholder with size 0. It has only the topic, the queue and the offset.
         """
-        store = self._broker.store
+        store = self._opened.store
         queue_id = self._header.queue_id
         offset = self._header.offset
         if stored_in != self._topic and stored_in not in WAITING_TOPICS:
@@ -254,7 +250,7 @@ class _Inquiry:
         topic = self._topic
         if (doubt := self._doubt(group)) is not None:
             return [Standing(group, "unknown", doubt=doubt)]
-        waiting = [one for one in shared.get(RETRY_PREFIX + group, ())[:2] if is_unfinished(broker, one)]
+        waiting = [one for one in shared.get(RETRY_PREFIX + group, ())[:2] if is_unfinished(self._opened, one)]
         copies = [*shared.get(topic, ())[:1], *waiting]
         for name in (*retry_topics(group, topic), DLQ_PREFIX + group):
             # `%RETRY%GROUP_TOPIC` may also be the retry topic of another group, whose name is GROUP_TOPIC. So a name that does not end with
@@ -280,7 +276,6 @@ class _Inquiry:
 
     def _standing(self, group: str, message: StoredMessage) -> Standing:
         """Return the group's state for one record, which is the original or a copy."""
-        broker = self._broker
         known = self._broker.clients.consumers.get(group)
         subscription = None if known is None else known.subscriptions.get(self._topic)
         one = Standing(group, "unknown", stored_ms=message.store_ms, log_offset=message.phy_offset, retries=message.reconsume_times)
@@ -289,13 +284,15 @@ class _Inquiry:
         one.pops = known is not None and known.consume_type == "CONSUME_POP"
         one.filter = None if subscription is None else (subscription.data.sub_string or "*")[:FILTER_CHARS_MAX]
         if message.topic in WAITING_TOPICS:
-            one.at_ms = due_ms(broker.store, message)
+            one.at_ms = due_ms(self._opened.store, message)
             one.state = "retry"
         elif message.topic == DLQ_PREFIX + group != self._topic:
             one.state = "dead"
             one.at_ms = message.store_ms
             one.reason = message.properties.get(DEAD_LETTER_REASON) if self._may(on_topic(("Get", "Sub"), message.topic)) else None
-        elif (config := broker.groups.get(group)) is not None and BIND_TOPIC in config.attributes and LITE_SINCE in message.properties:
+        elif (
+            (config := self._broker.groups.get(group)) is not None and BIND_TOPIC in config.attributes and LITE_SINCE in message.properties
+        ):
             self._in_lite_topic(one, message)
         elif not self._in_queue(one, message) and message.topic == self._topic and _rejects(subscription, message):
             one.state = "filtered"
@@ -305,19 +302,20 @@ class _Inquiry:
     def _in_queue(self, one: Standing, message: StoredMessage) -> bool:
         """Fill in `one` from the group's offsets or leases in the message's queue. Returns whether the group has a lease of the message."""
         broker = self._broker
+        opened = self._opened
         offsets = self._broker.offsets
         offset = message.queue_offset
         place = Place(one.group, message.topic, message.queue_id)
         known = broker.clients.consumers.get(one.group)
-        first = broker.compaction.min_offset(place.topic, place.queue_id)
-        queue = broker.store.find_queue(place.topic, place.queue_id)
+        first = opened.compaction.min_offset(place.topic, place.queue_id)
+        queue = opened.store.find_queue(place.topic, place.queue_id)
         if (moved_ms := offsets.rewound.get(f"{place.topic}@{one.group}", 0)) > message.store_ms:
             one.moved_ms = moved_ms
         from_first = known is not None and known.consume_from_where == "CONSUME_FROM_FIRST_OFFSET"
         since_ms = reads_since_ms(broker.topics, offsets, one.group, place.topic) or 0
         one.began_later = not from_first and since_ms > message.store_ms > 0
-        progress = broker.pops.table.get(place)
-        if progress is not None and queue is not None and broker.pops.is_unmoved(progress, queue):
+        progress = opened.pops.table.get(place)
+        if progress is not None and queue is not None and opened.pops.is_unmoved(progress, queue):
             one.pops = True
             return self._by_leases(one, progress, offset, first)
         pulled = (offsets.query_pull(*place) or 0) if one.online and not one.pops else 0
@@ -341,7 +339,7 @@ class _Inquiry:
             if one.behind is not None:
                 one.behind += len(progress.leases)
             return False
-        one.at_ms = self._broker.store.now_ms() + round((lease.until - now) * 1000)
+        one.at_ms = self._opened.store.now_ms() + round((lease.until - now) * 1000)
         if offset in progress.due or lease.given_back or lease.until <= now:
             one.state = "retry"
             one.retries = one.retries + lease.counted
@@ -354,7 +352,7 @@ class _Inquiry:
 
     def _in_lite_topic(self, one: Standing, message: StoredMessage) -> None:
         """Fill in `one` from the group's position and leases in the message's lite topic."""
-        lite = self._broker.lite
+        lite = self._opened.lite
         name = message.properties.get(LITE_TOPIC, "")
         offset = int(message.properties[LITE_OFFSET])
         head = lite.index.head(self._topic, name)

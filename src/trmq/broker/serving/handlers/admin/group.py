@@ -9,7 +9,8 @@ import msgspec
 
 from trmq.broker.services.access.policy import on_group
 from trmq.broker.serving.upkeep.topic_removal import delete_topics
-from trmq.broker.state import BrokerState
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.broker.tables import attributes, offsets
 from trmq.broker.tables.deletion import GROUP
 from trmq.broker.tables.deletion import PATH as DELETIONS_PATH
@@ -48,23 +49,25 @@ CONTAINERS_MAX = 100_000
 """The most lists and objects in one request, because one step decodes them all. A group has three."""
 
 
-def update_group(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+def update_group(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Create or change one group. If the request names a rate limit or a pause, the answer waits for the disk and the slaves."""
+    broker = round_.broker
     _check_containers(command.body)
     asked = yield from decode_in_steps(command.body, SubscriptionGroupConfig)
     broker.groups.update(_checked(broker, conn, command, asked))
 
     async def when_safe() -> bytes:
         """Answer when the change is durable. An operator who has paused a group relies on it, also if the master fails a moment later."""
-        copies = await broker.changes.confirmed(GROUPS_PATH, broker.config.slave_timeout / 1000)
+        copies = await round_.changes.confirmed(GROUPS_PATH, broker.config.slave_timeout / 1000)
         return encode_response(command, ResponseCode.SUCCESS, remark=copies.warning)
 
     sets_limit = any(name.lstrip("+-") in (CONSUME_RATE, PAUSED_UNTIL) for name in asked.attributes)
     return Job(when_safe) if sets_limit else encode_response(command, ResponseCode.SUCCESS)
 
 
-def update_groups(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+def update_groups(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Create or change several groups. All are checked before the first is changed."""
+    broker = round_.broker
     _check_containers(command.body)
     asked = yield from decode_in_steps(command.body, SubscriptionGroupList)
     wanted = []
@@ -100,7 +103,7 @@ def _repeated_values(config: SubscriptionGroupConfig) -> int:
     return len(found)
 
 
-def _checked(broker: BrokerState, conn: Connection, command: Command, config: SubscriptionGroupConfig) -> SubscriptionGroupConfig:
+def _checked(broker: BrokerProcess, conn: Connection, command: Command, config: SubscriptionGroupConfig) -> SubscriptionGroupConfig:
     """Check a requested group and the caller's right to it, and return the configuration to store. Raises `RemoteProtocolError`.
 
     The request's attributes are changes. The result has them applied to the group's present attributes.
@@ -152,19 +155,21 @@ def _is_standard_json(text: bytes) -> bool:
     return True
 
 
-def delete_group(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+def delete_group(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     header = command.header(DeleteSubscriptionGroup)
-    return (yield from _delete(broker, command, [header.group_name], clean_offsets=bool(header.clean_offset)))
+    return (yield from _delete(round_, command, [header.group_name], clean_offsets=bool(header.clean_offset)))
 
 
-def delete_group_list(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+def delete_group_list(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Delete several groups. All are checked before the first is deleted."""
     asked = yield from decode_in_steps(command.body, DeleteGroupList)
-    return (yield from _delete(broker, command, names_to_delete(asked.group_name_list, "group name"), clean_offsets=asked.clean_offset))
+    return (yield from _delete(round_, command, names_to_delete(asked.group_name_list, "group name"), clean_offsets=asked.clean_offset))
 
 
-def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_offsets: bool) -> HandlerSteps:
+def _delete(round_: Round, command: Command, groups: list[str], *, clean_offsets: bool) -> HandlerSteps:
     """Delete groups durably, with the retry topics of their pops, and their offsets if requested. The client deletes `%RETRY%group`."""
+    broker = round_.broker
+    opened = round_.opened
     pace = Pace()
     removal = broker.offsets.removals({GROUP + group for group in groups})
     cleaned = False
@@ -173,8 +178,8 @@ def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_o
             yield
         if group not in broker.groups.table and (complaint := check_group(group)) is not None:
             raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
-    broker.deleted.expire(broker.store.min_phy)
-    retry_topics = yield from broker.pops.retries.of_groups(set(groups))
+    broker.deleted.expire(opened.store.min_phy)
+    retry_topics = yield from opened.pops.retries.of_groups(set(groups))
     for index, group in enumerate(groups):
         if index and pace.due():
             yield
@@ -183,25 +188,26 @@ def _delete(broker: BrokerState, command: Command, groups: list[str], *, clean_o
         remove_offsets = (yield from removal(GROUP + group)) if clean_offsets or is_lite else None
         broker.groups.delete(group)
         broker.stats.forget_group(group)
-        broker.pops.stranded.forget(group)
+        opened.pops.stranded.forget(group)
         if remove_offsets is not None:
             remove_offsets()
             broker.metadata.mark(offsets.PATH)
-            broker.deleted.note(f"{GROUP}{group}", broker.store.max_phy)
+            broker.deleted.note(f"{GROUP}{group}", opened.store.max_phy)
             cleaned = True
-    yield from broker.lite.loans.drop_groups(set(groups))
+    yield from opened.lite.loans.drop_groups(set(groups))
 
     async def answer() -> bytes:
         if retry_topics and not broker.is_slave:
-            await delete_topics(broker, retry_topics)
-        await broker.changes.confirmed(DELETIONS_PATH if cleaned else GROUPS_PATH)
+            await delete_topics(round_, retry_topics)
+        await round_.changes.confirmed(DELETIONS_PATH if cleaned else GROUPS_PATH)
         return encode_response(command, ResponseCode.SUCCESS)
 
     return Job(answer)
 
 
-def all_groups(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+def all_groups(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Answer with the groups and the table's version: all groups, a page of them, or the one in `ONLY_GROUP`. Slaves copy from this."""
+    broker = round_.broker
     header = command.header(GetAllSubscriptionGroup)
     table = broker.groups.table
     version = broker.groups.version
@@ -221,17 +227,18 @@ def all_groups(broker: BrokerState, conn: Connection, command: Command) -> Handl
     return encode_response(command, ResponseCode.SUCCESS, GetAllSubscriptionGroupResponse(len(table)), body=text)
 
 
-def group_config(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+def group_config(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer with one group's configuration. This creates a missing group, if the broker may create groups automatically."""
     group = command.header(GetSubscriptionGroupConfig).group
-    config = broker.groups.find(group)
+    config = round_.broker.groups.find(group)
     if config is None:
         raise RemoteProtocolError(f"No group in this broker. group: {group}", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
     return encode_response(command, ResponseCode.SUCCESS, {LIMITS_ATTEMPTS: "true"}, body=encode_body(config))
 
 
-def group_forbidden(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+def group_forbidden(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer whether a group may read a topic. If the request has `readable`, set that first."""
+    broker = round_.broker
     header = command.header(UpdateGroupForbidden)
     if header.readable is not None:
         if header.group not in broker.groups.table or header.topic not in broker.topics:

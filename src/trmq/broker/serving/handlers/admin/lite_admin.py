@@ -11,18 +11,17 @@ import heapq
 from collections.abc import Mapping
 from functools import partial
 from itertools import islice
-from typing import Protocol
 
 import trio
 
 from trmq.broker.base.turns import Work, patiently
 from trmq.broker.features.lite.search import read_names
 from trmq.broker.features.lite.service import A_STEP
-from trmq.broker.serving.handlers.consume.lite import LiteReading, bound_group, parent_topic
-from trmq.broker.serving.static_topics.parts import RouteFinder
-from trmq.broker.tables.offsets import OffsetTable
+from trmq.broker.serving.handlers.consume.lite import bound_group, parent_topic
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.broker.tables.topics import width
-from trmq.log import Store
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.message import java_hash
 from trmq.remoting import Connection, HandlerSteps, Job
@@ -47,30 +46,23 @@ def _answer(command: Command, body: Body) -> bytes:
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(body))
 
 
-class LiteInspected(LiteReading, RouteFinder, Protocol):
-    """The parts of the broker that these handlers need: the lite topics, the tables, and the lookup of a topic's route."""
-
-    offsets: OffsetTable
-    store: Store
-
-
-def _survey(broker: LiteInspected, topic: str, count_max: int) -> Work[dict[str, None]]:
+def _survey(opened: OpenStore, topic: str, count_max: int) -> Work[dict[str, None]]:
     """Find the names of a parent topic's lite topics that have not expired, by reading the newest messages of its queues.
 
     Each queue gives an equal share of `count_max` messages. A lite topic that has only older messages is not found.
     """
-    store = broker.store
-    config = broker.topics.get(topic)
+    store = opened.store
+    config = opened.broker.topics.get(topic)
     names = dict[str, None]()
     queues = 0 if config is None else width(config)
     pace = Pace()
     for queue_id in range(queues):
         if (queue := (yield from read_in_steps(store.disk, partial(store.queue, topic, queue_id)))) is not None:
             end = queue.max_offset
-            kept = yield from read_in_steps(store.disk, partial(store.offset_by_time, topic, queue_id, broker.lite.kept_since(topic)))
+            kept = yield from read_in_steps(store.disk, partial(store.offset_by_time, topic, queue_id, opened.lite.kept_since(topic)))
             offset = max(kept, end - max(1, count_max // queues))
             while offset < end:
-                found, following = yield from patiently(partial(read_names, broker.lite, topic, queue_id, offset))
+                found, following = yield from patiently(partial(read_names, opened.lite, topic, queue_id, offset))
                 names.update((name, None) for _, name in found)
                 offset = max(offset + 1, following)
                 yield
@@ -91,16 +83,16 @@ def _having(table: Mapping[str, TopicConfig | SubscriptionGroupConfig], attribut
     return found
 
 
-def _counts(broker: LiteInspected) -> Work[dict[str, int]]:
+def _counts(opened: OpenStore) -> Work[dict[str, int]]:
     """The number of lite topics in each parent topic."""
-    parents = [topic for topic, kind in (yield from _having(broker.topics.table, "message.type")).items() if kind == "LITE"]
+    parents = [topic for topic, kind in (yield from _having(opened.broker.topics.table, "message.type")).items() if kind == "LITE"]
     counts = {}
     for topic in parents:
-        counts[topic] = len((yield from _survey(broker, topic, SURVEY_MAX // len(parents))))
+        counts[topic] = len((yield from _survey(opened, topic, SURVEY_MAX // len(parents))))
     return counts
 
 
-def _groups(broker: LiteInspected) -> Work[dict[str, list[str]]]:
+def _groups(broker: BrokerProcess) -> Work[dict[str, list[str]]]:
     """Return the groups that are bound to each parent topic."""
     by_topic: dict[str, list[str]] = {}
     for group, topic in (yield from _having(broker.groups.table, wire.BIND_TOPIC)).items():
@@ -108,10 +100,12 @@ def _groups(broker: LiteInspected) -> Work[dict[str, list[str]]]:
     return by_topic
 
 
-def broker_info(broker: LiteInspected, conn: Connection, command: Command) -> HandlerSteps:
+def broker_info(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Answer with this broker's numbers of lite topics and subscriptions, and with each parent topic's expiration and groups."""
-    lite = broker.lite
-    counts = yield from _counts(broker)
+    broker = round_.broker
+    opened = round_.opened
+    lite = opened.lite
+    counts = yield from _counts(opened)
     groups = yield from _groups(broker)
     expirations = {topic: lite.expiration(topic) for topic in counts}
     return _answer(
@@ -131,22 +125,25 @@ def broker_info(broker: LiteInspected, conn: Connection, command: Command) -> Ha
     )
 
 
-def parent_info(broker: LiteInspected, conn: Connection, command: Command) -> HandlerSteps:
+def parent_info(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Answer with one parent topic's expiration, groups and number of lite topics, and with the number in all parent topics."""
+    broker = round_.broker
+    opened = round_.opened
     topic = parent_topic(broker.topics, command.header(GetParentTopicInfo).topic).topic_name
-    counts = yield from _counts(broker)
+    counts = yield from _counts(opened)
     groups = yield from _groups(broker)
-    found = wire.ParentTopicInfo(topic, broker.lite.expiration(topic), sum(counts.values()), counts.get(topic, 0), groups.get(topic))
+    found = wire.ParentTopicInfo(topic, opened.lite.expiration(topic), sum(counts.values()), counts.get(topic, 0), groups.get(topic))
     return _answer(command, found)
 
 
-def topic_info(broker: LiteInspected, conn: Connection, command: Command) -> Job:
+def topic_info(round_: Round, conn: Connection, command: Command) -> Job:
     """Answer with one lite topic's offsets and subscribers, and whether the route leads its messages to this broker group.
 
     A wildcard group is listed with the client id `*`. Without a route, the answer says that the messages come here.
     """
+    broker = round_.broker
     header = command.header(GetLiteTopicInfo)
-    lite = broker.lite
+    lite = round_.opened.lite
     topic = parent_topic(broker.topics, header.parent_topic).topic_name
     name = header.lite_topic[: wire.NAME_CHARS_MAX + 1]
     lite.check()
@@ -156,7 +153,7 @@ def topic_info(broker: LiteInspected, conn: Connection, command: Command) -> Job
     clients += [wire.ClientGroup("*", group) for group in islice(lite.subscribers.sweeps.get(topic, ()), LISTED_MAX)]
 
     async def with_route() -> bytes:
-        queues = await broker.routes.queues(broker.remoting, broker.config.namesrv_addresses, topic)
+        queues = await broker.routes.queues(round_.remoting, broker.config.namesrv_addresses, topic)
         chosen = queues.at(wire.lite_shard(java_hash(name), queues.count)) if queues is not None and queues.count else None
         here = chosen is None or chosen.broker_name == broker.config.broker_name
         return _answer(command, wire.LiteTopicInfo(topic, name, clients, offsets, here))
@@ -164,23 +161,25 @@ def topic_info(broker: LiteInspected, conn: Connection, command: Command) -> Job
     return Job(with_route)
 
 
-def client_info(broker: LiteInspected, conn: Connection, command: Command) -> bytes:
+def client_info(round_: Round, conn: Connection, command: Command) -> bytes:
     """Answer with the lite topics to which one client subscribes, and the time of its last request."""
+    broker = round_.broker
+    opened = round_.opened
     header = command.header(GetLiteClientInfo)
     topic = parent_topic(broker.topics, header.parent_topic).topic_name
     bound_group(broker.groups, header.group, topic)
     found = wire.LiteClientInfo(topic, header.group, header.client_id)
-    if (one := broker.lite.subscribers.table.get((header.group, header.client_id))) is not None:
-        found.last_access_time = broker.store.now_ms() - int((trio.current_time() - one.seen) * 1000)
+    if (one := opened.lite.subscribers.table.get((header.group, header.client_id))) is not None:
+        found.last_access_time = opened.store.now_ms() - int((trio.current_time() - one.seen) * 1000)
         found.lite_topic_count = len(one.names)
         found.lite_topic_set = [wire.lmq_name(topic, name) for name in islice(one.names, max(0, min(header.max_count, LISTED_MAX)))]
     return _answer(command, found)
 
 
-def _lag(broker: LiteInspected, group: str, topic: str, name: str) -> tuple[wire.LiteLag, OffsetWrapper] | None:
+def _lag(opened: OpenStore, group: str, topic: str, name: str) -> tuple[wire.LiteLag, OffsetWrapper] | None:
     """Return a group's lag and its offsets in the lite topic `name`. Returns None if the lite topic does not exist."""
-    broker.lite.check()
-    index = broker.lite.index
+    opened.lite.check()
+    index = opened.lite.index
     if (head := index.head(topic, name)) is None:
         return None
     at = index.first(topic, name, head, index.position(group, topic, name, head) or 0)
@@ -190,25 +189,26 @@ def _lag(broker: LiteInspected, group: str, topic: str, name: str) -> tuple[wire
     return lag, OffsetWrapper(head.offset + 1, at, 0, 0 if last is None else last.store_ms)
 
 
-def _is_wanted(broker: LiteInspected, group: str, topic: str, name: str) -> bool:
+def _is_wanted(opened: OpenStore, group: str, topic: str, name: str) -> bool:
     """Whether a member of the group subscribes to the lite topic. Only the first `A_STEP` subscribers are looked at."""
-    return any(one.group == group for one in islice(broker.lite.subscribers.of(topic, name), A_STEP))
+    return any(one.group == group for one in islice(opened.lite.subscribers.of(topic, name), A_STEP))
 
 
-def group_info(broker: LiteInspected, conn: Connection, command: Command) -> HandlerSteps:
+def group_info(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Answer with a group's lag in one lite topic, or with its total lag and the lite topics with the largest and the oldest lag.
 
     The total lag counts the lite topics that the group has read from, or subscribes to.
     """
+    opened = round_.opened
     header = command.header(GetLiteGroupInfo)
-    attributes = bound_group(broker.groups, header.group)
+    attributes = bound_group(round_.broker.groups, header.group)
     topic = attributes[wire.BIND_TOPIC]
     wildcard = wire.WILDCARD in attributes
     found = wire.LiteGroupInfo(header.group, topic, header.lite_topic)
     lags = []
     if header.lite_topic:
         found.total_lag_count = -1
-        if (one := _lag(broker, header.group, topic, header.lite_topic[: wire.NAME_CHARS_MAX + 1])) is not None:
+        if (one := _lag(opened, header.group, topic, header.lite_topic[: wire.NAME_CHARS_MAX + 1])) is not None:
             lag, found.lite_topic_offset_wrapper = one
             found.total_lag_count = lag.lag_count
             found.earliest_unconsumed_timestamp = lag.earliest_unconsumed_timestamp
@@ -216,11 +216,11 @@ def group_info(broker: LiteInspected, conn: Connection, command: Command) -> Han
     top_k = max(0, min(header.top_k, 1_000))
     largest = list[wire.LiteLag]()
     oldest = list[wire.LiteLag]()
-    names = list((yield from _survey(broker, topic, SURVEY_MAX)))
+    names = list((yield from _survey(opened, topic, SURVEY_MAX)))
     pace = Pace()
     for number, name in enumerate(names, 1):
-        one = yield from patiently(partial(_lag, broker, header.group, topic, name))
-        if one is not None and one[0].lag_count and (wildcard or one[1].last_timestamp or _is_wanted(broker, header.group, topic, name)):
+        one = yield from patiently(partial(_lag, opened, header.group, topic, name))
+        if one is not None and one[0].lag_count and (wildcard or one[1].last_timestamp or _is_wanted(opened, header.group, topic, name)):
             lags.append(one[0])
             found.total_lag_count += one[0].lag_count
         # Merge the lags into the two top lists in portions, so that no step sorts all lite topics.
@@ -236,12 +236,13 @@ def group_info(broker: LiteInspected, conn: Connection, command: Command) -> Han
     return _answer(command, found)
 
 
-def dispatch(broker: LiteInspected, conn: Connection, command: Command) -> HandlerSteps:
+def dispatch(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Let the pops of a group or a client look at all their lite topics again. Only a read error makes pops leave one out for a while."""
+    broker = round_.broker
     header = command.header(TriggerLiteDispatch)
     bound_group(broker.groups, header.group)
     pace = Pace()
-    for one in list(broker.lite.subscribers.table.values()):
+    for one in list(round_.opened.lite.subscribers.table.values()):
         if one.group == header.group and header.client_id in (None, "", one.client_id):
             wanted = one.names if one.sweep is None else one.sweep.open
             names = list(wanted)

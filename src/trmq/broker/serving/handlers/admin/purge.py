@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import Protocol
 
 from trmq.broker.base.turns import finished
-from trmq.broker.features.pop.service import Pops
-from trmq.broker.features.retention.service import TopicRetention
-from trmq.broker.services.changes.base import Changes
+from trmq.broker.state.round import Round
 from trmq.broker.tables import deletion
 from trmq.broker.tables.attributes import takes_retention
-from trmq.broker.tables.topics import TopicTable, width
+from trmq.broker.tables.topics import width
 from trmq.errors import RemoteProtocolError
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
@@ -33,17 +30,8 @@ TOO_FEW_COPIES = (
 )
 
 
-class Purger(Protocol):
-    """What a purge uses of the broker, to hide a topic's messages and to make that durable."""
-
-    changes: Changes
-    pops: Pops
-    retention: TopicRetention
-    store: Store
-    topics: TopicTable
-
-
-def purge_topic(broker: Purger, conn: Connection, command: Command) -> Answer:
+def purge_topic(round_: Round, conn: Connection, command: Command) -> Answer:
+    broker = round_.broker
     topic = command.header(PurgeTopic).topic
     if (config := broker.topics.get(topic)) is None:
         raise RemoteProtocolError(f"topic[{topic}] not exist", ResponseCode.TOPIC_NOT_EXIST)
@@ -52,22 +40,23 @@ def purge_topic(broker: Purger, conn: Connection, command: Command) -> Answer:
     if not takes_retention(config) or topic in broker.topics.mappings:
         remark = f"{topic} is a compaction, lite or static topic, which cannot be purged: delete it and create it again"
         raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
-    return Job(partial(_purge, broker, command, config))
+    return Job(partial(_purge, round_, command, config))
 
 
-async def _purge(broker: Purger, command: Command, config: TopicConfig) -> bytes:
+async def _purge(round_: Round, command: Command, config: TopicConfig) -> bytes:
     """Hide the messages of the topic and of its pop retry topics. The answer says how many of the topic's own were hidden."""
-    await broker.changes.check()
-    before = await _first_offsets(broker.store, config)
-    retry_topics = await finished(broker.pops.retries.of_topics({config.topic_name}))
+    opened = round_.opened
+    await round_.changes.check()
+    before = await _first_offsets(opened.store, config)
+    retry_topics = await finished(opened.pops.retries.of_topics({config.topic_name}))
     for name in (*retry_topics, config.topic_name):
-        broker.changes.hide(deletion.PURGED + name, broker.store.max_phy)
-    if (problem := await broker.changes.commit()) is not None:
+        round_.changes.hide(deletion.PURGED + name, opened.store.max_phy)
+    if (problem := await round_.changes.commit()) is not None:
         remark = f"{config.topic_name} may or may not be purged, because {problem}; repeat the request"
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
-    await broker.retention.hide()
-    messages = max(0, await _first_offsets(broker.store, config) - before)
-    if (await broker.changes.confirmed(deletion.PATH, COPIED_S)).lacks_quorum:
+    await opened.retention.hide()
+    messages = max(0, await _first_offsets(opened.store, config) - before)
+    if (await round_.changes.confirmed(deletion.PATH, COPIED_S)).lacks_quorum:
         raise RemoteProtocolError(TOO_FEW_COPIES, ResponseCode.SYSTEM_ERROR)
     return encode_response(command, ResponseCode.SUCCESS, PurgeTopicResponse(messages))
 

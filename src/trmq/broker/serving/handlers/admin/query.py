@@ -6,15 +6,12 @@ Source: ref:client#11; `QueryMessageProcessor`, `AdminBrokerProcessor#queryConsu
 from __future__ import annotations
 
 from functools import partial
-from typing import Protocol
 
-import trio
-
-from trmq.broker.services.clients.registry import Clients
 from trmq.broker.serving.handlers.cold import waits_for_the_disk
-from trmq.broker.serving.handlers.records import RecordSource, permitted_record
+from trmq.broker.serving.handlers.records import permitted_record
 from trmq.broker.serving.reports.detours import search_waits
-from trmq.config import BrokerConfig
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.log.base.index_files import UNIT
@@ -31,39 +28,32 @@ UNITS_MAX = 10_000
 """Units of one QUERY_CONSUME_QUEUE answer."""
 
 
-class Searched(RecordSource, Protocol):
-    """What a search by offset, by key or by queue needs."""
-
-    clients: Clients[Connection]
-    config: BrokerConfig
-    searches: trio.CapacityLimiter
-
-    def check_committed(self) -> None: ...
-
-
 @waits_for_the_disk
-def view_message(broker: Searched, conn: Connection, command: Command) -> Answer:
+def view_message(round_: Round, conn: Connection, command: Command) -> Answer:
     """Return the record at a log offset, as it is stored."""
+    opened = round_.opened
     header = command.header(ViewMessage)
     # A slave compares its log with this one. The record at that offset may be of any topic, also a hidden one.
-    compares_logs = bool(header.checked) and not broker.guard.limits(command)
-    if compares_logs and broker.store.is_damaged(header.offset):
+    compares_logs = bool(header.checked) and not round_.broker.guard.limits(command)
+    if compares_logs and opened.store.is_damaged(header.offset):
         remark = "it is damaged: stop this broker and run `trmq store check` on its store, or make an undamaged broker the master"
         raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
-    view = permitted_record(broker, conn, command, header.offset, "Get", "Sub", also_hidden=compares_logs)
+    view = permitted_record(opened, conn, command, header.offset, "Get", "Sub", also_hidden=compares_logs)
     if view is None:
         raise RemoteProtocolError(f"can not find message by the offset, {header.offset}", ResponseCode.SYSTEM_ERROR)
     return encode_response(command, ResponseCode.SUCCESS, body=view)
 
 
-def query_message(broker: Searched, conn: Connection, command: Command) -> Answer:
+def query_message(round_: Round, conn: Connection, command: Command) -> Answer:
     """Return the records with a key in a time range, newest first.
 
     A query by UNIQ_KEY gets the configured number, whatever it asks for. A query that needs more than one step drops its results, waits for
     a free slot, and restarts, because the results of each query may fill a frame.
     """
+    broker = round_.broker
+    opened = round_.opened
     header = command.header(QueryMessage)
-    broker.check_committed()
+    opened.check_committed()
     count = broker.config.default_query_max_num if header.unique_key_query else header.max_num
     key = header.key
     if header.index_type == "T" and not key.startswith("T#"):
@@ -71,7 +61,7 @@ def query_message(broker: Searched, conn: Connection, command: Command) -> Answe
 
     def begin() -> KeySearch:
         most = min(count, broker.config.max_msgs_num_batch)
-        return broker.store.search(
+        return opened.store.search(
             header.topic,
             key,
             max_count=most,
@@ -81,7 +71,7 @@ def query_message(broker: Searched, conn: Connection, command: Command) -> Answe
         )
 
     def answer(search: KeySearch) -> bytes:
-        fields = QueryMessageResponse(*broker.store.indexed())
+        fields = QueryMessageResponse(*opened.store.indexed())
         if not search.found:
             return encode_response(
                 command, ResponseCode.QUERY_NOT_FOUND, fields, remark="can not find message, maybe time range not correct"
@@ -91,28 +81,28 @@ def query_message(broker: Searched, conn: Connection, command: Command) -> Answe
     async def in_turn() -> bytes:
         async with broker.searches:
             search = begin()
-            for wait in search_waits(broker.store, search):
+            for wait in search_waits(opened.store, search):
                 await wait()
             return answer(search)
 
     quick = begin()
-    return answer(quick) if next(search_waits(broker.store, quick), None) is None else Job(in_turn)
+    return answer(quick) if next(search_waits(opened.store, quick), None) is None else Job(in_turn)
 
 
-def query_consume_queue(broker: Searched, conn: Connection, command: Command) -> HandlerSteps:
+def query_consume_queue(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Units of a queue from `index` on, and what the group (if given) subscribes to."""
-    body, remark = yield from read_in_steps(broker.store.disk, partial(_units, broker, command.header(QueryConsumeQueue)))
+    body, remark = yield from read_in_steps(round_.opened.store.disk, partial(_units, round_.opened, command.header(QueryConsumeQueue)))
     return encode_response(command, ResponseCode.SUCCESS, remark=remark, body=(yield from encode_in_steps(body)))
 
 
-def _units(broker: Searched, header: QueryConsumeQueue) -> tuple[QueryConsumeQueueResponseBody, str | None]:
+def _units(opened: OpenStore, header: QueryConsumeQueue) -> tuple[QueryConsumeQueueResponseBody, str | None]:
     """Build the body of the answer. Also returns a remark if `index` is outside the queue."""
-    queue = None if header.topic is None or header.queue_id is None else broker.store.queue(header.topic, header.queue_id)
+    queue = None if header.topic is None or header.queue_id is None else opened.store.queue(header.topic, header.queue_id)
     if queue is None:
         raise RemoteProtocolError(f"{header.queue_id}@{header.topic} is not exist!", ResponseCode.SYSTEM_ERROR)
     body = QueryConsumeQueueResponseBody(max_queue_index=queue.max_offset, min_queue_index=queue.min_offset)
     if header.consumer_group is not None:
-        known = broker.clients.consumers.get(header.consumer_group)
+        known = opened.broker.clients.consumers.get(header.consumer_group)
         subscription = None if known is None else known.subscriptions.get(header.topic or "")
         if subscription is None:
             body.filter_data = f"{header.consumer_group}@{header.topic} is not online!"

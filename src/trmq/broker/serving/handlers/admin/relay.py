@@ -9,16 +9,14 @@ Source: ref:protocol#11.5, #11.6; `AdminBrokerProcessor#callConsumer`, `Broker2C
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Protocol
 
 import trio
 
 from trmq.broker.base.turns import finished
-from trmq.broker.services.clients.registry import ClientMembership, Clients
-from trmq.broker.serving.handlers.records import RecordSource, permitted_record
-from trmq.broker.tables.groups import GroupTable
-from trmq.broker.tables.topics import TopicTable
-from trmq.config import BrokerConfig
+from trmq.broker.services.clients.registry import ClientMembership
+from trmq.broker.serving.handlers.records import permitted_record
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.errors import ConnectionLost, MessageIllegal, RemoteProtocolError, RequestTimeout
 from trmq.host import address_text
 from trmq.log.base.cold_reads import read_in_steps
@@ -45,24 +43,14 @@ def _connections(members: Iterable[ClientMembership[Connection]]) -> list[Connec
     return [ConnectionBody(one.client_id, address_text(*one.conn.peer), one.language, one.version) for one in members]
 
 
-class Relaying(RecordSource, Protocol):
-    """The connected clients, and what a relayed request tells them."""
-
-    clients: Clients[Connection]
-    config: BrokerConfig
-    groups: GroupTable
-    long_work: trio.Lock
-    topics: TopicTable
-
-
-def consumer_connections(broker: Relaying, conn: Connection, command: Command) -> HandlerSteps:
+def consumer_connections(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """List the members and subscriptions of a consumer group.
 
     A group that pops is shown as CONSUME_PASSIVELY, like Apache's own consumers that pop. Only for that type do Apache's tools tell whether
     a group has consumed a message.
     """
     group = command.header(GetConsumerConnectionList).consumer_group
-    known = broker.clients.consumers.get(group)
+    known = round_.broker.clients.consumers.get(group)
     if known is None:
         raise RemoteProtocolError(f"the consumer group[{group}] not online", ResponseCode.CONSUMER_NOT_ONLINE)
     body = ConsumerConnection(
@@ -75,21 +63,21 @@ def consumer_connections(broker: Relaying, conn: Connection, command: Command) -
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(body)))
 
 
-def producer_connections(broker: Relaying, conn: Connection, command: Command) -> Answer:
+def producer_connections(round_: Round, conn: Connection, command: Command) -> Answer:
     group = command.header(GetProducerConnectionList).producer_group
-    members = broker.clients.producers.get(group)
+    members = round_.broker.clients.producers.get(group)
     if not members:
         raise RemoteProtocolError(f"the producer group[{group}] not exist", ResponseCode.SYSTEM_ERROR)
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(ProducerConnection(_connections(members.values()))))
 
 
-def all_producers(broker: Relaying, conn: Connection, command: Command) -> HandlerSteps:
+def all_producers(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """List the members of all producer groups, each with the wall time at which the broker last heard from it."""
-    now_ms = broker.store.now_ms()
+    now_ms = round_.opened.store.now_ms()
     now = trio.current_time()
     table = {}
     pace = Pace()
-    for group, members in list(broker.clients.producers.items()):
+    for group, members in list(round_.broker.clients.producers.items()):
         table[group] = [
             ProducerInfo(
                 one.client_id, f"/{address_text(*one.conn.peer)}", one.language, one.version, now_ms - int((now - one.heard) * 1000)
@@ -101,14 +89,16 @@ def all_producers(broker: Relaying, conn: Connection, command: Command) -> Handl
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(ProducerTableInfo(table))))
 
 
-def running_info(broker: Relaying, conn: Connection, command: Command) -> Answer:
+def running_info(round_: Round, conn: Connection, command: Command) -> Answer:
     """Ask a consumer for its running info."""
     header = command.header(GetConsumerRunningInfo)
-    return _relay(broker, command, group=header.consumer_group, client_id=header.client_id, fields=command.ext, body=b"")
+    return _relay(round_.broker, command, group=header.consumer_group, client_id=header.client_id, fields=command.ext, body=b"")
 
 
-def consume_directly(broker: Relaying, conn: Connection, command: Command) -> HandlerSteps:
+def consume_directly(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Have a consumer consume one stored message now. Without a client id, the first of the group."""
+    broker = round_.broker
+    opened = round_.opened
     header = command.header(ConsumeMessageDirectly)
     fields = dict(command.ext)
     fields["brokerName"] = broker.config.broker_name
@@ -122,7 +112,7 @@ def consume_directly(broker: Relaying, conn: Connection, command: Command) -> Ha
         offset = decode_message_id(header.msg_id or "")[1]
     except MessageIllegal as error:
         raise RemoteProtocolError(f"msgId: {error}", ResponseCode.INVALID_PARAMETER) from None
-    view = yield from read_in_steps(broker.store.disk, lambda: permitted_record(broker, conn, command, offset, "Sub"))
+    view = yield from read_in_steps(opened.store.disk, lambda: permitted_record(opened, conn, command, offset, "Sub"))
     if view is None:
         raise RemoteProtocolError(f"can not find message by the offset, {offset}", ResponseCode.SYSTEM_ERROR)
     client_id = header.client_id
@@ -141,7 +131,7 @@ def _check_size(fields: Mapping[str, str]) -> None:
         raise RemoteProtocolError(f"the header of a relayed request may have {FIELDS_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
 
 
-def _relay(broker: Relaying, command: Command, group: str, client_id: str, fields: Mapping[str, str], body: bytes) -> Job:
+def _relay(broker: BrokerProcess, command: Command, group: str, client_id: str, fields: Mapping[str, str], body: bytes) -> Job:
     """Return a job that sends the request to one consumer, and answers with that consumer's answer.
 
     A gRPC client may have a connection through each of several endpoints. They are tried in turn, within one deadline. Raises
@@ -178,8 +168,9 @@ def _relay(broker: Relaying, command: Command, group: str, client_id: str, field
     return Job(ask)
 
 
-def consumer_status(broker: Relaying, conn: Connection, command: Command) -> Answer:
+def consumer_status(round_: Round, conn: Connection, command: Command) -> Answer:
     """Ask the members of a group (or one, by `clientAddr`, which holds a client id) for their offsets in a topic."""
+    broker = round_.broker
     header = command.header(GetConsumerStatus)
     known = broker.clients.consumers.get(header.group)
     if known is None or not known.members:

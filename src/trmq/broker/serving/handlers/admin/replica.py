@@ -5,26 +5,21 @@ Source: ref:ha#3; `AdminBrokerProcessor#getBrokerHaStatus`.
 
 from __future__ import annotations
 
-from typing import Protocol
-
 from msgspec.structs import replace
 
 from trmq.broker.base.transitions import RoleChange
 from trmq.broker.base.turns import joined_in_steps
 from trmq.broker.services.access import users
-from trmq.broker.services.changes.base import Changes
-from trmq.broker.services.cluster.registration import Registration
 from trmq.broker.services.cluster.replication import Replication
 from trmq.broker.serving.handlers.cold import waits_for_the_disk
-from trmq.broker.serving.positions.divergence import LogHistory, note_lacking_messages, note_whole_former_master, with_divergences
-from trmq.broker.serving.switching.role_change import RoleCandidate, request_change
-from trmq.broker.tables.table import Tables
+from trmq.broker.serving.positions.divergence import note_lacking_messages, note_whole_former_master, with_divergences
+from trmq.broker.serving.switching.role_change import request_change
+from trmq.broker.state.round import Round
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, RemoteProtocolError
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.replica.join_protocol import answer_join, identity_of
 from trmq.replica.slave import Slave
-from trmq.replica.standing.group_file import GroupFile
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.report import HAClientRuntimeInfo, HAConnectionRuntimeInfo, HARuntimeInfo
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -32,80 +27,63 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.replica import ChangeRole, Join
 
 
-class Joined(LogHistory, Protocol):
-    """What a master needs to admit a slave."""
-
-    changes: Changes
-    group_file: GroupFile
-    registration: Registration
-    replication: Replication
-
-    @property
-    def public_address(self) -> str: ...
-
-
 @waits_for_the_disk
-def join(broker: Joined, conn: Connection, command: Command) -> Answer:
+def join(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer a slave that asks to follow this master. It gets a token if its log is a prefix of this one, and otherwise the reason."""
+    broker = round_.broker
+    opened = round_.opened
     header = command.header(Join)
-    master = broker.replication.master
+    master = round_.replication.master
     if master is None:
         raise RemoteProtocolError(f"the broker at {broker.public_address} is no master", ResponseCode.NO_PERMISSION)
-    log_id = broker.identity.log_id or broker.identity.store_id
-    lacks_from = broker.group_file.lacks_from
+    log_id = opened.identity.log_id or opened.identity.store_id
+    lacks_from = opened.group_file.lacks_from
     if header.max_offset == header.min_offset and lacks_from is None:
-        broker.changes.prepare_for_empty_slave(from_last_file=header.sync_from_last_file)
+        round_.changes.prepare_for_empty_slave(from_last_file=header.sync_from_last_file)
     answer = answer_join(master.sessions, join=header, ip=conn.peer[0], refused=master.refuse, log_id=log_id, lacks_from=lacks_from)
     if answer.token:
-        broker.replication.slave_joined(conn, identity_of(header))
-        broker.changes.slave_joined()
+        round_.replication.slave_joined(conn, identity_of(header))
+        round_.changes.slave_joined()
         # The slave is the former master, and its log has lost nothing. That may show that the promotion has lost nothing either.
         if header.is_whole:
             note_whole_former_master(broker, header.max_offset)
     # The slave has records that this log lacks, and consumers may have read them.
     elif answer.verdict in ("longer", "diverged"):
-        note_lacking_messages(broker, header.max_offset)
-    answer = replace(with_divergences(broker, answer), ha_address=broker.registration.ha_address, records_all=lacks_from is None)
+        note_lacking_messages(opened, header.max_offset)
+    answer = replace(with_divergences(opened, answer), ha_address=broker.registration.ha_address, records_all=lacks_from is None)
     return encode_response(command, ResponseCode.SUCCESS, answer)
 
 
-class Replica(RoleCandidate, Protocol):
-    """What it takes to change the role, and to report the log and the tables in either role."""
-
-    group_file: GroupFile
-    tables: Tables
-
-
-def change_role(broker: Replica, conn: Connection, command: Command) -> Answer:
+def change_role(round_: Round, conn: Connection, command: Command) -> Answer:
     """Make a broker of a manual group a master or a slave. The remark of a promotion says what the group may lose by it."""
     header = command.header(ChangeRole)
 
     async def change() -> None:
         try:
-            await request_change(broker, RoleChange(header.broker_role, header.broker_id))
+            await request_change(round_.broker, round_, RoleChange(header.broker_role, header.broker_id))
         except ConfigError as error:
             raise RemoteProtocolError(str(error), ResponseCode.NO_PERMISSION) from None
         if not command.is_oneway:
-            lost = broker.group_file.lost_by_promotion if broker.is_slave and header.broker_role != "SLAVE" else ""
+            lost = round_.opened.group_file.lost_by_promotion if round_.broker.is_slave and header.broker_role != "SLAVE" else ""
             conn.post(encode_response(command, ResponseCode.SUCCESS, remark=lost or None), soon=False)
             conn.flush_now()  # before the round ends this connection
 
     return Job(change)
 
 
-def reset_flush_offset(broker: Replica, conn: Connection, command: Command) -> Answer:
+def reset_flush_offset(round_: Round, conn: Connection, command: Command) -> Answer:
     """Refuse this request at a slave, and ignore it at a master. Apache's slave stores the offset, for acting as the master."""
-    if broker.is_slave:
+    if round_.broker.is_slave:
         remark = "a trmq slave keeps no flush offset of its master, because it never acts as the master: use `trmq ha promote`"
         raise RemoteProtocolError(remark, ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
     return encode_response(command, ResponseCode.SUCCESS)
 
 
-def ha_status(broker: Replica, conn: Connection, command: Command) -> Answer:
+def ha_status(round_: Round, conn: Connection, command: Command) -> Answer:
     """The replication status, in Apache's format."""
-    slave = broker.replication.slave
-    end = broker.store.max_phy
-    body = _master_status(broker.config, broker.replication, end) if slave is None else _slave_status(slave, end)
+    slave = round_.replication.slave
+    end = round_.opened.store.max_phy
+    body = _master_status(round_.broker.config, round_.replication, end) if slave is None else _slave_status(slave, end)
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(body))
 
 
@@ -140,11 +118,12 @@ def _master_status(config: BrokerConfig, replication: Replication, end: int) -> 
     )
 
 
-def own_table(broker: Replica, conn: Connection, command: Command) -> HandlerSteps:
+def own_table(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Send a slave the text of a table that Apache lacks. The request for the sealed users needs no `path`."""
+    broker = round_.broker
     path = users.PATH if command.code == RequestCode.TRMQ_GET_USERS else command.ext.get("path", "")
     if (table := broker.tables.by_path.get(path)) is None or not table.is_own:
         raise RemoteProtocolError("this broker has no such table", ResponseCode.QUERY_NOT_FOUND)
-    fields = {users.COPIED_BELOW: str(0 if broker.is_slave else broker.store.max_phy)}
+    fields = {users.COPIED_BELOW: str(0 if broker.is_slave else round_.opened.store.max_phy)}
     text = yield from joined_in_steps(table.encode())
     return encode_response(command, ResponseCode.SUCCESS, fields, body=text)

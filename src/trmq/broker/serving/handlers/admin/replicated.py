@@ -3,19 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Protocol
 
-from trmq.broker.services.access.guard import Guard
 from trmq.broker.services.access.policy import Need
-from trmq.broker.services.access.users import UserTable
-from trmq.broker.services.changes.base import Changes
-from trmq.broker.services.cluster.replication import Replication
-from trmq.broker.tables.metadata import Metadata
-from trmq.broker.tables.topics import TopicTable
-from trmq.config import BrokerConfig
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.host import Buffer
-from trmq.remoting import Connection, RemotingClient, parse_address
-from trmq.replica.standing.group_file import GroupFile
+from trmq.remoting import Connection, parse_address
 from trmq.wire.command import Command
 from trmq.wire.signature import referral
 
@@ -26,28 +19,11 @@ CALLERS_IP = "onBehalfOfAddress"
 MASTER_S = 20.0
 
 
-class SharedChanges(Protocol):
-    """What is used of the broker to pass a change on to the master, to check its caller there, and to make it durable."""
-
-    changes: Changes
-    config: BrokerConfig
-    group_file: GroupFile
-    guard: Guard
-    metadata: Metadata
-    remoting: RemotingClient
-    replication: Replication
-    topics: TopicTable
-    users: UserTable
-
-    @property
-    def public_address(self) -> str: ...
-    def now_ms(self) -> int: ...
-
-
 def request_to_master(
-    broker: SharedChanges, master: str, conn: Connection, command: Command, fields: Mapping[str, str], body: Buffer
+    round_: Round, master: str, conn: Connection, command: Command, fields: Mapping[str, str], body: Buffer
 ) -> Callable[[], Awaitable[Command]]:
     """Return a function with which a slave sends a change to its master, in the name of the original caller."""
+    broker = round_.broker
     caller = broker.guard.caller(command)
     name = "" if caller is None else caller.user.name
     # Only the two configured users may name a caller. The master may have deleted a Super user that this slave still knows.
@@ -55,16 +31,16 @@ def request_to_master(
     passed_on = {**fields, ON_BEHALF_OF: first, CALLERS_IP: conn.peer[0]}
 
     async def request() -> Command:
-        answer = await broker.remoting.request(master, command.code, passed_on, body, timeout=MASTER_S)
+        answer = await round_.remoting.request(master, command.code, passed_on, body, timeout=MASTER_S)
         # A slave without an admin listener got the request at its port for all clients, so it must not be a bridge to the master's.
         if broker.config.admin_listen_port and (referred := referral(answer, parse_address(master))) is not None:
-            answer = await broker.remoting.request(referred[0], command.code, passed_on, body, timeout=MASTER_S)
+            answer = await round_.remoting.request(referred[0], command.code, passed_on, body, timeout=MASTER_S)
         return answer
 
     return request
 
 
-def check_first_caller(broker: SharedChanges, conn: Connection, command: Command) -> None:
+def check_first_caller(broker: BrokerProcess, conn: Connection, command: Command) -> None:
     """At the master, check the rights of the user for whom a slave passes on a change.
 
     Raises `RemoteProtocolError` if that user may not make it. The slave may check less than its master.

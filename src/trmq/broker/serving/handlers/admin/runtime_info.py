@@ -14,7 +14,9 @@ from trmq.broker.services.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS
 from trmq.broker.serving.handlers.cold import waits_for_the_disk
 from trmq.broker.serving.reports import capacity
 from trmq.broker.serving.switching import late_log
-from trmq.broker.state import BrokerState
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.common import installation
 from trmq.common.group_counts import GROUP_COUNT_FIELD
 from trmq.message import TIMER_TOPIC
@@ -33,21 +35,23 @@ POOL_CAPACITY = {"send": 10_000, "pull": 100_000, "litePull": 100_000, "query": 
 
 
 @waits_for_the_disk
-def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+def runtime_info(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer with the broker's runtime info, sorted by key. A request with `CLOCK_FIELD` gets only a reading of the clock."""
+    broker = round_.broker
+    opened = round_.opened
     if CLOCK_FIELD in command.ext:
-        reading = msgspec.json.encode(broker.clock_keeper.reading()).decode()
+        reading = msgspec.json.encode(opened.clock_keeper.reading()).decode()
         return encode_response(command, ResponseCode.SUCCESS, body=encode_body(KVTable({CLOCK_FIELD: reading})))
-    table = _about_broker(broker) | _about_store(broker) | _about_traffic(broker) | _absent_parts()
-    table |= broker.replication.report() | _about_loop() | broker.clients.conflicts.report()
-    table |= broker.guard.report() | broker.log_start.report() | broker.retention.report() | capacity.report(broker)
-    table |= broker.fitness.report()
-    for feature in broker.features:
+    table = _about_broker(broker) | _about_store(opened) | _about_traffic(opened) | _absent_parts()
+    table |= round_.replication.report() | _about_loop() | broker.clients.conflicts.report()
+    table |= broker.guard.report() | opened.log_start.report() | opened.retention.report() | capacity.report(round_)
+    table |= opened.fitness.report()
+    for feature in opened.features:
         table |= feature.report()
-    if broker.failover is not None:
-        table |= broker.failover.report() | late_log.report(broker.config, broker.group_file)
-    if broker.duplicates is not None:
-        table |= broker.duplicates.report()
+    if opened.failover is not None:
+        table |= opened.failover.report() | late_log.report(broker.config, opened.group_file)
+    if opened.duplicates is not None:
+        table |= opened.duplicates.report()
     if broker.registration.missed_master:
         table["haMissedMaster"] = broker.registration.missed_master
     if broker.topics.is_withheld and not broker.is_slave:
@@ -64,7 +68,7 @@ def runtime_info(broker: BrokerState, conn: Connection, command: Command) -> Ans
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(KVTable(dict(sorted(table.items())))))
 
 
-def _about_broker(broker: BrokerState) -> dict[str, str]:
+def _about_broker(broker: BrokerProcess) -> dict[str, str]:
     put = broker.stats.mornings()["put"]
     get = broker.stats.mornings()["get"]
     return {
@@ -84,8 +88,9 @@ def _about_broker(broker: BrokerState) -> dict[str, str]:
     }
 
 
-def _about_store(broker: BrokerState) -> dict[str, str]:
-    store = broker.store
+def _about_store(opened: OpenStore) -> dict[str, str]:
+    broker = opened.broker
+    store = opened.store
     disk = broker.host.disk
     folder = store.config.commit_log_path
     total, free = disk.space(folder)
@@ -101,17 +106,17 @@ def _about_store(broker: BrokerState) -> dict[str, str]:
         "dispatchMaxBuffer": "0",
         "remainHowManyDataToFlush": _readable(store.max_phy - store.flushed),
         "earliestMessageTimeStamp": str(store.earliest_ms()),
-        "storeProblem": broker.disk_full.problem,
-        "pageCacheLockTimeMills": str(round(broker.batcher.blocked_s * 1000)),
+        "storeProblem": broker.disk_full.problem(opened.store),
+        "pageCacheLockTimeMills": str(round(opened.batcher.blocked_s * 1000)),
         "remainTransientStoreBufferNumbs": str((1 << 31) - 1),
     }
 
 
-def _about_traffic(broker: BrokerState) -> dict[str, str]:
-    stats = broker.stats
+def _about_traffic(opened: OpenStore) -> dict[str, str]:
+    stats = opened.broker.stats
     latencies = stats.latencies()
     puts = max(1, stats.puts)
-    size = broker.store.max_phy - broker.phy_at_start
+    size = opened.store.max_phy - opened.phy_at_start
     transferred = stats.triple("transferred")
     return {
         "putTps": stats.triple("puts"),

@@ -10,37 +10,30 @@ from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import Protocol
 
 import attrs
 
 from trmq.broker.base.turns import joined_in_steps
-from trmq.broker.features.delay.service import DelayService
-from trmq.broker.services.changes.base import Changes
-from trmq.broker.services.stats import BrokerStats
 from trmq.broker.serving.handlers.jobs import after
-from trmq.broker.serving.static_topics.parts import RouteFinder
-from trmq.broker.tables.offsets import HAS_CHANGES_BELOW, MAX_PHY, WITH_RESETS, OffsetTable
-from trmq.broker.tables.updates import UpdateTable, as_words
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
+from trmq.broker.tables.offsets import HAS_CHANGES_BELOW, MAX_PHY, WITH_RESETS
+from trmq.broker.tables.updates import as_words
 from trmq.common import client_times
-from trmq.config import BrokerConfig, changed, properties_text
+from trmq.config import changed, properties_text
 from trmq.config.properties import format_properties
 from trmq.config.updates import ADDRESS_KEYS, GROUP_KEYS, PATH, UPDATABLE
 from trmq.errors import ConfigError, ConnectionLost, RemoteProtocolError, RequestTimeout
-from trmq.host import Address
-from trmq.log import Store, StoreService
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
-from trmq.replica.standing.assignment import Failover
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.access import REPLICATED
 from trmq.wire.bodies.report import BrokerStatsData, BrokerStatsItem
-from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.admin import GetBrokerConfigResponse, ViewBrokerStatsData
 
-from .announced import Announcing, announce, announced
-from .replicated import ON_BEHALF_OF, SharedChanges, check_first_caller, request_to_master
+from .announced import announce, announced
+from .replicated import ON_BEHALF_OF, check_first_caller, request_to_master
 from .static_topic import drop_expired_parts
 
 logger = logging.getLogger("trmq.broker")
@@ -52,23 +45,11 @@ CORES = "clientCallbackExecutorThreads=1\n"
 """`mqadmin exportMetrics` reports this key as the number of cores that the broker uses."""
 
 
-class Inspected(Protocol):
-    """The parts whose content an operator or a slave asks for."""
-
-    address: Address
-    config: BrokerConfig
-    config_version: DataVersion
-    delay: DelayService
-    failover: Failover | None
-    offsets: OffsetTable
-    changes: Changes
-    stats: BrokerStats
-    store: Store
-
-
-def get_config(broker: Inspected, conn: Connection, command: Command) -> Answer:
+def get_config(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer with the configuration as `key=value` lines. Under Raft, the list of peers shows the present voters."""
-    voters = broker.failover and broker.failover.voters
+    broker = round_.broker
+    opened = round_.opened
+    voters = opened.failover and opened.failover.voters
     config = attrs.evolve(broker.config, dleger_peers=voters) if voters else broker.config
     if not config.listen_port:  # a tool behind the proxy recognises the broker by the port that it has got
         config = attrs.evolve(config, listen_port=broker.address[1])
@@ -77,21 +58,16 @@ def get_config(broker: Inspected, conn: Connection, command: Command) -> Answer:
     return encode_response(command, ResponseCode.SUCCESS, GetBrokerConfigResponse(version), body=text.encode())
 
 
-class Settings(SharedChanges, Announcing, Protocol):
-    """The parts of the broker that a change of the configuration needs."""
-
-    updates: UpdateTable
-
-
-def update_config(broker: Settings, conn: Connection, command: Command) -> Answer:
+def update_config(round_: Round, conn: Connection, command: Command) -> Answer:
     """Apply `key=value` lines: all of them or, if one is refused, none."""
+    broker = round_.broker
     values = _checked_values(broker, command)
     check_first_caller(broker, conn, command)
     if ADDRESS_KEYS.isdisjoint(values):
-        return _update(broker, conn, command, values)
+        return _update(round_, conn, command, values)
     # The request changes the address that the broker announces. The answer waits for the name servers, so that routes have the new one.
-    announce(broker, values)
-    others = _update(broker, conn, command, {key: value for key, value in values.items() if key not in ADDRESS_KEYS})
+    announce(round_, values)
+    others = _update(round_, conn, command, {key: value for key, value in values.items() if key not in ADDRESS_KEYS})
 
     async def answer() -> bytes | None:
         await announced(broker.registration)
@@ -100,32 +76,33 @@ def update_config(broker: Settings, conn: Connection, command: Command) -> Answe
     return Job(answer)
 
 
-def _update(broker: Settings, conn: Connection, command: Command, values: dict[str, str]) -> Job:
+def _update(round_: Round, conn: Connection, command: Command, values: dict[str, str]) -> Job:
     """Apply checked values, and return the job that answers.
 
     The `shared` keys belong to the whole broker group, so a slave calls `_pass_on` for them. The `own` keys belong to this broker alone.
     """
+    broker = round_.broker
     shared = {key: value for key, value in values.items() if key in GROUP_KEYS}
     own = {key: value for key, value in values.items() if key not in shared}
     if not shared:
         return _set_own(broker, command, own)
     if broker.is_slave:
-        return _pass_on(broker, conn, command, shared, own)
-    if newer := broker.replication.newer:
+        return _pass_on(round_, conn, command, shared, own)
+    if newer := round_.replication.newer:
         remark = f"nothing was changed, because this broker was replaced: ask the master of {broker.config.broker_name} at {newer}"
         raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
     broker.updates.set_for_group(shared)
     broker.updates.set_own(own)
 
     async def answer() -> bytes:
-        if (warning := (await broker.changes.confirmed(PATH, SLAVES_S)).warning) is not None:
+        if (warning := (await round_.changes.confirmed(PATH, SLAVES_S)).warning) is not None:
             logger.warning("%s: %s", as_words(shared), warning)
         return encode_response(command, ResponseCode.SUCCESS, {REPLICATED: "true"}, remark=warning)
 
     return Job(answer)
 
 
-def _checked_values(broker: Settings, command: Command) -> dict[str, str]:
+def _checked_values(broker: BrokerProcess, command: Command) -> dict[str, str]:
     """Parse the request's body, and return its values by key. Raises `RemoteProtocolError` if a key or a value is refused."""
     try:
         text = command.body.decode()
@@ -147,19 +124,20 @@ def _checked_values(broker: Settings, command: Command) -> dict[str, str]:
     return done
 
 
-def _set_own(broker: Settings, command: Command, values: dict[str, str], warning: str | None = None) -> Job:
+def _set_own(broker: BrokerProcess, command: Command, values: dict[str, str], warning: str | None = None) -> Job:
     """Set values for this broker alone, and return the job that answers when they are saved."""
     broker.updates.set_own(values)
     return after(broker.metadata.saved, encode_response(command, ResponseCode.SUCCESS, remark=warning))
 
 
-def _pass_on(broker: Settings, conn: Connection, command: Command, shared: dict[str, str], own: dict[str, str]) -> Job:
+def _pass_on(round_: Round, conn: Connection, command: Command, shared: dict[str, str], own: dict[str, str]) -> Job:
     """At a slave: ask the master to set the `shared` values, and then set the `own` values here.
 
     Without a master, a slave of a manual group sets the shared values provisionally. A slave of an elected group refuses: the next master
     comes soon, and its settings would undo the change.
     """
-    master = broker.replication.followed
+    broker = round_.broker
+    master = round_.replication.followed
     # A manual master may stay away for long, and the operator may need a setting meanwhile, such as slaveReadEnable.
     if master is None and not broker.config.elects and ON_BEHALF_OF not in command.ext:
         broker.updates.set_provisionally(shared)
@@ -174,7 +152,7 @@ def _pass_on(broker: Settings, conn: Connection, command: Command, shared: dict[
     if master.token is None:  # Apache's master gives no token, and shares no settings
         return _set_own(broker, command, shared | own)
     request = request_to_master(
-        broker, master=master.name, conn=conn, command=command, fields={}, body=format_properties(shared.items()).encode()
+        round_, master=master.name, conn=conn, command=command, fields={}, body=format_properties(shared.items()).encode()
     )
 
     async def ask() -> bytes | None:
@@ -194,47 +172,42 @@ def _pass_on(broker: Settings, conn: Connection, command: Command, shared: dict[
     return Job(ask)
 
 
-def all_consumer_offsets(broker: Inspected, conn: Connection, command: Command) -> HandlerSteps:
+def all_consumer_offsets(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Answer with the table of consumer offsets, and with the log's end. A trmq slave also gets trmq's own fields, such as resets."""
+    opened = round_.opened
     for_slave = WITH_RESETS in command.ext
-    start = {HAS_CHANGES_BELOW: str(broker.changes.applied_below(broker.store.max_phy))} if for_slave else {}
-    text = yield from joined_in_steps(broker.offsets.pieces("slave" if for_slave else "apache"))
-    return encode_response(command, ResponseCode.SUCCESS, start | {MAX_PHY: str(broker.store.max_phy)}, body=text)
+    start = {HAS_CHANGES_BELOW: str(round_.changes.applied_below(opened.store.max_phy))} if for_slave else {}
+    text = yield from joined_in_steps(round_.broker.offsets.pieces("slave" if for_slave else "apache"))
+    return encode_response(command, ResponseCode.SUCCESS, start | {MAX_PHY: str(opened.store.max_phy)}, body=text)
 
 
-def all_delay_offsets(broker: Inspected, conn: Connection, command: Command) -> Answer:
+def all_delay_offsets(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer with how far the messages of each delay level are delivered, and with the log's end."""
-    return encode_response(command, ResponseCode.SUCCESS, {MAX_PHY: str(broker.store.max_phy)}, body=broker.delay.text())
+    return encode_response(command, ResponseCode.SUCCESS, {MAX_PHY: str(round_.opened.store.max_phy)}, body=round_.opened.delay.text())
 
 
-def stats_data(broker: Inspected, conn: Connection, command: Command) -> Answer:
+def stats_data(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer with one statistic's sum, rate and average, over a minute, an hour and a day."""
     header = command.header(ViewBrokerStatsData)
-    found = broker.stats.windows(header.stats_name, header.stats_key)
+    found = round_.broker.stats.windows(header.stats_name, header.stats_key)
     if found is None:
         raise RemoteProtocolError(f"The stats <{header.stats_name}> <{header.stats_key}> not exist", ResponseCode.SYSTEM_ERROR)
     minute, hour, day = (BrokerStatsItem(one.sum, one.tps, one.average) for one in found)
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(BrokerStatsData(minute, hour, day)))
 
 
-class Cleaned(RouteFinder, Protocol):
-    """The store, and the static topics whose parts expire with it."""
-
-    store_service: StoreService
-
-
-def clean_consume_queues(broker: Cleaned, conn: Connection, command: Command) -> Answer:
+def clean_consume_queues(round_: Round, conn: Connection, command: Command) -> Answer:
     """Raise the queues' minimums to the log's beginning and remove the files below. Static topics forget their expired parts."""
 
     async def clean() -> bytes:
-        await broker.store_service.cleaner.follow_min()
-        if not broker.config.is_slave:
-            await drop_expired_parts(broker)
+        await round_.opened.store_service.cleaner.follow_min()
+        if not round_.broker.config.is_slave:
+            await drop_expired_parts(round_)
         return encode_response(command, ResponseCode.SUCCESS)
 
     return Job(clean)
 
 
-def delete_expired_log(broker: Cleaned, conn: Connection, command: Command) -> Answer:
+def delete_expired_log(round_: Round, conn: Connection, command: Command) -> Answer:
     """Delete the segments older than fileReservedTime now, without waiting for deleteWhen."""
-    return after(partial(broker.store_service.cleaner.expire, any_hour=True), encode_response(command, ResponseCode.SUCCESS))
+    return after(partial(round_.opened.store_service.cleaner.expire, any_hour=True), encode_response(command, ResponseCode.SUCCESS))

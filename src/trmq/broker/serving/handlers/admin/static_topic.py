@@ -12,14 +12,13 @@ Source: `AdminBrokerProcessor#updateAndCreateStaticTopic`, `MQAdminUtils#remappi
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Protocol
 
 import msgspec
 from msgspec.structs import replace
 
-from trmq.broker.services.cluster.registration import Registration
-from trmq.broker.serving.static_topics.parts import RouteFinder, forward
-from trmq.broker.serving.static_topics.remapping import Remapper, mapping_confirmed, watch_remapping
+from trmq.broker.serving.static_topics.parts import forward
+from trmq.broker.serving.static_topics.remapping import mapping_confirmed, watch_remapping
+from trmq.broker.state.round import Round
 from trmq.broker.tables.mappings import BYTES_MAX, TOPICS_MAX, merged, refused
 from trmq.broker.tables.topics import TopicTable
 from trmq.config import BrokerConfig
@@ -37,15 +36,9 @@ from trmq.wire.headers.pull import OffsetResponse
 from .topic import answer_when_published, check_config
 
 
-class StaticTopics(Remapper, Protocol):
-    """What it takes to change a mapping, and to publish it."""
-
-    registration: Registration
-    store: Store
-
-
-def update_static_topic(broker: StaticTopics, conn: Connection, command: Command) -> HandlerSteps:
+def update_static_topic(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Create a static topic, or merge a new mapping into the known one. The answer waits until the mapping is durable."""
+    broker = round_.broker
     header = command.header(CreateTopic)
     if len(command.body) > 2 * BYTES_MAX:
         raise RemoteProtocolError(f"a mapping may have {BYTES_MAX} bytes: use fewer queues", ResponseCode.INVALID_PARAMETER)
@@ -58,17 +51,17 @@ def update_static_topic(broker: StaticTopics, conn: Connection, command: Command
     check_config(broker.config, broker.topics, config)
     old = broker.topics.mappings.get(header.topic)
     mapping = merged(old, asked, force=bool(header.force))
-    if (why := _problem(broker.config, broker.store, broker.topics, config, mapping, new=old is None)) is not None:
+    if (why := _problem(broker.config, round_.opened.store, broker.topics, config, mapping, new=old is None)) is not None:
         raise refused(mapping, why)
     broker.topics.update(config, mapping)
-    watch_remapping(broker, header.topic)
+    watch_remapping(round_, header.topic)
     for _, part in mapping.own():
         broker.holds.arrived(header.topic, part.queue_id, 0)  # held pulls learn that their queue has moved
-    published = answer_when_published(broker.changes, broker.registration, command)
+    published = answer_when_published(round_.changes, broker.registration, command)
 
     async def answer() -> bytes | None:
         frame = await published.run()
-        await mapping_confirmed(broker)
+        await mapping_confirmed(round_)
         return frame
 
     return Job(answer)
@@ -94,23 +87,23 @@ def _problem(
     return None
 
 
-async def drop_expired_parts(broker: RouteFinder) -> None:
+async def drop_expired_parts(round_: Round) -> None:
     """Forget the oldest parts of each queue that have no messages any more. Then the queue no longer needs their brokers."""
-    topics = broker.topics
+    topics = round_.broker.topics
     for topic in list(topics.mappings):
         if (mapping := topics.mappings.get(topic)) is None:
             continue
         hosted = dict(mapping.hosted_queues)
         for number in mapping.led():
-            while len(parts := hosted[number]) > 1 and parts[1].logic_offset >= 0 and await _is_empty(broker, topic, parts[0]):
+            while len(parts := hosted[number]) > 1 and parts[1].logic_offset >= 0 and await _is_empty(round_, topic, parts[0]):
                 hosted[number] = parts[1:]
         if hosted != mapping.hosted_queues and topics.mappings.get(topic) is mapping:
             topics.update(topics.table[topic], replace(mapping, hosted_queues=hosted))
 
 
-async def _is_empty(broker: RouteFinder, topic: str, part: Part) -> bool:
+async def _is_empty(round_: Round, topic: str, part: Part) -> bool:
     """Ask the part's broker group whether the part has no messages. False if that cannot be learned."""
     with suppress(TrmqError):  # a refusal has no offset
-        low, high = [await forward(broker, topic, part, code, {}) for code in (RequestCode.GET_MIN_OFFSET, RequestCode.GET_MAX_OFFSET)]
+        low, high = [await forward(round_, topic, part, code, {}) for code in (RequestCode.GET_MIN_OFFSET, RequestCode.GET_MAX_OFFSET)]
         return low.header(OffsetResponse).offset >= high.header(OffsetResponse).offset
     return False

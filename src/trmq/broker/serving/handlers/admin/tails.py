@@ -5,28 +5,29 @@ from __future__ import annotations
 from functools import partial
 
 from trmq.broker.serving.handlers.jobs import after
+from trmq.broker.state.round import Round
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.tails import ForcedTailList, ReadTail, SettleTail
 
-from .failover import Elected
+
+def list_tails(round_: Round, conn: Connection, command: Command) -> Answer:
+    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(ForcedTailList(list(round_.broker.forced_tails.tails.values()))))
 
 
-def list_tails(broker: Elected, conn: Connection, command: Command) -> Answer:
-    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(ForcedTailList(list(broker.forced_tails.tails.values()))))
-
-
-def read_tail(broker: Elected, conn: Connection, command: Command) -> Answer:
+def read_tail(round_: Round, conn: Connection, command: Command) -> Answer:
     header = command.header(ReadTail)
 
     async def work() -> bytes:
-        return encode_response(command, ResponseCode.SUCCESS, body=await broker.forced_tails.read(header.name, header.position))
+        return encode_response(command, ResponseCode.SUCCESS, body=await round_.broker.forced_tails.read(header.name, header.position))
 
     return Job(work)
 
 
-def settle_tail(broker: Elected, conn: Connection, command: Command) -> Answer:
+def settle_tail(round_: Round, conn: Connection, command: Command) -> Answer:
     header = command.header(SettleTail)
-    return after(partial(broker.forced_tails.settle, header.name, given_up=header.given_up), encode_response(command, ResponseCode.SUCCESS))
+    return after(
+        partial(round_.broker.forced_tails.settle, header.name, given_up=header.given_up), encode_response(command, ResponseCode.SUCCESS)
+    )

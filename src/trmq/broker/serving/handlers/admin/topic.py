@@ -16,7 +16,8 @@ from trmq.broker.services.cluster.registration import TELL_S, Registration
 from trmq.broker.services.stats import TOPIC_PUT_NUMS
 from trmq.broker.serving.handlers.jobs import after
 from trmq.broker.serving.upkeep.topic_removal import delete_topics
-from trmq.broker.state import BrokerState
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.broker.tables import attributes
 from trmq.broker.tables.deletion import removal
 from trmq.broker.tables.topics import PATH, TopicTable, width
@@ -61,8 +62,10 @@ DELETIONS_MAX = 10_000
 """The most names in one request to delete topics or groups. Each is noted in the table of deletions, and other deletions wait meanwhile."""
 
 
-def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+def update_topic(round_: Round, conn: Connection, command: Command) -> Answer:
     """Create or change one topic. With `IF_ABSENT`, a topic that exists stays as it is."""
+    broker = round_.broker
+    opened = round_.opened
     header = command.header(CreateTopic)
     known = broker.topics.get(header.topic)
     if known is not None and IF_ABSENT in command.ext:
@@ -78,18 +81,20 @@ def update_topic(broker: BrokerState, conn: Connection, command: Command) -> Ans
         attributes=attributes.changed(known.attributes if known else {}, attributes.parse(header.attributes), attributes.TOPIC_VALUES),
     )
     check_config(broker.config, broker.topics, config)
-    _check_rights(broker, conn, command, known, config)
+    _check_rights(opened, conn, command, known, config)
     # A request that changes nothing is answered at once only if the topic is durable. Under elections that is not known: the record of the
     # earlier change may not be committed yet.
-    is_durable = not broker.changes.commits_first and broker.metadata.is_saved(PATH)
+    is_durable = not round_.changes.commits_first and broker.metadata.is_saved(PATH)
     if config == known and is_durable:
         return encode_response(command, ResponseCode.SUCCESS)
-    _update(broker, config)
-    return answer_when_published(broker.changes, broker.registration, command)
+    _update(opened, config)
+    return answer_when_published(round_.changes, broker.registration, command)
 
 
-def update_topics(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+def update_topics(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Create or change several topics. All are checked before the first is changed."""
+    broker = round_.broker
+    opened = round_.opened
     asked = yield from decode_in_steps(command.body, CreateTopicListBody)
     wanted = []
     pace = Pace()
@@ -100,33 +105,34 @@ def update_topics(broker: BrokerState, conn: Connection, command: Command) -> Ha
         kept = attributes.changed(known.attributes if known else {}, config.attributes, attributes.TOPIC_VALUES)
         config = msgspec.structs.replace(config, attributes=kept)
         check_config(broker.config, broker.topics, config)
-        _check_rights(broker, conn, command, known, config)
-        if config != known or broker.changes.commits_first:
+        _check_rights(opened, conn, command, known, config)
+        if config != known or round_.changes.commits_first:
             wanted.append(config)
     for config in wanted:
-        _update(broker, config)
+        _update(opened, config)
         if pace.due():
             yield
-    return answer_when_published(broker.changes, broker.registration, command)
+    return answer_when_published(round_.changes, broker.registration, command)
 
 
-def _check_rights(broker: BrokerState, conn: Connection, command: Command, known: TopicConfig | None, config: TopicConfig) -> None:
+def _check_rights(opened: OpenStore, conn: Connection, command: Command, known: TopicConfig | None, config: TopicConfig) -> None:
     """Raise `RemoteProtocolError` unless the caller may make this change. `known` is the present configuration, or None.
 
     A stricter retention loses messages as a purge does, so it needs the same right.
     """
+    broker = opened.broker
     broker.guard.check_change(conn, command, on_topic, config.topic_name, known, config)
-    brokers_hours = broker.store.config.reserve_ms / HOUR_MS
+    brokers_hours = opened.store.config.reserve_ms / HOUR_MS
     if known is not None and RetentionRule.of(config.attributes).is_stricter(RetentionRule.of(known.attributes), brokers_hours):
         broker.guard.check_topic(conn, command, config.topic_name, "Delete", hidden=False)
 
 
-def _update(broker: BrokerState, config: TopicConfig) -> None:
+def _update(opened: OpenStore, config: TopicConfig) -> None:
     """Store a topic's checked configuration."""
     # The topic loses queues. Without this note, a new master would show them again, because they have messages (`tables.deletion`).
-    if (known := broker.topics.get(config.topic_name)) is not None and width(config) < width(known):
-        broker.deleted.note(removal(config.topic_name, width(config)), broker.store.max_phy)
-    broker.topics.update(broker.lite.with_expired(config))
+    if (known := opened.broker.topics.get(config.topic_name)) is not None and width(config) < width(known):
+        opened.broker.deleted.note(removal(config.topic_name, width(config)), opened.store.max_phy)
+    opened.broker.topics.update(opened.lite.with_expired(config))
 
 
 def answer_when_published(changes: Changes, registration: Registration, command: Command) -> Job:
@@ -177,14 +183,14 @@ def reserved(topics: TopicTable, topic: str) -> bool:
     return is_system_topic(topic) or topic in topics.system
 
 
-def delete_topic(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
-    return (yield from _delete_with_retries(broker, command, [command.header(DeleteTopic).topic]))
+def delete_topic(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
+    return (yield from _delete_with_retries(round_, command, [command.header(DeleteTopic).topic]))
 
 
-def delete_topic_list(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+def delete_topic_list(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Delete several topics. All are checked before the first is deleted."""
     asked = yield from decode_in_steps(command.body, DeleteTopicList)
-    return (yield from _delete_with_retries(broker, command, names_to_delete(asked.topic_list, "topic")))
+    return (yield from _delete_with_retries(round_, command, names_to_delete(asked.topic_list, "topic")))
 
 
 def names_to_delete(names: list[str], kind: str) -> list[str]:
@@ -197,8 +203,9 @@ def names_to_delete(names: list[str], kind: str) -> list[str]:
     return list(dict.fromkeys(names))
 
 
-def _delete_with_retries(broker: BrokerState, command: Command, topics: list[str]) -> HandlerSteps:
+def _delete_with_retries(round_: Round, command: Command, topics: list[str]) -> HandlerSteps:
     """Delete topics, their queues and the offsets of their consumers, and the retry topics that pop consumers made for them."""
+    broker = round_.broker
     names = dict.fromkeys(topics)
     pace = Pace()
     for topic in topics:
@@ -210,8 +217,8 @@ def _delete_with_retries(broker: BrokerState, command: Command, topics: list[str
             raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)  # deletions are saved, so refuse invalid names
         if len(topics) > 1 and pace.due():
             yield
-    names |= dict.fromkeys((yield from broker.pops.retries.of_topics(names)))
-    return after(partial(delete_topics, broker, list(names)), encode_response(command, ResponseCode.SUCCESS))
+    names |= dict.fromkeys((yield from round_.opened.pops.retries.of_topics(names)))
+    return after(partial(delete_topics, round_, list(names)), encode_response(command, ResponseCode.SUCCESS))
 
 
 def page(names: list[str], version: DataVersion, asked: str | None, first: int | None, count: int | None) -> list[str]:
@@ -227,8 +234,9 @@ def page(names: list[str], version: DataVersion, asked: str | None, first: int |
     return names[max(0, start) : max(0, start) + max(0, len(names) if count is None else count)]
 
 
-def all_topics(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+def all_topics(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Answer with all topics, or a page of them, and with the table's version. Slaves copy from this."""
+    broker = round_.broker
     header = command.header(GetAllTopicConfig)
     table = broker.topics.table
     version = broker.topics.version
@@ -244,8 +252,9 @@ def all_topics(broker: BrokerState, conn: Connection, command: Command) -> Handl
     return encode_response(command, ResponseCode.SUCCESS, GetAllTopicConfigResponse(len(table)), body=text)
 
 
-def topic_config(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+def topic_config(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer with one topic's configuration. With the field `lo`, the answer also has the mapping of a static topic."""
+    broker = round_.broker
     topic = command.header(GetTopicConfig).topic
     config = broker.topics.get(topic)
     if config is None:
@@ -256,20 +265,21 @@ def topic_config(broker: BrokerState, conn: Connection, command: Command) -> Ans
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(body, quoted_keys=True))
 
 
-def _ends(broker: BrokerState, topic: str, queue_id: int) -> TopicOffset:
+def _ends(opened: OpenStore, topic: str, queue_id: int) -> TopicOffset:
     """Return a queue's lowest offset, its end, and the store time of its last message."""
-    queue = broker.store.queue(topic, queue_id)
+    queue = opened.store.queue(topic, queue_id)
     if queue is None:
         return TopicOffset()
-    last = broker.store.store_time(topic, queue_id, queue.max_offset - 1) if queue.max_offset > 0 else None
+    last = opened.store.store_time(topic, queue_id, queue.max_offset - 1) if queue.max_offset > 0 else None
     end = queue.max_offset
-    if topic in broker.topics.mappings and (written := broker.store.find_queue(topic, queue_id)) is not None:
+    if topic in opened.broker.topics.mappings and (written := opened.store.find_queue(topic, queue_id)) is not None:
         end = written.next_offset  # a remapping begins the next part above this end, so unconfirmed messages count
-    return TopicOffset(broker.compaction.min_offset(topic, queue_id), end, last or 0)
+    return TopicOffset(opened.compaction.min_offset(topic, queue_id), end, last or 0)
 
 
-def topic_stats(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+def topic_stats(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Each queue's offset range and last store time, and the topic's message rate."""
+    broker = round_.broker
     topic = command.header(GetTopicStatsInfo).topic
     config = broker.topics.get(topic)
     if config is None:
@@ -277,21 +287,22 @@ def topic_stats(broker: BrokerState, conn: Connection, command: Command) -> Hand
     table = TopicStatsTable(topic_put_tps=broker.stats.minute_rate(TOPIC_PUT_NUMS, topic))
     pace = Pace()
     for queue_id in range(width(config)):
-        found = yield from read_in_steps(broker.host.disk, partial(_ends, broker, topic, queue_id))
+        found = yield from read_in_steps(broker.host.disk, partial(_ends, round_.opened, topic, queue_id))
         table.offset_table[MessageQueue(topic, broker.config.broker_name, queue_id)] = found
         if pace.due():
             yield
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(table)))
 
 
-def system_topics(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(TopicList(topic_list=sorted(broker.topics.system))))
+def system_topics(round_: Round, conn: Connection, command: Command) -> Answer:
+    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(TopicList(topic_list=sorted(round_.broker.topics.system))))
 
 
-def clean_unused_topic(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+def clean_unused_topic(round_: Round, conn: Connection, command: Command) -> Answer:
     """Remove the queues of topics that no longer exist."""
-    if broker.clean_as_slave is not None:
-        return after(broker.clean_as_slave, encode_response(command, ResponseCode.SUCCESS))
-    found = sorted(broker.store.indexes.topics())
+    broker = round_.broker
+    if round_.clean_as_slave is not None:
+        return after(round_.clean_as_slave, encode_response(command, ResponseCode.SUCCESS))
+    found = sorted(round_.opened.store.indexes.topics())
     names = [topic for topic in found if topic not in broker.topics and not reserved(broker.topics, topic)]
-    return after(partial(delete_topics, broker, names, unused=True), encode_response(command, ResponseCode.SUCCESS))
+    return after(partial(delete_topics, round_, names, unused=True), encode_response(command, ResponseCode.SUCCESS))

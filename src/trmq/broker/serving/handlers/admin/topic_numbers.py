@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Container, Generator
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from trmq.broker.features.compaction.service import Compaction
 from trmq.broker.features.retention.service import TopicRetention
 from trmq.broker.services.clients.registry import Clients
 from trmq.broker.services.stats import GROUP_GET_NUMS, TOPIC_PUT_NUMS, TOPIC_PUT_SIZE, BrokerStats
-from trmq.broker.serving.reports.lag import LagSource
+from trmq.broker.state.round import Round
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.tables.topics import TopicTable, width
 from trmq.errors import RemoteProtocolError
@@ -42,15 +42,10 @@ QUEUE_RUNS_MIN = 2
 """The least number of such samples that each queue may use."""
 
 
-class Counted(LagSource, Protocol):
-    """The parts that have a number about a topic."""
-
-    retention: TopicRetention
-    stats: BrokerStats
-
-
-def topic_numbers(broker: Counted, conn: Connection, command: Command) -> HandlerSteps:
+def topic_numbers(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Answer with the numbers of one topic, or of the topics whose names follow `after`. `next_after` leads to the next page."""
+    broker = round_.broker
+    opened = round_.opened
     header = command.header(GetTopicNumbers)
     pace = Pace()
     if header.topic is not None and header.topic not in broker.topics:
@@ -69,12 +64,12 @@ def topic_numbers(broker: Counted, conn: Connection, command: Command) -> Handle
             break
         if (config := broker.topics.get(name)) is None:  # it was deleted between two steps
             continue
-        numbers = page.topics[name] = yield from _stored(broker.store, broker.compaction, name, width(config), pace)
+        numbers = page.topics[name] = yield from _stored(opened.store, opened.compaction, name, width(config), pace)
         numbers.in_per_s = broker.stats.minute_rate(TOPIC_PUT_NUMS, name)
         numbers.bytes_in_per_s = broker.stats.minute_rate(TOPIC_PUT_SIZE, name)
         numbers.out_per_s = out_rates[name]
         numbers.groups = list(groups[name])
-        _add_retention(broker.retention, config, numbers)
+        _add_retention(opened.retention, config, numbers)
         queues = queues + numbers.queues
         named = named + len(numbers.groups) + len(numbers.until_read)
         last = name

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import Protocol
 
 import trio
 
@@ -15,9 +14,10 @@ from trmq.broker.base.census import Found
 from trmq.broker.base.turns import Work, finished
 from trmq.broker.features.pop.journal import record_at
 from trmq.broker.features.transactions import half
-from trmq.broker.services.access.guard import Guard
 from trmq.broker.serving.reports.detours import due_ms, is_recalled, is_unfinished, with_key
-from trmq.broker.serving.reports.waiting import WaitingSource, census_of
+from trmq.broker.serving.reports.waiting import census_of
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.broker.tables.deletion import DeletedTopics
 from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, RemoteProtocolError
@@ -54,32 +54,24 @@ FOUND_BYTES_MAX = 6 << 20
 KEYS_CHARS_MAX = 1_000
 
 
-class WaitingSearched(WaitingSource, Protocol):
-    """The waiting messages, and what decides which of them a request may see."""
-
-    deleted: DeletedTopics
-    guard: Guard
-
-    def check_committed(self) -> None: ...
-
-
-def list_waiting(broker: WaitingSearched, conn: Connection, command: Command) -> Answer:
+def list_waiting(round_: Round, conn: Connection, command: Command) -> Answer:
     """List the first timers or open transactions of a topic. With a key, return the waiting records that have this key."""
+    opened = round_.opened
     header = command.header(GetWaiting)
-    broker.check_committed()
+    opened.check_committed()
     if header.key is not None:
-        return _find(broker, command, header, header.key)
+        return _find(opened, command, header, header.key)
     if not 0 <= header.limit <= ROWS_MAX:
         raise RemoteProtocolError(f"limit is {header.limit}: ask for 0 to {ROWS_MAX} messages", ResponseCode.INVALID_PARAMETER)
-    return Job(partial(_list, broker, command, header))
+    return Job(partial(_list, round_, command, header))
 
 
-def count_waiting(broker: WaitingSearched, conn: Connection, command: Command) -> Answer:
+def count_waiting(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer with the counts of the pending timers and of the open transactions."""
 
     async def count() -> bytes:
-        timers = await census_of(broker, "timers", COUNT_S)
-        transactions = await census_of(broker, "transactions", COUNT_S)
+        timers = await census_of(round_, "timers", COUNT_S)
+        transactions = await census_of(round_, "transactions", COUNT_S)
         uncounted = timers.uncounted + transactions.uncounted
         body = WaitingCounts(await timers.counts(), await transactions.counts(), uncounted)
         return encode_response(command, ResponseCode.SUCCESS, body=await finished(encode_in_steps(body)))
@@ -87,14 +79,15 @@ def count_waiting(broker: WaitingSearched, conn: Connection, command: Command) -
     return Job(count)
 
 
-async def _list(broker: WaitingSearched, command: Command, header: GetWaiting) -> bytes:
-    census = await census_of(broker, header.kind, LIST_S)
+async def _list(round_: Round, command: Command, header: GetWaiting) -> bytes:
+    opened = round_.opened
+    census = await census_of(round_, header.kind, LIST_S)
     body = WaitingList(total=census.count(header.topic), uncounted=census.uncounted)
-    shows_content = header.kind == "timers" or not broker.guard.limits(command)
+    shows_content = header.kind == "timers" or not round_.broker.guard.limits(command)
     async for found in paced(await census.first(header.topic, header.limit) if header.limit else ()):
         with suppress(CorruptRecord):
-            if (message := await loaded(broker.store.disk, partial(_read, broker.store, found))) is not None:
-                body.rows.append(_row(broker.store, message, shows_content))
+            if (message := await loaded(opened.store.disk, partial(_read, opened.store, found))) is not None:
+                body.rows.append(_row(opened.store, message, shows_content))
     await trio.lowlevel.checkpoint()
     return encode_response(command, ResponseCode.SUCCESS, body=await finished(encode_in_steps(body)))
 
@@ -120,25 +113,27 @@ def _row(store: Store, message: StoredMessage, shows_content: bool) -> WaitingRo
     return row
 
 
-def _find(broker: WaitingSearched, command: Command, header: GetWaiting, key: str) -> HandlerSteps:
+def _find(opened: OpenStore, command: Command, header: GetWaiting, key: str) -> HandlerSteps:
     """Answer with the records that have this key and still wait. Under authorization, only a Super user gets half messages."""
+
+    broker = opened.broker
 
     def waits(message: StoredMessage) -> bool:
         is_own = message.properties.get(REAL_TOPIC) == header.topic and not broker.deleted.covers(header.topic, message.phy_offset)
         return is_own and TIMER_DEL_UNIQKEY not in message.properties
 
-    body = WaitingList(none_has_waited=broker.store.index is not None)
+    body = WaitingList(none_has_waited=opened.store.index is not None)
     room = FOUND_BYTES_MAX
     pace = Pace()
     for topic in (SCHEDULE_TOPIC, TIMER_TOPIC) if broker.guard.limits(command) else (SCHEDULE_TOPIC, TIMER_TOPIC, HALF_TOPIC):
-        for message in (yield from with_key(broker.store, broker.deleted, topic, key, waits, (header.begin_ms, header.end_ms))):
+        for message in (yield from with_key(opened.store, broker.deleted, topic, key, waits, (header.begin_ms, header.end_ms))):
             body.none_has_waited = False
             if pace.due():
                 yield
             if room <= 0 or len(body.records) >= min(header.limit, QUERY_MAX):
                 break
-            if is_unfinished(broker, message) and not (yield from _is_recalled(broker.store, broker.deleted, message)):
-                view = yield from read_in_steps(broker.store.disk, partial(broker.store.stored, message.phy_offset))
+            if is_unfinished(opened, message) and not (yield from _is_recalled(opened.store, broker.deleted, message)):
+                view = yield from read_in_steps(opened.store.disk, partial(opened.store.stored, message.phy_offset))
                 if view is not None:
                     body.records.append(bytes(view))
                     room -= len(view)

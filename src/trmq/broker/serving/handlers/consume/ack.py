@@ -15,25 +15,19 @@ from __future__ import annotations
 import re
 from functools import partial
 from itertools import islice
-from typing import Protocol, TypeAlias
+from typing import TypeAlias
 
 import trio
 from msgspec.structs import replace
 
-from trmq.broker.base.commit.batcher import WriteBatcher
 from trmq.broker.base.commit.pending_acks import AckAnswer, Stored
-from trmq.broker.features.lite.service import LiteTopics
 from trmq.broker.features.pop.journal import UNWRITABLE, Span, span
 from trmq.broker.features.pop.progress import Place, Progress
-from trmq.broker.features.pop.service import Pops
-from trmq.broker.tables.groups import GroupTable
-from trmq.broker.tables.topics import TopicTable
-from trmq.config import BrokerConfig
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.errors import RemoteProtocolError
-from trmq.log import Store
 from trmq.log.base.cold_reads import read_nowait
 from trmq.remoting import Answer, Connection, HandlerSteps
-from trmq.replica.standing.assignment import Failover
 from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import decode_in_steps
 from trmq.wire.codes import ResponseCode
@@ -57,38 +51,18 @@ Acked: TypeAlias = tuple[Progress, list[int], int]
 """Offsets in one queue, and the `revive_qid` of their handle."""
 
 
-class Leases(Protocol):
-    """The parts of the broker that are needed to find the leases of a queue."""
-
-    failover: Failover | None
-    pops: Pops
-    store: Store
-    topics: TopicTable
-
-    def check_committed(self) -> None: ...
-
-
-class Acknowledging(Leases, Protocol):
-    """The parts of the broker that are needed to end or change a lease, also of a lite topic."""
-
-    batcher: WriteBatcher
-    config: BrokerConfig
-    groups: GroupTable
-    is_slave: bool
-    lite: LiteTopics
-
-
-def ack_message(broker: Acknowledging, conn: Connection, command: Command) -> Answer:
+def ack_message(round_: Round, conn: Connection, command: Command) -> Answer:
     """Finish one popped message.
 
     A *strict* ack (`trmq_strict`) follows the rules of Apache's gRPC proxy. It is refused after the invisible time. In an orderly queue it
     counts only together with the acks of the earlier messages. Neither rule applies to a push consumer's lease, which has a `holder`.
     """
+    opened = round_.opened
     header = command.header(AckMessage)
     if header.lite_topic:
-        broker.pops.check_master("lite topics")
-        return ack_lite(broker.store, broker.groups, broker.lite, command, header, header.lite_topic)
-    progress, handle = _named(broker, header)
+        opened.pops.check_master("lite topics")
+        return ack_lite(opened.store, round_.broker.groups, opened.lite, command, header, header.lite_topic)
+    progress, handle = _named(opened, header)
     offset = header.offset
     if (lease := progress.leases.get(offset)) is not None:  # else it is finished
         _check_handle(progress, offset, handle)
@@ -100,75 +74,78 @@ def ack_message(broker: Acknowledging, conn: Connection, command: Command) -> An
         # An earlier message of this orderly queue is unfinished. So only mark the lease as acked, and end its invisible time, so that it no
         # longer locks the queue. The ack of the earlier message finishes it (`with_acked`).
         if strict and lease.attempt is not None and offset != progress.floor:
-            broker.pops.table.lend(progress, (offset,), replace(lease, until=trio.current_time(), acked=True))
+            opened.pops.table.lend(progress, (offset,), replace(lease, until=trio.current_time(), acked=True))
             return plain_ok(command)
     offsets = progress.with_acked(offset) if handle.revive_qid == ORDERLY else [offset]
     entries = [(progress, offsets, handle.revive_qid)]
-    end = _record(broker, _finished(entries))
-    _finish(broker, entries)
-    return _answer(broker, command, plain_ok(command), end)
+    end = _record(opened, _finished(entries))
+    _finish(opened, entries)
+    return _answer(opened, command, plain_ok(command), end)
 
 
-def change_invisible_time(broker: Acknowledging, conn: Connection, command: Command) -> Answer:
+def change_invisible_time(round_: Round, conn: Connection, command: Command) -> Answer:
     """Set a new end of a popped message's invisible time. Consumers do that to get more time, or to give the message back.
 
     The message gets a new handle. In an orderly queue it keeps its handle.
     """
+    opened = round_.opened
     header = command.header(ChangeInvisibleTime)
     check_invisible_time(header.invisible_time)
     if header.lite_topic:
-        broker.pops.check_master("lite topics")
-        return change_lite(broker.store, broker.groups, broker.lite, broker.pops, command, header, header.lite_topic)
-    progress, handle = _named(broker, header)
+        opened.pops.check_master("lite topics")
+        return change_lite(opened.store, round_.broker.groups, opened.lite, opened.pops, command, header, header.lite_topic)
+    progress, handle = _named(opened, header)
     offset = header.offset
     now = trio.current_time()
-    now_ms = broker.store.now_ms()
+    now_ms = opened.store.now_ms()
     _check_handle(progress, offset, handle)
     pop_ms = handle.pop_ms if handle.revive_qid == ORDERLY else max(now_ms, handle.pop_ms + 1)
-    invisible_ms = changed_invisible_ms(broker.pops, header, progress.leases[offset])
+    invisible_ms = changed_invisible_ms(opened.pops, header, progress.leases[offset])
     lease = replace(
-        progress.leases[offset].changed(now + invisible_ms / 1000, free=bool(header.suspend)), pop_ms=pop_ms, lender=broker.pops.lender
+        progress.leases[offset].changed(now + invisible_ms / 1000, free=bool(header.suspend)), pop_ms=pop_ms, lender=opened.pops.lender
     )
     # The last attempt has failed. The lease ends at once, so that the dead letter does not wait for the invisible time.
-    if header.trmq_failure and lease.counted >= broker.pops.times_max(progress.place.group):
+    if header.trmq_failure and lease.counted >= opened.pops.times_max(progress.place.group):
         lease = replace(lease, until=now, failure=as_reason(header.trmq_failure))
-    end = _record(broker, [span(progress.place, offset, offset + 1, [(offset, lease)], now)])
-    broker.pops.table.lend(progress, (offset,), lease)
-    broker.pops.moved(progress)
+    end = _record(opened, [span(progress.place, offset, offset + 1, [(offset, lease)], now)])
+    opened.pops.table.lend(progress, (offset,), lease)
+    opened.pops.moved(progress)
     # In a handle, the invisible time counts from `pop_ms`. An orderly handle keeps its old `pop_ms`, so add the time since then.
-    fields = ChangeInvisibleTimeResponse(pop_ms, invisible_ms + max(0, now_ms - pop_ms), broker.pops.lender or handle.revive_qid)
+    fields = ChangeInvisibleTimeResponse(pop_ms, invisible_ms + max(0, now_ms - pop_ms), opened.pops.lender or handle.revive_qid)
     frame = encode_response(command, ResponseCode.SUCCESS, fields)
     return frame if end is None else Stored(command, None if command.is_oneway else frame, end, waits=True)
 
 
-def batch_ack(broker: Acknowledging, conn: Connection, command: Command) -> HandlerSteps:
+def batch_ack(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Finish the messages that a batch of acks names. Each entry of the batch has offsets of one pop in one queue.
 
     If some handles are stale, the answer is NO_MESSAGE, and the valid acks still take effect.
     """
+    broker = round_.broker
+    opened = round_.opened
     body = command.content if type(command) is LocalCommand else (yield from decode_in_steps(command.body, BatchAckBody))
     assert isinstance(body, BatchAckBody)
     if not body.acks:
         raise RemoteProtocolError("the batch has no acks: send at least one", ResponseCode.NO_MESSAGE)
-    pops = broker.pops
-    gathered = GatheredAcks(broker)
+    pops = opened.pops
+    gathered = GatheredAcks(opened)
     stale = 0
     pace = Pace() if len(body.acks) > UNPACED_ENTRIES else None
-    _check_state(broker)
+    _check_state(opened)
     for one in body.acks:
         # Other requests may change the leases during the yield. So apply the entries that were found valid before it.
         if pace is not None and pace.due():
             gathered.apply()
             pops.commit_soon()
             yield
-            _check_state(broker)
+            _check_state(opened)
         topic = one.topic if one.flag == PLAIN else real_topic(one.topic, one.group, one.flag)
         try:
             if broker.is_slave:
-                _check_unordered(broker, one.revive_qid)
+                _check_unordered(opened, one.revive_qid)
             offsets = _offsets(one)
             place = (one.group, topic, one.queue_id)
-            progress = (pops.unchanged(place) or _find_progress(broker, Place(*place))) if topic in broker.topics.table else None
+            progress = (pops.unchanged(place) or _find_progress(opened, Place(*place))) if topic in broker.topics.table else None
         except Exception:
             gathered.apply()
             pops.commit_soon()  # a refusal does not commit the records of the earlier entries
@@ -178,21 +155,21 @@ def batch_ack(broker: Acknowledging, conn: Connection, command: Command) -> Hand
     if gathered.end and not valid and not gathered.entries:
         # Earlier entries have records, but the last entry adds none. The answer must wait for a record of its own step, because an earlier
         # one is out of order, or was refused. So append an empty record.
-        gathered.end = _record(broker, [])
+        gathered.end = _record(opened, [])
     gathered.apply()
     end = gathered.end
     remark = f"{stale} handles are stale, and their messages are delivered again: use a longer invisible time" if stale else None
     frame = encode_response(command, ResponseCode.NO_MESSAGE, remark=remark) if stale else plain_ok(command)
-    return frame if end == 0 else _answer(broker, command, frame, end)
+    return frame if end == 0 else _answer(opened, command, frame, end)
 
 
 class GatheredAcks:
     """Collects the valid entries of a batch, so that consecutive entries share one record of the journal."""
 
-    __slots__ = ("_broker", "_offset_count", "end", "entries")
+    __slots__ = ("_offset_count", "_opened", "end", "entries")
 
-    def __init__(self, broker: Acknowledging) -> None:
-        self._broker = broker
+    def __init__(self, opened: OpenStore) -> None:
+        self._opened = opened
         self.entries: list[Acked] = []
         """The entries that are valid, but not yet applied."""
         self._offset_count = 0
@@ -217,9 +194,9 @@ class GatheredAcks:
         """Write one record for the collected entries, and finish their messages. Raises `WouldBlock`, and has then changed nothing."""
         if not self.entries:
             return
-        written = _record(self._broker, _finished(self.entries))
+        written = _record(self._opened, _finished(self.entries))
         self.end = None if self.end is None else written
-        _finish(self._broker, self.entries)
+        _finish(self._opened, self.entries)
         self.entries = []
         self._offset_count = 0
 
@@ -270,32 +247,32 @@ def _finished(entries: list[Acked]) -> list[Span]:
     return spans
 
 
-def current_progress(broker: Leases, place: Place) -> Progress | None:
+def current_progress(opened: OpenStore, place: Place) -> Progress | None:
     """Return the group's pop state in a queue, or None if the topic, the queue or the group's offset is missing.
 
     Raises like `_check_state`, and like `Pops.progress`.
     """
-    _check_state(broker)
-    return (broker.pops.unchanged(place) or _find_progress(broker, place)) if place.topic in broker.topics.table else None
+    _check_state(opened)
+    return (opened.pops.unchanged(place) or _find_progress(opened, place)) if place.topic in opened.broker.topics.table else None
 
 
-def _check_state(broker: Leases) -> None:
+def _check_state(opened: OpenStore) -> None:
     """Raise `WouldBlock` or `RemoteProtocolError` unless this broker knows the leases and, under elections, that its log is committed."""
-    broker.pops.check()
-    if broker.failover is not None:
-        broker.check_committed()
+    opened.pops.check()
+    if opened.failover is not None:
+        opened.check_committed()
 
 
-def _find_progress(broker: Leases, place: Place) -> Progress | None:
+def _find_progress(opened: OpenStore, place: Place) -> Progress | None:
     """Look up the queue, and return `Pops.progress` for it. This is the slow way, for when `Pops.unchanged` has no result."""
-    pops = broker.pops
-    find = broker.store.find_queue
+    pops = opened.pops
+    find = opened.store.find_queue
     _, topic, queue_id = place
-    queue = find(topic, queue_id) if place in pops.table else read_nowait(broker.store.disk, partial(find, topic, queue_id))
+    queue = find(topic, queue_id) if place in pops.table else read_nowait(opened.store.disk, partial(find, topic, queue_id))
     return None if queue is None else pops.progress(place, queue)
 
 
-def _named(broker: Acknowledging, header: PoppedMessage) -> tuple[Progress, Handle]:
+def _named(opened: OpenStore, header: PoppedMessage) -> tuple[Progress, Handle]:
     """Return the group's pop state in the queue that the request names, and the parsed handle.
 
     Raises `RemoteProtocolError` if the topic or the queue is unknown, the handle is malformed, or the group has not popped the offset. It
@@ -304,28 +281,28 @@ def _named(broker: Acknowledging, header: PoppedMessage) -> tuple[Progress, Hand
     topic = header.topic
     queue_id = header.queue_id
     offset = header.offset
-    config = broker.topics.table.get(topic)
+    config = opened.broker.topics.table.get(topic)
     if config is None:
         raise RemoteProtocolError(f"topic[{topic}] not exist, apply first please!", ResponseCode.TOPIC_NOT_EXIST)
     if not 0 <= queue_id < config.read_queue_nums:
         complaint = f"queueId[{queue_id}] is illegal, topic:[{topic}] topicConfig.readQueueNums:[{config.read_queue_nums}]"
         raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
     handle = Handle.parse(header.extra_info)
-    progress = current_progress(broker, Place(header.consumer_group, topic, queue_id))
-    _check_unordered(broker, handle.revive_qid)
+    progress = current_progress(opened, Place(header.consumer_group, topic, queue_id))
+    _check_unordered(opened, handle.revive_qid)
     if progress is None or not 0 <= offset < progress.next:
         complaint = f"offset is illegal: group {header.consumer_group} has not popped offset {offset} in queue {queue_id} of {topic}"
         raise RemoteProtocolError(f"{complaint}; pop again", ResponseCode.NO_MESSAGE)
     return progress, handle
 
 
-def _check_unordered(broker: Acknowledging, revive_qid: int) -> None:
+def _check_unordered(opened: OpenStore, revive_qid: int) -> None:
     """Raise `NeedsMaster` if a slave gets the handle of an orderly pop.
 
     A slave's commit would unlock the queue at the master, which may have lent the message again by then.
     """
     if revive_qid == ORDERLY:
-        broker.pops.check_master("orderly groups")
+        opened.pops.check_master("orderly groups")
 
 
 def _is_lent(progress: Progress, offset: int, handle: Handle) -> bool:
@@ -340,14 +317,14 @@ def _check_handle(progress: Progress, offset: int, handle: Handle) -> None:
         raise RemoteProtocolError(f"the handle in extraInfo is stale: the message at offset {offset} {state}", ResponseCode.NO_MESSAGE)
 
 
-def _record(broker: Acknowledging, spans: list[Span]) -> int | None:
+def _record(opened: OpenStore, spans: list[Span]) -> int | None:
     """Append a record with these spans to the journal, and return its end in the log.
 
     Returns None on a slave, and if the disk is full. Raises `WouldBlock`, so call it before the change.
     """
-    if broker.is_slave:
+    if opened.broker.is_slave:
         return None
-    journal = broker.pops.journal
+    journal = opened.pops.journal
     try:
         return journal.append(spans)
     except UNWRITABLE:
@@ -355,10 +332,10 @@ def _record(broker: Acknowledging, spans: list[Span]) -> int | None:
         return None
 
 
-def _finish(broker: Acknowledging, entries: list[Acked]) -> None:
+def _finish(opened: OpenStore, entries: list[Acked]) -> None:
     """End the leases of these offsets, and wake the held pops that may get messages now."""
-    pops = broker.pops
-    most = leases_max(broker.config)
+    pops = opened.pops
+    most = leases_max(opened.broker.config)
     for progress, offsets, revive_qid in entries:
         was_full = len(progress.leases) >= most
         pops.finish(progress, offsets)
@@ -367,14 +344,14 @@ def _finish(broker: Acknowledging, entries: list[Acked]) -> None:
             pops.wake(progress.place)
 
 
-def _answer(broker: Acknowledging, command: Command, frame: bytes, end: int | None) -> bytes | Stored:
+def _answer(opened: OpenStore, command: Command, frame: bytes, end: int | None) -> bytes | Stored:
     """Return the answer to an ack. It waits for the journal's record that ends at `end`, or is sent at once if `end` is None.
 
     Under elections, a success code means that every later master knows the ack. So this raises `RemoteProtocolError` there if the journal
     lacks this record or an earlier one.
     """
-    if broker.failover is not None and (end is None or broker.pops.journal.gaps):
-        broker.batcher.commit_soon()
+    if opened.failover is not None and (end is None or opened.pops.journal.gaps):
+        opened.batcher.commit_soon()
         remark = "the ack is in effect, but a failover may undo it, because the log did not take a record: repeat the request"
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
     return frame if end is None else AckAnswer(command, None if command.is_oneway else frame, end, True)

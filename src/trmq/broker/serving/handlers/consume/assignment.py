@@ -10,14 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Protocol
 
 from trmq.broker.features.pop.modes import PATH as MODES_PATH
 from trmq.broker.features.pop.modes import POP, PULL, ModesFile, ModeTable
-from trmq.broker.services.changes.base import Changes
-from trmq.broker.services.clients.registry import BROADCASTING, Clients
+from trmq.broker.services.clients.registry import BROADCASTING
 from trmq.broker.services.cluster.routes import Queues
-from trmq.broker.serving.static_topics.parts import RouteFinder
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
 from trmq.message import RETRY_PREFIX, MessageQueue
@@ -45,22 +44,15 @@ SHARE_MAX = 4_096
 """The most queues of one topic for one consumer. There is a limit because the answer is made in one step."""
 
 
-class Assigning(RouteFinder, Protocol):
-    """The members, routes and modes from which shares are computed."""
-
-    clients: Clients[Connection]
-    changes: Changes
-    modes: ModeTable
-
-
-def query_assignment(broker: Assigning, conn: Connection, command: Command) -> HandlerSteps:
+def query_assignment(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
+    broker = round_.broker
     asked = yield from decode_in_steps(command.body, QueryAssignmentRequestBody)
     if max(map(len, (asked.topic, asked.consumer_group, asked.client_id, asked.strategy_name, asked.message_model))) > NAME_CHARS_MAX:
         # The topic is sent to a name server, which would close the connection for a long header and forget this broker.
         raise RemoteProtocolError(f"the names in this request may have {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
 
     async def answer() -> bytes:
-        queues = await broker.routes.queues(broker.remoting, broker.config.namesrv_addresses, asked.topic)
+        queues = await broker.routes.queues(round_.remoting, broker.config.namesrv_addresses, asked.topic)
         mode = mode_of(broker.config, broker.modes, asked.topic, asked.consumer_group)
         mine = None if queues is None else share(broker, asked, queues, mode)
         if mine is None:
@@ -72,7 +64,7 @@ def query_assignment(broker: Assigning, conn: Connection, command: Command) -> H
 
 
 def share(
-    broker: Assigning, asked: QueryAssignmentRequestBody, queues: Queues, mode: SetMessageRequestModeRequestBody
+    broker: BrokerProcess, asked: QueryAssignmentRequestBody, queues: Queues, mode: SetMessageRequestModeRequestBody
 ) -> list[MessageQueue] | None:
     """The queues of the requesting client, or None if they cannot be computed now."""
     group = broker.clients.consumers.get(asked.consumer_group)
@@ -117,8 +109,9 @@ def mode_of(config: BrokerConfig, modes: ModeTable, topic: str, group: str) -> S
     return modes.get(topic, group) or SetMessageRequestModeRequestBody(topic, group, default, config.default_pop_share_queue_num)
 
 
-def set_request_mode(broker: Assigning, conn: Connection, command: Command) -> HandlerSteps:
+def set_request_mode(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Set whether a group pulls or pops a topic."""
+    broker = round_.broker
     wanted = yield from decode_in_steps(command.body, SetMessageRequestModeRequestBody)
     if wanted.topic.startswith(RETRY_PREFIX):
         raise RemoteProtocolError("retry topic is not allowed to set mode", ResponseCode.NO_PERMISSION)
@@ -129,10 +122,10 @@ def set_request_mode(broker: Assigning, conn: Connection, command: Command) -> H
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
     broker.modes.check_room(wanted)
     broker.modes.set(wanted)
-    yield partial(broker.changes.confirmed, MODES_PATH)
+    yield partial(round_.changes.confirmed, MODES_PATH)
     return encode_response(command, ResponseCode.SUCCESS)
 
 
-def all_request_modes(broker: Assigning, conn: Connection, command: Command) -> HandlerSteps:
+def all_request_modes(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Answer with the table of all request modes. Slaves copy this table."""
-    return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(ModesFile(broker.modes.table))))
+    return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(ModesFile(round_.broker.modes.table))))

@@ -6,29 +6,19 @@ Source: ref:client#2, #5, #6; `ClientManageProcessor`, `ConsumerManageProcessor`
 from __future__ import annotations
 
 from functools import partial
-from typing import Protocol
 
 import trio
 
 from trmq.broker.base.turns import clock_ms
-from trmq.broker.features.pop.service import Pops
-from trmq.broker.services.access.guard import Guard
 from trmq.broker.services.access.reply_address import user_mark
-from trmq.broker.services.changes.base import Changes
 from trmq.broker.services.clients.history import ConnectionHistory
-from trmq.broker.services.clients.notices import RebalanceNotifier
-from trmq.broker.services.clients.registry import ClientMembership, Clients
+from trmq.broker.services.clients.registry import ClientMembership
 from trmq.broker.services.clients.sql_filter import sql_filter, switched_off
 from trmq.broker.services.clients.subscription import add_codes
-from trmq.broker.services.cluster.replication import Replication
-from trmq.broker.services.start_times import StartTimes
 from trmq.broker.serving.handlers.jobs import after
-from trmq.broker.tables.groups import GroupTable
-from trmq.broker.tables.locks import QueueLocks
-from trmq.broker.tables.offsets import OffsetTable
-from trmq.broker.tables.topics import TopicTable
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.common.message_filter import TAG
-from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
 from trmq.message import UNIT_SUBSCRIPTION, MessageQueue
 from trmq.remoting import Answer, Connection, HandlerSteps
@@ -57,29 +47,12 @@ FIRST_COMMIT_S = 1.0
 """The longest time for which a new master delays its answer to a heartbeat. See `_first_commit`."""
 
 
-class Registering(Protocol):
-    """The parts of the broker that a client's heartbeat reads or changes."""
-
-    clients: Clients[Connection]
-    config: BrokerConfig
-    groups: GroupTable
-    guard: Guard
-    is_slave: bool
-    notices: RebalanceNotifier
-    offsets: OffsetTable
-    pops: Pops
-    replication: Replication
-    start_times: StartTimes
-    topics: TopicTable
-
-    def unsure(self) -> bool: ...
-
-
-def heart_beat(broker: Registering, conn: Connection, command: Command) -> HandlerSteps:
+def heart_beat(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Register the client in all its groups, and create their retry topics.
 
     If one consumer group is refused, for example at a limit, the others are still registered before the error is returned.
     """
+    broker = round_.broker
     data = yield from decode_in_steps(command.body, HeartbeatData)
     if len(data.client_id) > NAME_CHARS_MAX or any(len(one.group_name) > NAME_CHARS_MAX for one in data.producer_data_set):
         raise RemoteProtocolError(f"a client's id and its groups may have {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
@@ -89,7 +62,7 @@ def heart_beat(broker: Registering, conn: Connection, command: Command) -> Handl
     for consumer in data.consumer_data_set:
         try:
             yield from add_codes(consumer.subscription_data_set)
-            changed |= _register_consumer(broker, conn, command, data, consumer)
+            changed |= _register_consumer(round_, conn, command, data, consumer)
         except RemoteProtocolError as error:
             refusal = f"group {consumer.group_name}: {error}", error.response_code
         if pace.due():
@@ -109,27 +82,27 @@ def heart_beat(broker: Registering, conn: Connection, command: Command) -> Handl
         fields |= {STORES_ONCE: broker.config.broker_name} | ({ELECTS: "true"} if broker.config.elects else {})
     answer = encode_response(command, ResponseCode.SUCCESS, fields)
     is_official_consumer = bool(data.consumer_data_set) and command.language != OWN_LANGUAGE
-    if is_official_consumer and not broker.is_slave and broker.unsure():
-        return after(partial(_first_commit, broker), answer)
+    if is_official_consumer and not broker.is_slave and round_.opened.unsure():
+        return after(partial(_first_commit, round_), answer)
     return answer
 
 
-async def _first_commit(broker: Registering) -> None:
+async def _first_commit(round_: Round) -> None:
     """Wait until this new master knows that its log is committed, but at most `FIRST_COMMIT_S`.
 
     A new master refuses reads until then, and an official consumer pauses for 3 s after a refusal. The proxy keeps a consumer's requests
     back until its heartbeat is answered (P-PXY-8). So a delayed answer avoids the refusal.
     """
     with trio.move_on_after(FIRST_COMMIT_S):
-        while broker.unsure():
-            await broker.replication.confirmed.wait()
+        while round_.opened.unsure():
+            await round_.replication.confirmed.wait()
 
 
 def _member(conn: Connection, command: Command, client_id: str) -> ClientMembership[Connection]:
     return ClientMembership(conn, client_id, command.language, command.version, trio.current_time())
 
 
-def _register_consumer(broker: Registering, conn: Connection, command: Command, data: HeartbeatData, consumer: ConsumerData) -> bool:
+def _register_consumer(round_: Round, conn: Connection, command: Command, data: HeartbeatData, consumer: ConsumerData) -> bool:
     """Register the client in one consumer group. Returns True if a client that sends fingerprints must send its subscriptions in full.
 
     A fingerprint is a number that stands for the client's subscriptions. A heartbeat with a fingerprint and without subscriptions only
@@ -138,6 +111,7 @@ def _register_consumer(broker: Registering, conn: Connection, command: Command, 
 
     A group that does not exist and cannot be created is skipped. Raises `RemoteProtocolError` if the group refuses the client.
     """
+    broker = round_.broker
     group = consumer.group_name
     config = broker.groups.find(group)
     if config is None:
@@ -161,10 +135,10 @@ def _register_consumer(broker: Registering, conn: Connection, command: Command, 
     if known is None or conn not in known.members:  # the next pull of each queue shall be noted under the client's id (`mark_served`)
         conn.states[ConnectionHistory].renumber()
     _join_group(broker, consumer, member, without=without, notify=config.notify_consumer_ids_changed_enable)
-    _note_start_times(broker, consumer, command.language)
+    _note_start_times(round_, consumer, command.language)
     # Whether this member reads the group's retry topic itself, as remoting clients do. Only they leave their subscriptions out.
     reads_own = without or retry_topic(group) in broker.clients.consumers[group].subscriptions
-    broker.pops.stranded.heard(group, data.client_id, reads_own=reads_own)
+    round_.opened.pops.stranded.heard(group, data.client_id, reads_own=reads_own)
     if not fingerprint:
         return False
     if without:
@@ -173,7 +147,9 @@ def _register_consumer(broker: Registering, conn: Connection, command: Command, 
     return before not in (0, fingerprint)
 
 
-def _join_group(broker: Registering, consumer: ConsumerData, member: ClientMembership[Connection], *, without: bool, notify: bool) -> None:
+def _join_group(
+    broker: BrokerProcess, consumer: ConsumerData, member: ClientMembership[Connection], *, without: bool, notify: bool
+) -> None:
     """Add or refresh the member, and report it if the group's subscriptions begin to conflict.
 
     `without` says that the heartbeat has no subscriptions. With `notify`, a change of the group tells its members to rebalance.
@@ -187,12 +163,13 @@ def _join_group(broker: Registering, consumer: ConsumerData, member: ClientMembe
         broker.clients.conflicts.found(group, topics, member.client_id)
 
 
-def _note_start_times(broker: Registering, consumer: ConsumerData, language: str) -> None:
+def _note_start_times(round_: Round, consumer: ConsumerData, language: str) -> None:
     """At a master, record since when the group consumes each subscribed topic. In a queue without an offset, it starts at that time.
 
     If a start is still provisional, the broker asks the other broker groups again for an earlier time. trmq's push consumer does that
     itself. Nothing is recorded for a broadcasting group.
     """
+    broker = round_.broker
     group = consumer.group_name
     retries = retry_topic(consumer.group_name)
     if not (broker.is_slave or broker.clients.consumers[group].broadcasting):
@@ -201,11 +178,12 @@ def _note_start_times(broker: Registering, consumer: ConsumerData, language: str
                 broker.offsets.begin(group, one.topic)
         asks_by_itself = language == OWN_LANGUAGE and consumer.consume_type == "CONSUME_PASSIVELY"
         if not asks_by_itself:
-            broker.start_times.ask_again(group, broker.clients.consumers[group].subscriptions)
+            round_.start_times.ask_again(group, broker.clients.consumers[group].subscriptions)
 
 
-def unregister_client(broker: Registering, conn: Connection, command: Command) -> Answer:
+def unregister_client(round_: Round, conn: Connection, command: Command) -> Answer:
     """Remove the client from a producer group, a consumer group, or both."""
+    broker = round_.broker
     header = command.header(UnregisterClient)
     if header.producer_group:
         broker.clients.unregister_producer(header.producer_group, conn)
@@ -215,7 +193,7 @@ def unregister_client(broker: Registering, conn: Connection, command: Command) -
     return encode_response(command, ResponseCode.SUCCESS)
 
 
-def _former_connections(broker: Registering, conn: Connection, header: UnregisterClient, user: str) -> list[Connection]:
+def _former_connections(broker: BrokerProcess, conn: Connection, header: UnregisterClient, user: str) -> list[Connection]:
     """Return the earlier connections of this client and user that are still members of the consumer group.
 
     A client whose route has moved to another proxy leaves its old connection open. As a member, that connection would keep its queues.
@@ -235,7 +213,7 @@ def _former_connections(broker: Registering, conn: Connection, header: Unregiste
     return [one.conn for one in broker.clients.find_consumers(group, header.client_id or "") if one.user_mark == user and is_former(one)]
 
 
-def _leave_group(broker: Registering, conn: Connection, group: str) -> None:
+def _leave_group(broker: BrokerProcess, conn: Connection, group: str) -> None:
     """Remove the connection from a consumer group, and tell the other members to rebalance, unless the group has switched that off."""
     if broker.clients.unregister_consumer(group, conn):
         config = broker.groups.get(group)
@@ -243,12 +221,12 @@ def _leave_group(broker: Registering, conn: Connection, group: str) -> None:
             broker.notices.changed(group)
 
 
-def check_client_config(broker: Registering, conn: Connection, command: Command) -> HandlerSteps:
+def check_client_config(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Check whether the broker can serve a consumer's filter. A consumer asks this at its start."""
     data = (yield from decode_in_steps(command.body, CheckClientRequestBody)) if command.body else None
     subscription = None if data is None else data.subscription_data
     if subscription is not None and (kind := subscription.expression_type or TAG) != TAG:
-        if not broker.config.enable_property_filter:
+        if not round_.broker.config.enable_property_filter:
             raise switched_off(kind)
         yield
         # This raises if the expression is invalid.
@@ -256,25 +234,16 @@ def check_client_config(broker: Registering, conn: Connection, command: Command)
     return encode_response(command, ResponseCode.SUCCESS)
 
 
-def consumer_list(broker: Registering, conn: Connection, command: Command) -> Answer:
+def consumer_list(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer with the client ids of a group's members, and with the topics on which their subscriptions differ."""
     group = command.header(GetConsumerListByGroup).consumer_group
-    known = broker.clients.consumers.get(group)
+    known = round_.broker.clients.consumers.get(group)
     if known is None:
         raise RemoteProtocolError(f"no consumer for this group, {group}", ResponseCode.SYSTEM_ERROR)
     return encode_response(command, ResponseCode.SUCCESS, {CONFLICTS: known.conflicts} if known.conflicts else None, body=known.listed)
 
 
-class Locking(Protocol):
-    """The locks of queues, and their journal."""
-
-    changes: Changes
-    is_slave: bool
-    locks: QueueLocks
-    notices: RebalanceNotifier
-
-
-def lock_queues(broker: Locking, conn: Connection, command: Command) -> HandlerSteps:
+def lock_queues(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Lock queues for an orderly consumer. The answer lists those of the requested queues that it holds now.
 
     If the broker group records locks in its log, the answer waits for that record.
@@ -289,17 +258,18 @@ def lock_queues(broker: Locking, conn: Connection, command: Command) -> HandlerS
         if first:  # no yield before the first step: a small request would wait behind all large ones
             yield
         queues = [one.queue for one in request.mq_set[first : first + QUEUES_A_STEP]]
-        taken += broker.locks.lock(request.consumer_group, queues, request.client_id, clock_ms())
+        taken += round_.locks.lock(request.consumer_group, queues, request.client_id, clock_ms())
     answer = encode_response(
         command, ResponseCode.SUCCESS, body=encode_body(LockBatchResponseBody([WireQueue.of(queue) for queue in taken]))
     )
-    if not taken or not broker.changes.records_locks:
+    if not taken or not round_.changes.records_locks:
         return answer
-    return after(partial(broker.changes.locks_granted, request.consumer_group, request.client_id, taken), answer)
+    return after(partial(round_.changes.locks_granted, request.consumer_group, request.client_id, taken), answer)
 
 
-def unlock_queues(broker: Locking, conn: Connection, command: Command) -> HandlerSteps:
+def unlock_queues(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Release queue locks. If another member was refused one of them, notify the group, so that the member need not poll."""
+    broker = round_.broker
     request = yield from decode_in_steps(command.body, UnlockBatchRequestBody)
     if broker.is_slave:  # the next master has inherited the locks
         raise NeedsMaster("this broker is a slave: release the locks at its master", ResponseCode.SERVICE_NOT_AVAILABLE)
@@ -311,10 +281,10 @@ def unlock_queues(broker: Locking, conn: Connection, command: Command) -> Handle
             yield
         queues = [one.queue for one in request.mq_set[first : first + QUEUES_A_STEP]]
         now_ms = clock_ms()
-        released += [queue for queue in queues if broker.locks.holder(group, queue, now_ms) == client_id]
-        if broker.locks.unlock(group, queues, client_id):
+        released += [queue for queue in queues if round_.locks.holder(group, queue, now_ms) == client_id]
+        if round_.locks.unlock(group, queues, client_id):
             broker.notices.changed(group)
     answer = None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
-    if not released or not broker.changes.records_locks:
+    if not released or not round_.changes.records_locks:
         return answer
-    return after(partial(broker.changes.locks_released, group, client_id, released), answer)
+    return after(partial(round_.changes.locks_released, group, client_id, released), answer)

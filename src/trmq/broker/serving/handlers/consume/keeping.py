@@ -9,19 +9,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
-from typing import Protocol
 
 import trio
 from msgspec.structs import replace
 
 from trmq.broker.base.turns import Work, patiently
-from trmq.broker.features.lite.service import LiteTopics, lite_topic_of, loan_place
+from trmq.broker.features.lite.service import lite_topic_of, loan_place
 from trmq.broker.features.pop.journal import span
 from trmq.broker.features.pop.progress import Lease, Place, Progress
-from trmq.broker.services.access.guard import Guard
-from trmq.broker.services.clients.holders import Holders
-from trmq.broker.services.clients.holds import HoldDriver
-from trmq.broker.services.clients.registry import Clients
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.errors import RemoteProtocolError
 from trmq.remoting import Connection, HandlerSteps
 from trmq.runtime.pacing import Pace
@@ -32,33 +30,25 @@ from trmq.wire.keeping import ALIVE_MS_MAX, HOLDS_NOTHING, KeepLeases, KeptBody,
 from trmq.wire.names import TOPIC_LENGTH_MAX
 from trmq.wire.pop import MESSAGES_MAX, asked_topic
 
-from .ack import Leases, current_progress
+from .ack import current_progress
 
 
-class KeptLeases(Leases, Protocol):
-    """What this request uses of the broker: the leases, their holders, and the holders' connections."""
-
-    clients: Clients[Connection]
-    guard: Guard
-    holders: Holders
-    holds: HoldDriver[Connection]
-    lite: LiteTopics
-
-
-def keep_leases(broker: KeptLeases, conn: Connection, command: Command) -> HandlerSteps:
+def keep_leases(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Apply an endpoint's report to the leases of one holder. The answer says if the holder has nothing left.
 
     The request changes only leases that this holder's own pops have made, so the right for the group is enough.
     """
+    broker = round_.broker
+    opened = round_.opened
     header = command.header(KeepLeases)
     body = (yield from decode_in_steps(command.body, KeptBody)) if command.body else KeptBody()
     if not header.holder or not 0 <= header.alive_ms <= ALIVE_MS_MAX:
         raise RemoteProtocolError(f"give the holder of the pops, and an aliveMs of 0 to {ALIVE_MS_MAX}", ResponseCode.INVALID_PARAMETER)
     if header.stops:
         yield partial(broker.holds.end_all, conn)
-    broker.pops.check()
+    opened.pops.check()
     _note_for_operators(broker, conn, header, body.denied)
-    keeping = Keeping(broker, header)
+    keeping = Keeping(opened, header)
     if keeping.may_hold():
         keeping.heard()
     for entries, kept in (body.arrived, True), (body.lost, False):
@@ -72,7 +62,7 @@ def keep_leases(broker: KeptLeases, conn: Connection, command: Command) -> Handl
     return encode_response(command, ResponseCode.SUCCESS, {HOLDS_NOTHING: "true"} if holds_nothing else None)
 
 
-def _note_for_operators(broker: KeptLeases, conn: Connection, header: KeepLeases, denied: list[str]) -> None:
+def _note_for_operators(broker: BrokerProcess, conn: Connection, header: KeepLeases, denied: list[str]) -> None:
     """Note for reports which holder a member is, and that a client was denied a topic.
 
     An endpoint checks the rights of its clients itself, so this is all that a broker hears of a refusal.
@@ -88,9 +78,10 @@ def _note_for_operators(broker: KeptLeases, conn: Connection, header: KeepLeases
 class Keeping:
     """Changes the leases of one holder, for one request."""
 
-    def __init__(self, broker: KeptLeases, header: KeepLeases) -> None:
+    def __init__(self, opened: OpenStore, header: KeepLeases) -> None:
         self.pace = Pace()
-        self._broker = broker
+        self._broker = opened.broker
+        self._opened = opened
         self._group = header.consumer_group
         self._holder = header.holder
         self._alive_ms = header.alive_ms
@@ -120,7 +111,7 @@ class Keeping:
 
     def give_back(self, topics: frozenset[str] | None) -> Work[None]:
         """Make the holder's messages of these topics (None: of all) visible at once. Their delivery does not count as an attempt."""
-        for table, lite in (self._broker.pops.table, False), (self._broker.lite.loans, True):
+        for table, lite in (self._opened.pops.table, False), (self._opened.lite.loans, True):
             for place in list(table):
                 if self.pace.due():
                     yield
@@ -139,8 +130,8 @@ class Keeping:
 
     def _progress(self, place: Place, *, lite: bool) -> Progress | None:
         if lite:
-            return self._broker.lite.loans.get(place)
-        return current_progress(self._broker, place) if place in self._broker.pops.table else None
+            return self._opened.lite.loans.get(place)
+        return current_progress(self._opened, place) if place in self._opened.pops.table else None
 
     def _held(self, progress: Progress, offsets: Iterable[int]) -> list[tuple[int, Lease]]:
         """The holder's leases that have not ended."""
@@ -150,10 +141,10 @@ class Keeping:
 
     def _lend(self, progress: Progress, leases: list[tuple[int, Lease]], *, lite: bool) -> None:
         """Store changed leases, and write them to the journal."""
-        pops = self._broker.pops
+        pops = self._opened.pops
         now = trio.current_time()
         for offset, lease in leases:
-            (self._broker.lite.loans if lite else pops.table).lend(progress, (offset,), lease)
+            (self._opened.lite.loans if lite else pops.table).lend(progress, (offset,), lease)
         if not lite:  # loans of lite topics have no journal
             pops.note([span(progress.place, offset, offset + 1, [(offset, lease)], now) for offset, lease in leases])
             pops.moved(progress)

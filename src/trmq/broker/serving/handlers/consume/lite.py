@@ -15,12 +15,10 @@ from collections import OrderedDict
 from collections.abc import Mapping
 from contextlib import nullcontext
 from functools import partial
-from typing import Protocol
 
 import attrs
 import trio
 
-from trmq.broker.base.commit.batcher import WriteBatcher
 from trmq.broker.base.commit.pending_acks import AckAnswer
 from trmq.broker.base.master_work import beyond_the_disk_limit
 from trmq.broker.base.turns import Work, patiently
@@ -30,12 +28,12 @@ from trmq.broker.features.lite.service import A_STEP, LiteTopics, loan_place
 from trmq.broker.features.lite.subscribers import Subscriber, hold_key
 from trmq.broker.features.pop.progress import Progress
 from trmq.broker.features.pop.service import Pops
-from trmq.broker.services.clients.holds import Hold, HoldDriver, QueueKey
-from trmq.broker.services.clients.throttles import Throttle, Throttles
-from trmq.broker.services.stats import BrokerStats
+from trmq.broker.services.clients.holds import Hold, QueueKey
+from trmq.broker.services.clients.throttles import Throttle
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
 from trmq.broker.tables.groups import GroupTable
 from trmq.broker.tables.topics import TopicTable, width
-from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.log import Store
@@ -80,25 +78,12 @@ def bound_group(groups: GroupTable, group: str, topic: str | None = None) -> Map
     return config.attributes
 
 
-class LiteReading(Protocol):
-    """The parts that each reader of lite topics needs. A subscription may write a position."""
-
-    batcher: WriteBatcher
-    config: BrokerConfig
-    groups: GroupTable
-    holds: HoldDriver[Connection]
-    lite: LiteTopics
-    readable: bool
-    topics: TopicTable
-
-    def now_ms(self) -> int: ...
-
-
-def _check_reader(broker: LiteReading, group: str, topic: str, client_id: str, code: ResponseCode) -> Mapping[str, str]:
+def _check_reader(opened: OpenStore, group: str, topic: str, client_id: str, code: ResponseCode) -> Mapping[str, str]:
     """Check that the client may read the parent topic's lite topics now, and return its group's attributes.
 
     Raises `RemoteProtocolError`. `code` is the response code for a reader without permission.
     """
+    broker = opened.broker
     config = parent_topic(broker.topics, topic)
     attributes = bound_group(broker.groups, group, topic)
     if not 0 < len(client_id) <= CLIENT_ID_CHARS_MAX:
@@ -106,14 +91,14 @@ def _check_reader(broker: LiteReading, group: str, topic: str, client_id: str, c
     may_read = broker.readable and config.perm & READ and not broker.groups.forbids_reading(group, topic)
     if not may_read or not broker.groups.table[group].consume_enable:
         raise RemoteProtocolError(f"group {group} may not read {topic}: see consumeEnable, and the perm of topic and broker", code)
-    broker.lite.check()
+    opened.lite.check()
     return attributes
 
 
 # --- subscriptions
 
 
-def control(broker: LiteReading, conn: Connection, command: Command) -> HandlerSteps:
+def control(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Apply the request's changes of subscriptions, in their order. After a refusal, the changes before it stay in effect."""
     entries = (yield from decode_in_steps(command.body, LiteSubscriptions)).subscription_set if command.body else []
     if not entries:
@@ -121,27 +106,29 @@ def control(broker: LiteReading, conn: Connection, command: Command) -> HandlerS
     for number, entry in enumerate(entries):
         if number:
             yield
-        yield from (_subscribe if entry.action.endswith("ADD") else _unsubscribe)(broker, conn, entry)
+        yield from (_subscribe if entry.action.endswith("ADD") else _unsubscribe)(round_, conn, entry)
     return encode_response(command, ResponseCode.SUCCESS)
 
 
-def _subscribe(broker: LiteReading, conn: Connection, entry: LiteSubscription) -> Work[None]:
+def _subscribe(round_: Round, conn: Connection, entry: LiteSubscription) -> Work[None]:
     """Subscribe a client to the lite topics of one entry.
 
     PARTIAL_ADD adds names, and may move the group's position in each. COMPLETE_ADD is the client's complete list, so it also removes the
     names that it lacks. In an exclusive group, a new subscription takes a lite topic over. A name that is only listed again does not take
     it from a later subscriber.
     """
-    attributes = _check_reader(broker, entry.group, entry.topic, entry.client_id, ResponseCode.ILLEGAL_OPERATION)
+    broker = round_.broker
+    opened = round_.opened
+    attributes = _check_reader(opened, entry.group, entry.topic, entry.client_id, ResponseCode.ILLEGAL_OPERATION)
     wildcard = wire.WILDCARD in attributes
     complete = entry.action == "COMPLETE_ADD"
     if wildcard and not complete:
         complaint = f"group {entry.group} gets all lite topics ({wire.WILDCARD}): use the action COMPLETE_ADD"
         raise RemoteProtocolError(complaint, ResponseCode.ILLEGAL_OPERATION)
-    subscribers = broker.lite.subscribers
+    subscribers = opened.lite.subscribers
     count_max = broker.config.max_lite_subscription_count
     names = {} if wildcard else _with_times(entry)
-    one = yield from _subscriber(broker, conn, entry, wildcard=wildcard)
+    one = yield from _subscriber(opened, conn, entry, wildcard=wildcard)
     pace = Pace()
     exclusive = attributes.get(wire.MODEL) == "Exclusive"
     reset = attributes.get(wire.RESET_ON_TAKEOVER) == "true"
@@ -160,16 +147,16 @@ def _subscribe(broker: LiteReading, conn: Connection, entry: LiteSubscription) -
         is_repair = entry.trmq_since_ms is None and was_in_step and one.in_step and name not in one.names
         is_new = not complete or is_repair
         since_ms = max(given_ms or (broker.now_ms() if is_new else 0), one.names.get(name, 0))
-        if exclusive and not is_new and _is_superseded(broker.lite, one, name, since_ms):
+        if exclusive and not is_new and _is_superseded(opened.lite, one, name, since_ms):
             # Another member has subscribed later. This client has missed the notice of that takeover, or its own subscription came too
             # late.
-            _evict(broker.lite, one, name, listed=True)
+            _evict(opened.lite, one, name, listed=True)
         else:
-            since_ms = yield from _take_over(broker, one, name, since_ms, exclusive, reset=reset)
+            since_ms = yield from _take_over(opened, one, name, since_ms, exclusive, reset=reset)
             if not complete and entry.offset_option is not None:
-                yield from patiently(partial(_move, broker, one, name, entry.offset_option))
+                yield from patiently(partial(_move, opened, one, name, entry.offset_option))
                 # The move may have waited, and another member may have taken the name meanwhile.
-                since_ms = yield from _take_over(broker, one, name, since_ms, exclusive, reset=False)
+                since_ms = yield from _take_over(opened, one, name, since_ms, exclusive, reset=False)
             # The subscriber may have left or timed out while this request yielded.
             if subscribers.is_member(one):
                 subscribers.add(one, name, count_max, since_ms)
@@ -189,9 +176,10 @@ def _with_times(entry: LiteSubscription) -> dict[str, int]:
     return dict(zip(names, times, strict=True))
 
 
-def _subscriber(broker: LiteReading, conn: Connection, entry: LiteSubscription, *, wildcard: bool) -> Work[Subscriber]:
+def _subscriber(opened: OpenStore, conn: Connection, entry: LiteSubscription, *, wildcard: bool) -> Work[Subscriber]:
     """Return the client's `Subscriber`, with `conn` as its connection. Create one if the client has none."""
-    subscribers = broker.lite.subscribers
+    broker = opened.broker
+    subscribers = opened.lite.subscribers
     while (one := subscribers.heard(entry.group, entry.client_id, trio.current_time())) is not None:
         if (one.topic, one.sweep is not None) == (entry.topic, wildcard):
             one.conn = conn
@@ -203,7 +191,7 @@ def _subscriber(broker: LiteReading, conn: Connection, entry: LiteSubscription, 
     config = parent_topic(broker.topics, entry.topic)
     queues = width(config) if wildcard else None
     subscribers.join(one, queues, broker.config.max_lite_subscription_count)
-    broker.lite.joined.set()
+    opened.lite.joined.set()
     return one
 
 
@@ -227,7 +215,7 @@ def _evict(lite: LiteTopics, one: Subscriber, name: str, *, listed: bool = False
     one.conn.oneway(RequestCode.NOTIFY_UNSUBSCRIBE_LITE, NotifyUnsubscribeLite(name, one.group, one.client_id, listed or None))
 
 
-def _take_over(broker: LiteReading, one: Subscriber, name: str, since_ms: int, exclusive: bool, *, reset: bool) -> Work[int]:
+def _take_over(opened: OpenStore, one: Subscriber, name: str, since_ms: int, exclusive: bool, *, reset: bool) -> Work[int]:
     """In an exclusive group, evict the other subscribers of a lite topic. With `reset`, an eviction moves the group to its start.
 
     Another member may take the name while this generator yields. So it repeats, and returns in a step in which no other member has it.
@@ -235,25 +223,26 @@ def _take_over(broker: LiteReading, one: Subscriber, name: str, since_ms: int, e
     The result is `since_ms`, raised above the times of the former subscribers. So their lists cannot win, even if their clocks are ahead.
     """
     pace = Pace()
-    while exclusive and (rivals := _rivals(broker.lite, one, name)):
+    while exclusive and (rivals := _rivals(opened.lite, one, name)):
         for other in rivals:
             if name in other.names:
                 since_ms = max(since_ms, other.names[name] + 1)
-                _evict(broker.lite, other, name)
+                _evict(opened.lite, other, name)
                 if reset:
-                    yield from patiently(partial(_move, broker, one, name, FROM_THE_START))
+                    yield from patiently(partial(_move, opened, one, name, FROM_THE_START))
             if pace.due():
                 yield
     return since_ms
 
 
-def _unsubscribe(broker: LiteReading, conn: Connection, entry: LiteSubscription) -> Work[None]:
+def _unsubscribe(round_: Round, conn: Connection, entry: LiteSubscription) -> Work[None]:
     """End a client's subscriptions to the entry's names, or with COMPLETE_REMOVE all its subscriptions.
 
     If the group has `RESET_ON_UNSUBSCRIBE`, PARTIAL_REMOVE also moves the group to the start of each of these lite topics.
     """
-    subscribers = broker.lite.subscribers
-    config = broker.groups.get(entry.group)
+    opened = round_.opened
+    subscribers = opened.lite.subscribers
+    config = round_.broker.groups.get(entry.group)
     if (one := subscribers.table.get((entry.group, entry.client_id))) is None:
         return
     while entry.action == "COMPLETE_REMOVE" and not subscribers.leave(one, A_STEP):
@@ -261,19 +250,19 @@ def _unsubscribe(broker: LiteReading, conn: Connection, entry: LiteSubscription)
     pace = Pace()
     for name in entry.lite_topic_set or ():
         if name in one.names and config is not None and config.attributes.get(wire.RESET_ON_UNSUBSCRIBE) == "true":
-            yield from patiently(partial(_move, broker, one, name, FROM_THE_START))
+            yield from patiently(partial(_move, opened, one, name, FROM_THE_START))
         subscribers.remove(one, name)
         if pace.due():
             yield
 
 
-def _move(broker: LiteReading, one: Subscriber, name: str, option: OffsetOption) -> None:
+def _move(opened: OpenStore, one: Subscriber, name: str, option: OffsetOption) -> None:
     """Set the group's position in a lite topic as `option` says, and drop its leases there. Raises `WouldBlock` or a `TrmqError`.
 
     A lite topic without messages needs no position, because every group begins at its start. TAIL_N goes back from the present position. It
     moves nothing if there is none, and neither does the policy LAST.
     """
-    lite = broker.lite
+    lite = opened.lite
     group = one.group
     topic = one.topic
     lite.check()
@@ -290,7 +279,7 @@ def _move(broker: LiteReading, one: Subscriber, name: str, option: OffsetOption)
     # A move to the present position still has an effect if messages beyond it are acked: they are delivered again.
     if target is not None and (target != position or lite.index.acked(group, topic, name, head)):
         lite.index.move(group, topic, name, max(0, min(target, end)))
-        broker.batcher.commit_soon()
+        opened.batcher.commit_soon()
         lite.loans.drop(loan_place(group, topic, name))
         lite.wake(group, topic, name)
 
@@ -298,27 +287,17 @@ def _move(broker: LiteReading, one: Subscriber, name: str, option: OffsetOption)
 # --- pop
 
 
-class LitePopping(LiteReading, Protocol):
-    """The parts that serve, hold, limit and count a pop of lite topics."""
-
-    nursery: trio.Nursery
-    pops: Pops
-    stats: BrokerStats
-    throttles: Throttles
-
-    def check_committed(self) -> None: ...
-
-
-def pop_lite(broker: LitePopping, conn: Connection, command: Command) -> Answer:
+def pop_lite(round_: Round, conn: Connection, command: Command) -> Answer:
     """Pop messages from the lite topics to which the client subscribes. Returns None if the pop is held, and is answered later."""
+    broker = round_.broker
     header = command.header(PopLiteMessage)
     if not 0 < header.max_msg_num <= MESSAGES_MAX:
         raise invalid(f"maxMsgNum is {header.max_msg_num}: a pop may ask for 1 to {MESSAGES_MAX} messages")
     check_invisible_time(header.invisible_time)
-    poll = LitePoll(broker, lean(command), header)
+    poll = LitePoll(round_, lean(command), header)
     search, waits_for = poll.search(conn)
     wait_ms = min(header.poll_time, broker.config.hold_ms_max)
-    broker.pops.stranded.popped(header.consumer_group, orderly=True)
+    round_.opened.pops.stranded.popped(header.consumer_group, orderly=True)
     # The step ended before the search did, and this pop cannot be held. An empty answer could be false, so let the connection repeat the
     # request after a checkpoint.
     if search.unfinished and not search.records and wait_ms <= 0:
@@ -341,7 +320,7 @@ def pop_lite(broker: LitePopping, conn: Connection, command: Command) -> Answer:
 class LitePoll:
     """A pop of lite topics, from its arrival to its answer. It is a `HeldRequest`."""
 
-    broker: LitePopping
+    round: Round
     command: Command
     header: PopLiteMessage
     key: QueueKey = ("", 0)
@@ -350,11 +329,11 @@ class LitePoll:
     """A search was blocked, and a task waits for the end of that. Arrivals start no search meanwhile."""
 
     def _new_search(self) -> LiteSearch:
-        broker = self.broker
+        broker = self.round.broker
         header = self.header
         size_max = broker.config.max_transfer_bytes_on_message_in_memory
         return LiteSearch(
-            broker.lite,
+            self.round.opened.lite,
             count_max=header.max_msg_num,
             size_max=size_max,
             invisible_ms=header.invisible_time,
@@ -368,17 +347,17 @@ class LitePoll:
         The second result is the group's throttle if the pop must wait for its turn there. Then nothing was searched. Nothing is searched
         for a client without a subscription either.
         """
-        broker = self.broker
+        opened = self.round.opened
         group = self.header.consumer_group
         topic = self.header.topic
         client_id = self.header.client_id
-        attributes = _check_reader(broker, group, topic, client_id, ResponseCode.NO_PERMISSION)
-        broker.check_committed()
+        attributes = _check_reader(opened, group, topic, client_id, ResponseCode.NO_PERMISSION)
+        opened.check_committed()
         self.key = hold_key(group, topic, client_id, wildcard=wire.WILDCARD in attributes)
         search = self._new_search()
-        if (one := broker.lite.subscribers.heard(group, client_id, trio.current_time())) is None or one.topic != topic:
+        if (one := opened.lite.subscribers.heard(group, client_id, trio.current_time())) is None or one.topic != topic:
             return search, None
-        if (throttle := broker.throttles.get(group)) is not None:
+        if (throttle := self.round.broker.throttles.get(group)) is not None:
             if not (allowed := throttle.allowance(conn, self.key, hold)):
                 return search, throttle
             search.count_max = min(search.count_max, allowed)
@@ -392,7 +371,7 @@ class LitePoll:
         fields = PopMessageResponse(search.pop_ms, header.invisible_time, ORDERLY, order_count_info=";".join(map(str, search.before)))
         if not search.records:
             return encode_response(self.command, ResponseCode.POLLING_TIMEOUT, fields, remark=NOTHING)
-        self.broker.stats.pulled(f"{header.topic}@{header.consumer_group}", len(search.records), search.size)
+        self.round.broker.stats.pulled(f"{header.topic}@{header.consumer_group}", len(search.records), search.size)
         return encode_response(self.command, ResponseCode.SUCCESS, fields, remark="FOUND", body=b"".join(search.records))
 
     def look(self, hold: Hold[Connection]) -> bool:
@@ -403,7 +382,7 @@ class LitePoll:
             search, waits_for = self.search(hold.conn, hold)
         except WouldBlock as blocked:
             self.loading = True
-            self.broker.nursery.start_soon(self._look_after, blocked, hold.key)
+            self.round.nursery.start_soon(self._look_after, blocked, hold.key)
             return False
         except Exception as error:
             hold.conn.post(held_refusal(self.command, error), soon=False)
@@ -413,20 +392,20 @@ class LitePoll:
         elif waits_for is not None:
             waits_for.line_up(hold)
         elif search.unfinished:
-            self.broker.holds.look_again(hold.key)
+            self.round.broker.holds.look_again(hold.key)
         return bool(search.records)
 
     def end(self, hold: Hold[Connection]) -> None:
         """Answer the held pop without messages, because its deadline has passed."""
         # The deadline came before the pop's turn. The client's next pop gets its place in the throttle's line.
-        if hold.parked and (throttle := self.broker.throttles.get(self.header.consumer_group)) is not None:
+        if hold.parked and (throttle := self.round.broker.throttles.get(self.header.consumer_group)) is not None:
             throttle.hold_back(hold, final=True)
         hold.conn.post(self.answer(self._new_search()), soon=False)
 
     async def _look_after(self, blocked: WouldBlock, key: QueueKey) -> None:
         await blocked.over()
         self.loading = False
-        self.broker.holds.look_again(key)
+        self.round.broker.holds.look_again(key)
 
 
 # --- ack and change

@@ -29,7 +29,7 @@ from trmq.broker.services.clients.subscription import REMEMBERED_CHARS_MAX, pars
 from trmq.broker.services.clients.throttles import Throttle
 from trmq.broker.services.start_times import StartUnknown
 from trmq.broker.serving.handlers.cold import after_load
-from trmq.broker.state import BrokerState
+from trmq.broker.state.round import Round
 from trmq.broker.tables.attributes import is_compacted
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
@@ -73,13 +73,14 @@ NOTHING = "NO_MESSAGE_IN_QUEUE"
 _shape_of = attrgetter("consumer_group", "topic", "queue_id", "max_msg_nums", "invisible_time", "init_mode", "exp_type", "exp", "order")
 
 
-def pop_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+def pop_message(round_: Round, conn: Connection, command: Command) -> Answer:
     """Lend messages to a consumer. Returns None if the pop is held, and is answered later."""
-    poll = Poll(broker, command if type(command) is LocalCommand else lean(command), command.header(PopMessage))
+    opened = round_.opened
+    poll = Poll(round_, command if type(command) is LocalCommand else lean(command), command.header(PopMessage))
     # This master has just returned, and a slave may have stood in for it. Until the slave has handed its commits back, a pop would deliver
     # again what the group has finished there.
-    if not poll.header.order and broker.batcher.now() < broker.pops.hand_back_until:
-        return Job(partial(_start_after, partial(trio.sleep_until, broker.pops.hand_back_until), poll, conn))
+    if not poll.header.order and opened.batcher.now() < opened.pops.hand_back_until:
+        return Job(partial(_start_after, partial(trio.sleep_until, opened.pops.hand_back_until), poll, conn))
     return _serve(poll, conn, command)
 
 
@@ -88,18 +89,17 @@ async def _start_after(wait: Callable[[], Awaitable[None]], poll: Poll, conn: Co
 
     This runs as a job, so sends and acks on this connection go on meanwhile.
     """
-    broker = poll.broker
     came = trio.current_time()
     await wait()
     poll.header.poll_time -= int((trio.current_time() - came) * 1000)
     while True:
         try:
-            return await loaded(broker.host.disk, partial(poll.start, conn))
+            return await loaded(poll.round.broker.host.disk, partial(poll.start, conn))
         except WouldBlock as blocked:
             await blocked.over()
 
 
-def peek_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+def peek_message(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer with the messages that a pop would get, without lending them. A peek is never held."""
     header = command.header(PeekMessage)
     asked = PopMessage(
@@ -110,10 +110,10 @@ def peek_message(broker: BrokerState, conn: Connection, command: Command) -> Ans
         invisible_time=0,
         poll_time=0,
     )
-    return _serve(Peek(broker, lean(command), asked), conn, command)
+    return _serve(Peek(round_, lean(command), asked), conn, command)
 
 
-def notification(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+def notification(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer whether a pop would find a message. The request is held until there is one, or until its polling time ends."""
     if command.ext.get("isLiteConsumer") == "true":  # the answer would be about the parent topic's queues
         raise invalid("a lite consumer cannot ask for a notification: let its pop wait instead")
@@ -132,16 +132,16 @@ def notification(broker: BrokerState, conn: Connection, command: Command) -> Ans
         order=header.order,
         attempt_id=header.attempt_id,
     )
-    return _serve(Watch(broker, lean(command), asked), conn, command)
+    return _serve(Watch(round_, lean(command), asked), conn, command)
 
 
-def polling_info(broker: BrokerState, conn: Connection, command: Command) -> bytes:
+def polling_info(round_: Round, conn: Connection, command: Command) -> bytes:
     """Answer with the number of the group's pops that are held for this queue id. Those that wait for a throttle do not count."""
     header = command.header(PollingInfo)
     asked = PopMessage(header.consumer_group, header.topic, header.queue_id, max_msg_nums=1, invisible_time=0, poll_time=0)
-    poll = Poll(broker, command, asked)
+    poll = Poll(round_, command, asked)
     poll.check()
-    waiting = (hold.request for hold in broker.holds.holds.of_queue(poll.key))
+    waiting = (hold.request for hold in round_.broker.holds.holds.of_queue(poll.key))
     count = sum(type(one) is Poll and one.header.consumer_group == header.consumer_group for one in waiting)
     return encode_response(command, ResponseCode.SUCCESS, PollingInfoResponse(count))
 
@@ -179,7 +179,7 @@ _remembered_places = lru_cache(maxsize=REMEMBERED_TOPICS_MAX)(_places_of)
 
 def _serve(poll: Poll, conn: Connection, command: Command) -> Answer:
     """Start a pop, a peek or a notification. Raises like `Pops.check` if this broker cannot serve it now."""
-    poll.broker.pops.check()
+    poll.round.opened.pops.check()
     if len(poll.header.exp or "") > pull.CHARS_A_HOLD:
         return _with_long_filter(poll, conn, command)
     return _start(poll, conn, command)
@@ -196,12 +196,12 @@ def _start(poll: Poll, conn: Connection, command: Command) -> bytes | Job | None
 
     This does what `waits_for_the_disk` does. That wrapper would have to be made for each pop.
     """
-    disk = poll.broker.host.disk
+    disk = poll.round.broker.host.disk
     disk.memory_only = True
     try:
         return poll.start(conn)
     except NotInMemory as missing:
-        return after_load(lambda *_: poll.start(conn), poll.broker, conn, command, missing)
+        return after_load(lambda *_: poll.start(conn), poll.round, conn, command, missing)
     except StartUnknown as unknown:
         return Job(partial(_start_after, unknown.over, poll, conn))
     finally:
@@ -226,7 +226,7 @@ def _order_counts(taken: list[Taken]) -> str:
 class Poll:
     """A pop, from its arrival to its answer. It is a `HeldRequest`."""
 
-    broker: BrokerState
+    round: Round
     command: Command
     header: PopMessage
     loads: int = 0
@@ -248,24 +248,25 @@ class Poll:
 
     @property
     def throttle(self) -> Throttle | None:
-        return self.broker.throttles.get(self.header.consumer_group)
+        return self.round.broker.throttles.get(self.header.consumer_group)
 
     def check(self) -> Terms:
         """Check the request, and return the terms of its search. Permissions are those of a pull.
 
         Raises `RemoteProtocolError` for the first rule that fails.
         """
-        broker = self.broker
+        broker = self.round.broker
+        opened = self.round.opened
         header = self.header
         if header.topic in broker.topics.mappings:
             raise invalid(f"{header.topic} is a static topic, and a pop knows no logical queues: use a push or pull consumer")
         if not 0 < header.max_msg_nums <= MESSAGES_MAX:
             raise invalid(f"maxMsgNums is {header.max_msg_nums}: a pop may ask for 1 to {MESSAGES_MAX} messages")
         if header.order:
-            broker.pops.check_master("orderly groups")
+            opened.pops.check_master("orderly groups")
         check_invisible_time(header.invisible_time)
         pull.check(
-            broker,
+            opened,
             PullMessage(
                 header.consumer_group,
                 header.topic,
@@ -301,15 +302,16 @@ class Poll:
         A decision is remembered by the request's *shape*, and is valid while the broker's *facts* stay the same (`pop.decisions`). So all
         that `_decide` reads must be part of the shape or of the facts.
         """
-        broker = self.broker
+        broker = self.round.broker
+        opened = self.round.opened
         header = self.header
-        pops = self.broker.pops
+        pops = self.round.opened.pops
         if header.attempt_id and len(header.attempt_id) > ATTEMPT_CHARS_MAX:
             raise invalid(f"attemptId may have {ATTEMPT_CHARS_MAX} characters")
-        if broker.is_slave or broker.unsure():
+        if broker.is_slave or opened.unsure():
             decision = self._decide()
         else:
-            facts = broker.config, broker.topics.version, broker.groups.version, broker.clients.changes, broker.store.queues_dropped
+            facts = broker.config, broker.topics.version, broker.groups.version, broker.clients.changes, opened.store.queues_dropped
             if facts != pops.decisions.facts:
                 pops.decisions = Decisions(facts)
             shape = type(self), _shape_of(header)
@@ -327,7 +329,8 @@ class Poll:
 
     def _decide(self) -> Decision:
         """Check the request, and choose the queues that it searches."""
-        broker = self.broker
+        broker = self.round.broker
+        opened = self.round.opened
         header = self.header
         terms = self.check()
         group = header.consumer_group
@@ -342,16 +345,16 @@ class Poll:
         return Decision(
             terms=terms,
             name=f"{topic}@{group}",
-            cursors=[broker.pops.locate(Cursor(place)) for place in places],
+            cursors=[opened.pops.locate(Cursor(place)) for place in places],
             by_priority=config.attributes.get("message.type") == "PRIORITY" and not header.order,
-            has_retry_queues=not header.order and broker.pops.retries.has_pop_topic(group, topic),
+            has_retry_queues=not header.order and opened.pops.retries.has_pop_topic(group, topic),
             lacks_retry_topic=retry_topic(group) not in broker.topics.table,
         )
 
     def _obeys_priority(self) -> bool:
         """Draw whether this pop goes by priority. The group's `priority.factor` is the percentage of pops that do, by default all."""
-        factor = self.broker.groups.table[self.header.consumer_group].attributes.get("priority.factor", "")
-        return not factor.isdecimal() or len(factor) > 2 or self.broker.host.random.randrange(100) < int(factor)
+        factor = self.round.broker.groups.table[self.header.consumer_group].attributes.get("priority.factor", "")
+        return not factor.isdecimal() or len(factor) > 2 or self.round.broker.host.random.randrange(100) < int(factor)
 
     def run(self, search: Search, decision: Decision) -> None:
         """Put the queues in order, and let `search` read them.
@@ -359,10 +362,11 @@ class Poll:
         The search begins at a random queue, so that none waits for ever. In a priority topic, it begins at the highest priority. Retry
         queues come before all others.
         """
-        broker = self.broker
+        broker = self.round.broker
+        opened = self.round.opened
         header = self.header
         cursors = decision.cursors
-        broker.pops.check()
+        opened.pops.check()
         if header.queue_id < 0:
             if not (decision.by_priority and self._obeys_priority()):
                 first = broker.host.random.randrange(len(cursors))
@@ -370,7 +374,7 @@ class Poll:
             elif broker.config.priority_order_asc:
                 cursors = cursors[::-1]
         if decision.has_retry_queues:
-            cursors = [*map(Cursor, broker.pops.retries.pop_queues(header.consumer_group, header.topic)), *cursors]
+            cursors = [*map(Cursor, opened.pops.retries.pop_queues(header.consumer_group, header.topic)), *cursors]
         search.run(decision.name, cursors, header.trmq_holder or 0)
 
     def start(self, conn: Connection) -> bytes | None:
@@ -378,30 +382,31 @@ class Poll:
 
         After `NotInMemory` or `WouldBlock`, the caller waits and calls this again.
         """
-        broker = self.broker
+        broker = self.round.broker
+        opened = self.round.opened
         header = self.header
         decision = self.decision()
         terms = decision.terms
-        search = Search(broker.pops, decision.terms)
+        search = Search(opened.pops, decision.terms)
         if self.superseded:  # the client has repeated this pop while it waited for the disk
             return self.answer(search)
         if terms.invisible_ms is not None:
             # This is the group's first pop of the topic, or the clock was set back. Record since when the group consumes the topic.
             if search.pop_ms < broker.offsets.began.get(decision.name, math.inf):
                 broker.offsets.begin(header.consumer_group, header.topic)
-            broker.pops.stranded.popped(header.consumer_group, orderly=terms.orderly)
+            opened.pops.stranded.popped(header.consumer_group, orderly=terms.orderly)
             if terms.attempt:
                 attempt = header.consumer_group, self.key, terms.attempt
-                if (former := broker.pops.attempts.get(attempt)) is not None and former is not self:
+                if (former := opened.pops.attempts.get(attempt)) is not None and former is not self:
                     former.superseded = True
-                broker.pops.attempts[attempt] = self
+                opened.pops.attempts[attempt] = self
             if decision.lacks_retry_topic and not broker.topics.full and not broker.is_slave:
                 broker.topics.create(retry_topic(header.consumer_group), 1)  # Apache's tools find a group's brokers by this topic
         wait_ms = min(header.poll_time, broker.config.hold_ms_max)
         if (throttle := self.throttle if broker.throttles.table else None) is not None:
             if not (allowed := throttle.allowance(conn, self.key)):
                 return self._line_up(conn, terms, throttle, throttle.wait_ms(wait_ms))
-            search = Search(broker.pops, replace(terms, count=min(terms.count, allowed)))
+            search = Search(opened.pops, replace(terms, count=min(terms.count, allowed)))
         self.run(search, decision)
         if throttle is not None and search.count and terms.invisible_ms is not None:
             throttle.took(conn, self.key, search.count)
@@ -409,7 +414,7 @@ class Poll:
             return self.answer(search)
         if self._hold(conn, wait_ms) is None:
             return self.too_many()
-        broker.store.log.blocks.keep_recent_writes()
+        opened.store.log.blocks.keep_recent_writes()
         if search.unfinished:
             broker.holds.look_again(self.key)
         return None
@@ -417,13 +422,13 @@ class Poll:
     def _hold(self, conn: Connection, wait_ms: int) -> Hold[Connection] | None:
         """Hold the request for up to `wait_ms`. Returns None at the limit of held requests, where a long filter counts as several."""
         weight = 1 + len(self.header.exp or "") // pull.CHARS_A_HOLD
-        hold = Hold(conn, self.key, offset=0, deadline=self.broker.batcher.now() + wait_ms / 1000, request=self, weight=weight)
-        return hold if self.broker.holds.hold(hold) else None
+        hold = Hold(conn, self.key, offset=0, deadline=self.round.opened.batcher.now() + wait_ms / 1000, request=self, weight=weight)
+        return hold if self.round.broker.holds.hold(hold) else None
 
     def _line_up(self, conn: Connection, terms: Terms, throttle: Throttle, wait_ms: int) -> bytes | None:
         """Hold the request until its turn at the group's throttle, and return None. Returns an answer if the request cannot wait."""
         if wait_ms <= 0:
-            return self.answer(Search(self.broker.pops, terms))
+            return self.answer(Search(self.round.opened.pops, terms))
         if (hold := self._hold(conn, wait_ms)) is None:
             return self.too_many()
         throttle.line_up(hold)
@@ -433,7 +438,9 @@ class Poll:
         """Encode the answer with the messages that `search` has found. `wire.pop` explains its lists of offsets."""
         header = self.header
         command = self.command
-        fields = PopMessageResponse(search.pop_ms, header.invisible_time, ORDERLY if header.order else self.broker.pops.lender, search.rest)
+        fields = PopMessageResponse(
+            search.pop_ms, header.invisible_time, ORDERLY if header.order else self.round.opened.pops.lender, search.rest
+        )
         if not search.count:
             return encode_response(command, ResponseCode.POLLING_TIMEOUT, fields, remark=NOTHING)
         starts = []
@@ -447,7 +454,7 @@ class Poll:
         fields.msg_offset_info = ";".join(lists)
         if header.order:
             fields.order_count_info = _order_counts(search.taken)
-        self.broker.stats.pulled(f"{header.topic}@{header.consumer_group}", search.count, search.size)
+        self.round.broker.stats.pulled(f"{header.topic}@{header.consumer_group}", search.count, search.size)
         if type(command) is LocalCommand:
             return command.succeed(fields, b"".join(search.records))
         return encode_response(command, ResponseCode.SUCCESS, fields, remark="FOUND", body=b"".join(search.records))
@@ -476,9 +483,9 @@ class Poll:
 
     def _again(self, hold: Hold[Connection], *, final: bool) -> bytes | None:
         """Search again, and return the answer, or None if the request stays held. With `final`, there is always an answer."""
-        broker = self.broker
+        broker = self.round.broker
         header = self.header
-        pops = self.broker.pops
+        pops = self.round.opened.pops
         if self.superseded:
             return self.answer(Search(pops, self.check()))
         # `pops.dry` has the searches that found nothing. Equal held pops need not repeat them, until holds are woken again.
@@ -507,7 +514,7 @@ class Poll:
                 return self.answer(Search(pops, terms))
             self.loads += 1
             pops.dry.add(alike)
-            broker.nursery.start_soon(self._look_after, blocked)
+            self.round.nursery.start_soon(self._look_after, blocked)
             return None
         if throttle is not None and search.count and terms.invisible_ms is not None:
             throttle.took(hold.conn, self.key, search.count)
@@ -525,7 +532,7 @@ class Poll:
     async def _look_after(self, blocked: WouldBlock) -> None:
         """Wake the held requests of this queue when the blocked read or write is over."""
         await blocked.over()
-        self.broker.holds.look_again(self.key)
+        self.round.broker.holds.look_again(self.key)
 
 
 class Peek(Poll):
@@ -556,7 +563,7 @@ class Watch(Peek):
 
         Without that wait, its client would ask and pop without a break while its group is paused.
         """
-        return self.broker.throttles.get(self.header.consumer_group)
+        return self.round.broker.throttles.get(self.header.consumer_group)
 
     def run(self, search: Search, decision: Decision) -> None:
         super().run(search, decision)

@@ -37,7 +37,9 @@ from trmq.broker.serving.positions.offset_check import check_pull, checked_commi
 from trmq.broker.serving.positions.offset_rule import AWAIT_HEARTBEAT, RETURN_MS, AskMaster, Rewind, resume_at
 from trmq.broker.serving.static_topics.parts import is_physical
 from trmq.broker.serving.switching.standby import refuse_at_standby
-from trmq.broker.state import BrokerState
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.broker.tables.attributes import is_compacted
 from trmq.broker.tables.deletion import without_deleted
 from trmq.broker.tables.mappings import led_parts, place_of, readable_parts
@@ -96,25 +98,27 @@ CHARS_A_HOLD = 1024
 """A pull with a longer filter lets other connections run first, and counts as several held pulls."""
 
 
-def try_pull(broker: BrokerState, conn: Connection, command: Command, has_turn: bool = False) -> Answer:
+def try_pull(round_: Round, conn: Connection, command: Command, has_turn: bool = False) -> Answer:
     """Serve a pull. Returns None if the pull is held. Raises `NotInMemory` if a read must wait for the disk.
 
     `has_turn` says that a pull with a long filter has already let other connections run.
     """
+    broker = round_.broker
+    opened = round_.opened
     header = command.header(PullMessage)
     if header.lite_topic:
         raise RemoteProtocolError("a pull cannot read one liteTopic: subscribe to it and pop", ResponseCode.INVALID_PARAMETER)
     if not has_turn and (len(header.subscription or "") > CHARS_A_HOLD or _announced_long_sql(broker, header)):
-        return _pull_with_long_filter(broker, conn, command)
+        return _pull_with_long_filter(round_, conn, command)
     if header.topic in broker.topics.mappings:
-        found = _logical(broker, command, header)
+        found = _logical(round_, command, header)
         if isinstance(found, Job):
             return found
         header = found
     try:
-        if broker.compaction.used:
-            broker.compaction.before_request(header.topic)
-        return _pull(broker, conn, command, header)
+        if opened.compaction.used:
+            opened.compaction.before_request(header.topic)
+        return _pull(round_, conn, command, header)
     except NotInMemory:
         # The pull runs again after the disk has answered. Meanwhile a newer commit may arrive, which the pull's own must not replace.
         if header.sys_flag & PULL_COMMIT_OFFSET and STORED not in command.ext:
@@ -125,14 +129,16 @@ def try_pull(broker: BrokerState, conn: Connection, command: Command, has_turn: 
 pull_message = waits_for_the_disk(try_pull)
 
 
-def _logical(broker: BrokerState, command: Command, header: PullMessage) -> PullMessage | Job:
+def _logical(round_: Round, command: Command, header: PullMessage) -> PullMessage | Job:
     """Map a pull from a static topic, whose logical queue is a chain of physical queues (*parts*).
 
     Returns the header for the physical queue if the pull reads the last part, or names a physical queue itself. Otherwise returns the
     job that forwards the pull to an older part.
     """
+    broker = round_.broker
+    opened = round_.opened
     if is_physical(broker.config, command):
-        check_end(broker.store, header)
+        check_end(opened.store, header)
         return header
     mapping = broker.topics.mappings[header.topic]
     last = led_parts(mapping, header.queue_id)[-1]
@@ -140,80 +146,82 @@ def _logical(broker: BrokerState, command: Command, header: PullMessage) -> Pull
     place = place_of(parts, header.queue_offset)
     if parts[place] is last:
         return PartPull.of(header, last)
-    subscription = check(broker, replace(header, queue_id=last.queue_id))
-    return Job(partial(pull_older, broker, command, header, subscription, parts[place:]))
+    subscription = check(opened, replace(header, queue_id=last.queue_id))
+    return Job(partial(pull_older, round_, command, header, subscription, parts[place:]))
 
 
-def _announced_long_sql(broker: BrokerState, header: PullMessage) -> bool:
+def _announced_long_sql(broker: BrokerProcess, header: PullMessage) -> bool:
     """Whether the group's heartbeat has a long SQL92 expression. Each pull may have to read it again, however small the pull is."""
     known = broker.clients.consumers.get(header.consumer_group) if broker.config.enable_property_filter else None
     found = None if known is None else known.subscriptions.get(header.topic)
     return found is not None and found.kind != TAG and len(found.data.sub_string) > CHARS_A_HOLD
 
 
-def _pull_with_long_filter(broker: BrokerState, conn: Connection, command: Command) -> HandlerSteps:
+def _pull_with_long_filter(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Let other connections run, and then serve the pull."""
     yield
-    found = waits_for_the_disk(partial(try_pull, has_turn=True))(broker, conn, command)
+    found = waits_for_the_disk(partial(try_pull, has_turn=True))(round_, conn, command)
     assert found is None or isinstance(found, bytes | Job)
     return found
 
 
-def _pull(broker: BrokerState, conn: Connection, command: Command, header: PullMessage) -> Answer:
+def _pull(round_: Round, conn: Connection, command: Command, header: PullMessage) -> Answer:
     """Serve a pull of a physical queue: check it, announce a reset, judge its offset, read, commit, and then answer or hold it."""
-    subscription = check(broker, header, conn.language)
+    broker = round_.broker
+    opened = round_.opened
+    subscription = check(opened, header, conn.language)
     note_puller(broker, conn, header)
     offset = header.queue_offset
-    if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, offset)) is not None:
+    if broker.offsets.resets and (reset := _told_of_reset(opened, command, header, offset)) is not None:
         # An Apache client whose route lacks the master repeats the pull at this slave at once.
         repeats_at_once = broker.is_slave and header.sys_flag & PULL_SUSPEND and command.language != OWN_LANGUAGE
         return after(_pause, reset) if repeats_at_once else reset
     trail = header.last_read
     trail_groups = conn.states[ConnectionHistory].trail_groups
     if trail is None:
-        if header.consumer_group in trail_groups and _is_new_to(broker, conn, header):
+        if header.consumer_group in trail_groups and _is_new_to(opened, conn, header):
             # The consumer leaves its trail out because this connection has served it. But the topic was deleted and created again since,
             # and its offset would skip the new topic's first messages.
-            return _moved_answer(broker, command, header, offset, TRAIL_NEEDED, RETRY)
+            return _moved_answer(opened, command, header, offset, TRAIL_NEEDED, RETRY)
     else:
         conn.states[ConnectionHistory].note_trail_group(header.consumer_group)
     if trail or in_doubt(broker, header.topic):
-        verdict = check_pull(broker, conn, command, header)
+        verdict = check_pull(opened, conn, command, header)
         if verdict is AWAIT_HEARTBEAT:
             remark = f"only this consumer's heartbeat can show whether offset {offset} is of this log: try again after it"
             raise RemoteProtocolError(remark, ResponseCode.SUBSCRIPTION_NOT_EXIST)
         if isinstance(verdict, Rewind):
-            return _rewind(broker, conn, command, header, subscription, verdict.offset)
-        if isinstance(verdict, AskMaster) and (redirect := _send_to_master(broker, command, header)) is not None:
+            return _rewind(opened, conn, command, header, subscription, verdict.offset)
+        if isinstance(verdict, AskMaster) and (redirect := _send_to_master(round_, command, header)) is not None:
             return redirect
     throttle = broker.throttles.get(header.consumer_group) if broker.throttles.table else None
     try:
         if throttle is None:
-            pull, code = look(broker, header, subscription, offset)
+            pull, code = look(round_, header, subscription, offset)
         else:
-            pull, code = _look_in_turn(broker, conn, header, subscription, throttle)
+            pull, code = _look_in_turn(round_, conn, header, subscription, throttle)
     except NotInMemory:
         # Commit now. If the consumer disconnects while the disk reads, the pull never runs again, and its progress would be lost.
-        _commit(broker, conn, command, header)
+        _commit(opened, conn, command, header)
         raise
     if header.sys_flag & PULL_COMMIT_OFFSET:
-        _commit(broker, conn, command, header)
+        _commit(opened, conn, command, header)
     if throttle is not None and code == WITHHELD:
-        return None if _line_up(broker, conn, command, header, throttle) else answer(broker, conn, command, header, pull, EMPTY)
+        return None if _line_up(round_, conn, command, header, throttle) else answer(round_, conn, command, header, pull, EMPTY)
     # RETRY with NOT_HERE comes from a slave that lacks the offset. It holds the pull, because the messages may be on their way.
     waits = code == EMPTY or (code == RETRY and pull.status in NOT_HERE)
-    if waits and header.sys_flag & PULL_SUSPEND and _hold(broker, conn, command, header, pull):
+    if waits and header.sys_flag & PULL_SUSPEND and _hold(round_, conn, command, header, pull):
         return None
-    return answer(broker, conn, command, header, pull, code)
+    return answer(round_, conn, command, header, pull, code)
 
 
-def _is_new_to(broker: BrokerState, conn: Connection, header: PullMessage) -> bool:
+def _is_new_to(opened: OpenStore, conn: Connection, header: PullMessage) -> bool:
     """Whether the queue exists, and this connection has not been served it since the last change."""
-    queue = broker.store.find_queue(header.topic, header.queue_id)
-    return queue is not None and not was_served(broker, conn, header, queue)
+    queue = opened.store.find_queue(header.topic, header.queue_id)
+    return queue is not None and not was_served(opened.broker, conn, header, queue)
 
 
-def _started_later(broker: BrokerState, conn: Connection, header: PullMessage) -> bool:
+def _started_later(broker: BrokerProcess, conn: Connection, header: PullMessage) -> bool:
     """Whether this member subscribed well after the last divergence or deletion, and so has fetched no messages from before it."""
     member = broker.clients.member(header.consumer_group, conn)
     change_ms = max(broker.divergences.latest_ms, broker.deleted.seen.get(header.topic, 0))
@@ -221,31 +229,33 @@ def _started_later(broker: BrokerState, conn: Connection, header: PullMessage) -
 
 
 def _rewind(
-    broker: BrokerState, conn: Connection, command: Command, header: PullMessage, subscription: Subscription, diverges_at: int
+    opened: OpenStore, conn: Connection, command: Command, header: PullMessage, subscription: Subscription, diverges_at: int
 ) -> bytes:
     """Move a consumer back that may have read other messages from offset `diverges_at` on. Only a master does this."""
-    offset = _resume_at(broker, header, header.queue_offset, diverges_at, None if _started_later(broker, conn, header) else subscription)
-    if header.last_read and (queue := broker.store.find_queue(header.topic, header.queue_id)) is not None:
+    broker = opened.broker
+    offset = _resume_at(opened, header, header.queue_offset, diverges_at, None if _started_later(broker, conn, header) else subscription)
+    if header.last_read and (queue := opened.store.find_queue(header.topic, header.queue_id)) is not None:
         # The consumer drops its trail with this move, and may have no commit either. Its next pull would be moved back once more.
         conn.states[ConnectionHistory].note_given(queue.number, offset)
     if header.sys_flag & PULL_COMMIT_OFFSET:
         # The pull's own commit may be from the lost log too. If the consumer dies now, the next member must begin at the corrected offset.
         broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, offset)
-    frame = _moved_answer(broker, command, header, offset, OTHER_HISTORY)
+    frame = _moved_answer(opened, command, header, offset, OTHER_HISTORY)
     note_correction(broker, conn, header, kind="pull", asked=header.queue_offset, given=offset)
     return frame
 
 
-def _send_to_master(broker: BrokerState, command: Command, header: PullMessage) -> bytes | Job | None:
+def _send_to_master(round_: Round, command: Command, header: PullMessage) -> bytes | Job | None:
     """A slave's answer to a consumer whose offset is in doubt: ask the master. None if the slave serves the pull all the same."""
+    opened = round_.opened
     offset = header.queue_offset
-    if header.last_read or broker.replication.link_is_up:
-        redirect = _moved_answer(broker, command, header, offset, OTHER_HISTORY, RETRY)
+    if header.last_read or round_.replication.link_is_up:
+        redirect = _moved_answer(opened, command, header, offset, OTHER_HISTORY, RETRY)
         if header.last_read or not header.sys_flag & PULL_SUSPEND:
             return redirect
         # An Apache client whose route lacks the master repeats the pull here at once. The pause prevents a busy loop.
         return after(_pause, redirect)
-    if broker.failover is not None:
+    if opened.failover is not None:
         # The master is dead, and an election brings the next one soon. To serve the offset meanwhile could skip messages.
         raise RemoteProtocolError(f"only a master can tell whether offset {offset} is of this log", ResponseCode.SYSTEM_BUSY)
     # A manual group has no master until an operator acts. Without a trail the doubt is only a guess, so reading goes on.
@@ -256,32 +266,34 @@ async def _pause() -> None:
     await trio.sleep(ELSEWHERE_MS / 1000)
 
 
-def _stored(broker: BrokerState, header: PullMessage) -> str:
+def _stored(broker: BrokerProcess, header: PullMessage) -> str:
     """The group's committed offset, as the text of the field `STORED`."""
     return str(broker.offsets.query(header.consumer_group, header.topic, header.queue_id))
 
 
-def _commit(broker: BrokerState, conn: Connection, command: Command, header: PullMessage) -> None:
+def _commit(opened: OpenStore, conn: Connection, command: Command, header: PullMessage) -> None:
     """Store the commit of a pull, unless the group's offset changed while the pull waited for the disk."""
+    broker = opened.broker
     before = None if command.fields is None else command.fields.get(STORED)
     if not header.sys_flag & PULL_COMMIT_OFFSET or (before is not None and before != _stored(broker, header)):
         return
-    broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, checked_commit(broker, conn, header))
+    broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, checked_commit(opened, conn, header))
 
 
-def check(broker: BrokerState, header: PullMessage, language: str = "") -> Subscription:
+def check(opened: OpenStore, header: PullMessage, language: str = "") -> Subscription:
     """Check that the pull may be served, and return its subscription. Raises the refusal of the first rule that fails.
 
     Apache checks the group's permissions only if the pull has no filter of its own.
     """
+    broker = opened.broker
     topic = header.topic
     group = header.consumer_group
-    refuse_at_standby(broker, group, ResponseCode.SYSTEM_BUSY)
+    refuse_at_standby(opened, group, ResponseCode.SYSTEM_BUSY)
     if broker.is_slave and not broker.config.slave_read_enable:
         raise RemoteProtocolError(
             f"the slave broker[{broker.config.broker_ip1}] does not serve pulls: slaveReadEnable=false", ResponseCode.SYSTEM_BUSY
         )
-    broker.check_committed()
+    opened.check_committed()
     if not broker.readable:
         raise RemoteProtocolError(f"the broker[{broker.config.broker_ip1}] pulling message is forbidden", ResponseCode.NO_PERMISSION)
     group_config = broker.groups.find(group)
@@ -328,7 +340,7 @@ def check(broker: BrokerState, header: PullMessage, language: str = "") -> Subsc
     return subscription
 
 
-def note_puller(broker: BrokerState, conn: Connection, header: PullMessage) -> None:
+def note_puller(broker: BrokerProcess, conn: Connection, header: PullMessage) -> None:
     """Record which connection has pulled this queue last, for an operator who asks for the queue's owner."""
     group = header.consumer_group
     if (online := broker.clients.consumers.get(group)) is None or online.broadcasting or header.own_place:
@@ -346,10 +358,11 @@ def _filters_by_itself(header: PullMessage, language: str) -> bool:
     return language == "JAVA" and header.sub_version > 0 and (header.expression_type or TAG) == TAG
 
 
-def read(broker: BrokerState, header: PullMessage, subscription: Subscription, offset: int) -> Pull:
+def read(opened: OpenStore, header: PullMessage, subscription: Subscription, offset: int) -> Pull:
     """Read the matching messages from `offset` on. A retry topic's result lacks the retries of topics that were deleted or purged."""
-    most, size = asked(header, *limits(broker, header, offset))
-    source = broker.compaction if broker.compaction.used else broker.store
+    broker = opened.broker
+    most, size = asked(header, *limits(opened, header, offset))
+    source = opened.compaction if opened.compaction.used else opened.store
     began = trio.current_time()
     pull = source.pull(header.topic, header.queue_id, offset, most, size, subscription.filter, unpacks(header))
     if (ms := (trio.current_time() - began) * 1000) > broker.stats.get_max_ms:
@@ -364,7 +377,7 @@ def unpacks(header: PullMessage) -> bool:
     return header.max_msg_bytes is not None
 
 
-def reads_differently(broker: BrokerState, topic: TopicConfig) -> bool:
+def reads_differently(broker: BrokerProcess, topic: TopicConfig) -> bool:
     """Whether a pull of this topic may get other records than those of its queue."""
     return topic.topic_name.startswith(RETRY_PREFIX) or topic.topic_name in broker.topics.mappings or is_compacted(topic)
 
@@ -376,63 +389,68 @@ def asked(header: PullMessage, most: int, size: int) -> tuple[int, int]:
     return min(max(header.max_msg_nums, 1), most), size
 
 
-def limits(broker: BrokerState, header: PullMessage, offset: int) -> tuple[int, int]:
+def limits(opened: OpenStore, header: PullMessage, offset: int) -> tuple[int, int]:
     """The most messages and bytes of a pull. They are lower if the data is probably not in the page cache.
 
     Source: `DefaultMessageStore#isTheBatchFull`, which asks this of every message; here the first decides for all.
     """
+    broker = opened.broker
     config = broker.config
-    log = broker.store.log
+    log = opened.store.log
     if log.max_phy - log.min_phy > broker.memory_reach:
-        queue = broker.store.queue(header.topic, header.queue_id)
+        queue = opened.store.queue(header.topic, header.queue_id)
         where = None if queue is None else queue.unit(offset)
         if where is not None and log.max_phy - where[0] > broker.memory_reach:
             return config.max_transfer_count_on_message_in_disk, config.max_transfer_bytes_on_message_in_disk
     return config.max_transfer_count_on_message_in_memory, config.max_transfer_bytes_on_message_in_memory
 
 
-def look(broker: BrokerState, header: PullMessage, subscription: Subscription, offset: int) -> tuple[Pull, int]:
+def look(round_: Round, header: PullMessage, subscription: Subscription, offset: int) -> tuple[Pull, int]:
     """Read at an offset, and choose the response code. A slave corrects no offset: the consumer keeps it and asks the master.
 
     Source: `PullMessageProcessor` (offsetCheckInSlave=false). Upholds P-SLV-4.
     """
-    pull = read(broker, header, subscription, offset)
+    broker = round_.broker
+    opened = round_.opened
+    pull = read(opened, header, subscription, offset)
     if pull.count:
         return pull, FOUND
-    if pull.status is PullStatus.OFFSET_TOO_SMALL and _passes_hidden(broker, header, pull):
-        return look(broker, header, subscription, pull.min_offset)
+    if pull.status is PullStatus.OFFSET_TOO_SMALL and _passes_hidden(round_, header, pull):
+        return look(round_, header, subscription, pull.min_offset)
     if broker.is_slave and pull.status in NOT_HERE and (offset or pull.status is PullStatus.OFFSET_TOO_SMALL):
         # This slave lags, or has removed older files than its master. A move to its own end or start would repeat or skip messages.
         # With a master, the consumer asks there. Without one, it waits here.
-        return replace(pull, next_offset=offset), RETRY if broker.replication.link_is_up else EMPTY
+        return replace(pull, next_offset=offset), RETRY if round_.replication.link_is_up else EMPTY
     if broker.is_slave and pull.status is PullStatus.NO_MATCHED_MESSAGE and subscription.filter is None:
         # Without a filter, only retries of deleted topics are left out. The consumer does not let a slave skip them, so RETRY would
         # bring the same pull at once. It waits for the next message instead.
         return pull, EMPTY
     if pull.status is PullStatus.OFFSET_OVERFLOW_BADLY:
-        if (queue := broker.store.find_queue(header.topic, header.queue_id)) is not None and offset <= queue.next_offset:
+        if (queue := opened.store.find_queue(header.topic, header.queue_id)) is not None and offset <= queue.next_offset:
             # A slave has served records that this master has appended, and does not show yet.
             return replace(pull, next_offset=offset), EMPTY
         # The move must not pass what the consumer has handled.
         changed = pull.max_offset if header.commit_offset > 0 else None
-        pull = replace(pull, next_offset=_resume_at(broker, header, offset, changed))
+        pull = replace(pull, next_offset=_resume_at(opened, header, offset, changed))
     return pull, code_of(pull, offset)
 
 
-def _passes_hidden(broker: BrokerState, header: PullMessage, pull: Pull) -> bool:
+def _passes_hidden(round_: Round, header: PullMessage, pull: Pull) -> bool:
     """Whether a slave without a master may serve its first message to a pull from a lower offset.
 
     It may if the earlier messages were purged or have expired by the topic's own rule, because the master has hidden them too.
     """
+    broker = round_.broker
+    opened = round_.opened
     # This broker was the master, and the broker group may have lost its last purge.
-    if broker.identity.was_master:
+    if opened.identity.was_master:
         return False
-    is_alone = broker.is_slave and not broker.replication.link_is_up
-    return is_alone and pull.min_offset < pull.max_offset and broker.deleted.hidden_below(header.topic) > broker.store.min_phy
+    is_alone = broker.is_slave and not round_.replication.link_is_up
+    return is_alone and pull.min_offset < pull.max_offset and broker.deleted.hidden_below(header.topic) > opened.store.min_phy
 
 
 def _look_in_turn(
-    broker: BrokerState,
+    round_: Round,
     conn: Connection,
     header: PullMessage,
     subscription: Subscription,
@@ -447,7 +465,7 @@ def _look_in_turn(
     key = (header.topic, header.queue_id)
     offset = header.queue_offset if hold is None else hold.offset
     allowed = throttle.allowance(conn, key, hold)
-    pull, code = look(broker, replace(header, max_msg_nums=min(header.max_msg_nums, allowed or throttle.share)), subscription, offset)
+    pull, code = look(round_, replace(header, max_msg_nums=min(header.max_msg_nums, allowed or throttle.share)), subscription, offset)
     if pull.count and not allowed:
         return Pull(
             status=PullStatus.OFFSET_FOUND_NULL,
@@ -464,17 +482,17 @@ def _look_in_turn(
     return pull, code
 
 
-def _resume_at(broker: BrokerState, header: PullMessage, offset: int, changed: int | None, subscription: Subscription | None = None) -> int:
+def _resume_at(opened: OpenStore, header: PullMessage, offset: int, changed: int | None, subscription: Subscription | None = None) -> int:
     """The offset to which a consumer at `offset` is moved. From offset `changed` on, it may have read other messages than this queue has.
 
     A move needs no `subscription` if the consumer has no fetched messages, or if they were deleted with their topic.
     """
-    queue = broker.store.queue(header.topic, header.queue_id)
+    queue = opened.store.queue(header.topic, header.queue_id)
     if queue is None:
         return 0
-    first = broker.compaction.min_offset(header.topic, header.queue_id)
-    finished = finished_by(broker, header)
-    known = broker.clients.consumers.get(header.consumer_group)
+    first = opened.compaction.min_offset(header.topic, header.queue_id)
+    finished = finished_by(opened, header)
+    known = opened.broker.clients.consumers.get(header.consumer_group)
     if finished is None and header.last_read is None and known is not None and known.broadcasting:
         # A filter may have skipped any number of offsets since the oldest unhandled message.
         has_filter = subscription is not None and subscription.filter is not None
@@ -482,18 +500,19 @@ def _resume_at(broker: BrokerState, header: PullMessage, offset: int, changed: i
     return resume_at(offset, first, queue.max_offset, changed, finished)
 
 
-def suggestion(broker: BrokerState, header: PullMessage, pull: Pull) -> int:
+def suggestion(round_: Round, header: PullMessage, pull: Pull) -> int:
     """The broker id to pull from next: a slave if the consumer reads outside the page cache, otherwise the master.
 
     Source: `PullMessageProcessor#composeResponseHeader`.
     """
-    if pull.last_phy < 0 or broker.store.log.max_phy - pull.last_phy <= broker.memory_reach:
+    broker = round_.broker
+    if pull.last_phy < 0 or round_.opened.store.log.max_phy - pull.last_phy <= broker.memory_reach:
         return 0
     if not broker.config.slave_read_enable or header.consumer_group in broker.throttles.table:  # a second broker would double its rate
         return 0
     group = broker.groups.get(header.consumer_group)
     wanted = 1 if group is None else group.which_broker_when_consume_slowly
-    return broker.config.broker_id if broker.is_slave else broker.replication.busy_suggestion(wanted)
+    return broker.config.broker_id if broker.is_slave else round_.replication.busy_suggestion(wanted)
 
 
 def code_of(pull: Pull, offset: int) -> int:
@@ -503,10 +522,11 @@ def code_of(pull: Pull, offset: int) -> int:
     return CODES[pull.status]
 
 
-def answer(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, pull: Pull, code: int) -> bytes:
+def answer(round_: Round, conn: Connection, command: Command, header: PullMessage, pull: Pull, code: int) -> bytes:
     """Encode the answer to a pull, and record it: the consumer's next offset, the statistics, and that its offset was accepted."""
+    broker = round_.broker
     if header.consumer_group in conn.states[ConnectionHistory].trail_groups or in_doubt(broker, header.topic):
-        mark_served(broker, conn, header)
+        mark_served(round_.opened, conn, header)
     key = f"{header.topic}@{header.consumer_group}"
     broker.offsets.commit_pull(key, header.queue_id, pull.next_offset)
     if pull.count:
@@ -517,7 +537,7 @@ def answer(broker: BrokerState, conn: Connection, command: Command, header: Pull
         command,
         code,
         pull.status,
-        suggestion(broker, header, pull),
+        suggestion(round_, header, pull),
         pull.next_offset,
         pull.min_offset,
         pull.max_offset,
@@ -526,12 +546,13 @@ def answer(broker: BrokerState, conn: Connection, command: Command, header: Pull
     )
 
 
-def _told_of_reset(broker: BrokerState, command: Command, header: PullMessage, offset: int, *, held: bool = False) -> bytes | None:
+def _told_of_reset(opened: OpenStore, command: Command, header: PullMessage, offset: int, *, held: bool = False) -> bytes | None:
     """The answer that announces a pending reset, or None if there is none or it is complete.
 
     A slave sends the consumer to the master. A `held` pull is older than the reset, and its consumer may have stopped waiting. So such a
     pull never completes the reset.
     """
+    broker = opened.broker
     group = header.consumer_group
     topic = header.topic
     queue_id = header.queue_id
@@ -542,18 +563,18 @@ def _told_of_reset(broker: BrokerState, command: Command, header: PullMessage, o
         # A reader with its own position uses the group's name. It would use up the reset, and the group's member would never move.
         return None
     if broker.is_slave:
-        return _moved_answer(broker, command, header, offset, OFFSET_RESET, RETRY)
+        return _moved_answer(opened, command, header, offset, OFFSET_RESET, RETRY)
     # Open the queue before the reset is counted as announced. That may raise `NotInMemory`, and then this handler runs again.
-    broker.store.queue(topic, queue_id)
+    opened.store.queue(topic, queue_id)
     is_plain_pull = header.sys_flag & (PULL_SUBSCRIPTION | PULL_COMMIT_OFFSET | PULL_LITE) == PULL_SUBSCRIPTION
     application_chooses = is_plain_pull and header.last_read is None and (known is None or not known.is_push)
     reset = broker.offsets.tell_reset(group, topic, queue_id, None if held else offset, only_once=application_chooses)
-    return None if reset is None else _moved_answer(broker, command, header, reset, OFFSET_RESET)
+    return None if reset is None else _moved_answer(opened, command, header, reset, OFFSET_RESET)
 
 
-def _moved_answer(broker: BrokerState, command: Command, header: PullMessage, offset: int, remark: str, code: int = MOVED) -> bytes:
+def _moved_answer(opened: OpenStore, command: Command, header: PullMessage, offset: int, remark: str, code: int = MOVED) -> bytes:
     """An answer without messages that tells the consumer to go on at `offset`. `remark` names the reason."""
-    queue = broker.store.queue(header.topic, header.queue_id)
+    queue = opened.store.queue(header.topic, header.queue_id)
     low, high = (0, 0) if queue is None else (queue.min_offset, queue.max_offset)
     return (header.answer if type(header) is PartPull else pull_answer)(command, code, remark, 0, offset, low, high, (), 0)
 
@@ -574,30 +595,33 @@ def lean(command: Command) -> Command:
     return Command(command.code, command.opaque, command.flag, command.language, command.version, serialize=command.serialize)
 
 
-def _hold(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, pull: Pull) -> bool:
+def _hold(round_: Round, conn: Connection, command: Command, header: PullMessage, pull: Pull) -> bool:
     """Hold the pull until a message arrives. Returns False if it may not wait, or at the limit of held pulls."""
+    broker = round_.broker
     wait_ms = hold_ms(broker.config, header)
     if wait_ms <= 0:
         return False
-    if broker.is_slave and broker.replication.link_is_up and pull.status in NOT_HERE and header.queue_offset:
+    if broker.is_slave and round_.replication.link_is_up and pull.status in NOT_HERE and header.queue_offset:
         # The master may have these messages. A full long poll at this slave would keep the consumer from asking there.
         wait_ms = min(wait_ms, ELSEWHERE_MS)
-    return broker.holds.hold(_new_hold(broker, conn, command, header, wait_ms))
+    return broker.holds.hold(_new_hold(round_, conn, command, header, wait_ms))
 
 
-def _line_up(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, throttle: Throttle) -> bool:
+def _line_up(round_: Round, conn: Connection, command: Command, header: PullMessage, throttle: Throttle) -> bool:
     """`_hold` for a pull that waits for its group's turn."""
+    broker = round_.broker
     wait_ms = throttle.wait_ms(hold_ms(broker.config, header) if header.sys_flag & PULL_SUSPEND else 0)
-    if wait_ms <= 0 or not broker.holds.hold(hold := _new_hold(broker, conn, command, header, wait_ms)):
+    if wait_ms <= 0 or not broker.holds.hold(hold := _new_hold(round_, conn, command, header, wait_ms)):
         return False
     throttle.line_up(hold)
     return True
 
 
-def _new_hold(broker: BrokerState, conn: Connection, command: Command, header: PullMessage, wait_ms: int) -> Hold[Connection]:
+def _new_hold(round_: Round, conn: Connection, command: Command, header: PullMessage, wait_ms: int) -> Hold[Connection]:
+    broker = round_.broker
     deadline = trio.current_time() + wait_ms / 1000
     header = replace(header, last_read=None, proxy_froward_client_id=None)
-    request = HeldPull(broker, lean(command), header, broker.deleted.seen.get(header.topic, 0), broker.divergences.added)
+    request = HeldPull(round_, lean(command), header, broker.deleted.seen.get(header.topic, 0), broker.divergences.added)
     weight = 1 + len(header.subscription or "") // CHARS_A_HOLD
     return Hold(conn, (header.topic, header.queue_id), header.queue_offset, deadline, request, weight)
 
@@ -605,7 +629,7 @@ def _new_hold(broker: BrokerState, conn: Connection, command: Command, header: P
 class HeldPull(Struct):
     """A pull that waits. It keeps only the fields that it needs: a request may have some MB, and a hundred thousand may wait."""
 
-    broker: BrokerState
+    round: Round
     command: Command
     header: PullMessage
     deleted_ms: int
@@ -642,19 +666,21 @@ def held_refusal(command: Command, error: Exception) -> bytes:
 
 def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes | None:
     """The answer to a held pull, or None if it waits on. With `final` its time is over, and it gets an answer in any case."""
-    broker = held.broker
+    round_ = held.round
+    broker = round_.broker
+    opened = round_.opened
     command = held.command
     header = held.header
     deleted_ms = broker.deleted.seen.get(header.topic, 0)
     if deleted_ms > held.deleted_ms:
         # The topic was deleted while the pull waited. In a new topic of that name, its offset would skip the first messages.
         if hold.offset and broker.is_slave:
-            return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)
+            return _moved_answer(opened, command, header, hold.offset, OTHER_HISTORY, RETRY)
         if hold.offset:
             note_correction(
-                broker, hold.conn, header, kind="pull", asked=hold.offset, given=(first := _resume_at(broker, header, hold.offset, 0))
+                broker, hold.conn, header, kind="pull", asked=hold.offset, given=(first := _resume_at(opened, header, hold.offset, 0))
             )
-            return _moved_answer(broker, command, header, first, OTHER_HISTORY)
+            return _moved_answer(opened, command, header, first, OTHER_HISTORY)
         if header.topic not in broker.topics and not final:
             # The offset would skip nothing, so the pull waits on: the topic may be created again.
             return None
@@ -662,19 +688,19 @@ def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes 
     if held.divergences != broker.divergences.added:
         # While the pull waited, this broker has learned of a loss, as a slave does when it joins a new master. Nobody has checked the
         # offset against that, so the consumer must ask again.
-        return _moved_answer(broker, command, header, hold.offset, OTHER_HISTORY, RETRY)
+        return _moved_answer(opened, command, header, hold.offset, OTHER_HISTORY, RETRY)
     if type(header) is PartPull and header.topic in broker.topics.mappings:
         # Raises if this queue of a static topic has moved to another broker group while the pull waited.
         led_parts(broker.topics.mappings[header.topic], header.logical_id)
-    subscription = check(broker, header, hold.conn.language)
-    if broker.offsets.resets and (reset := _told_of_reset(broker, command, header, hold.offset, held=True)) is not None:
+    subscription = check(opened, header, hold.conn.language)
+    if broker.offsets.resets and (reset := _told_of_reset(opened, command, header, hold.offset, held=True)) is not None:
         return reset
     throttle = broker.throttles.get(header.consumer_group) if broker.throttles.table else None
     while True:
         if throttle is None:
-            pull, code = look(broker, header, subscription, hold.offset)
+            pull, code = look(round_, header, subscription, hold.offset)
         else:
-            pull, code = _look_in_turn(broker, hold.conn, header, subscription, throttle, hold)
+            pull, code = _look_in_turn(round_, hold.conn, header, subscription, throttle, hold)
             if code == WITHHELD:
                 throttle.hold_back(hold, final=final)
                 code = EMPTY
@@ -685,8 +711,8 @@ def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes 
                 # One read scans a limited number of units, and more are left. After a costly read, another would delay all other
                 # clients. So the pull is answered, and the consumer asks again at once.
                 if subscription.kind != TAG or pull.effort:
-                    return answer(broker, hold.conn, command, header, pull, code)
+                    return answer(round_, hold.conn, command, header, pull, code)
                 continue
         if code in (EMPTY, RETRY) and not final:
             return None
-        return answer(broker, hold.conn, command, header, pull, code)
+        return answer(round_, hold.conn, command, header, pull, code)

@@ -12,18 +12,17 @@ Source: `ConsumerManageProcessor#rewriteRequestForStaticTopic`, `AdminBrokerProc
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Generator, Mapping
+from collections.abc import Awaitable, Callable, Generator
 from functools import partial, wraps
-from typing import Protocol, Self, TypeVar
 
 import attrs
 
 from trmq.broker.base.commit.pending_acks import Stored
 from trmq.broker.base.turns import finished
-from trmq.broker.services.changes.base import Changes
 from trmq.broker.services.changes.elected import ElectedChanges
-from trmq.broker.serving.handlers.cold import Crowded, HandlerOf
-from trmq.broker.serving.static_topics.parts import RouteFinder, forward, is_physical, naming, proof
+from trmq.broker.serving.handlers.cold import Crowded
+from trmq.broker.serving.static_topics.parts import forward, is_physical, naming, proof
+from trmq.broker.state.round import Handler, Round
 from trmq.broker.tables.mappings import place_of, readable_parts
 from trmq.errors import RemoteProtocolError, RemoteRefused
 from trmq.host import WouldBlock
@@ -45,24 +44,11 @@ from trmq.wire.headers.pull import (
 from trmq.wire.trail import trail_from
 
 
-class PartsLeader(RouteFinder, Protocol):
-    """What the leader uses of the broker. It asks its own parts by calling its handlers."""
-
-    changes: Changes
-
-    @property
-    def handlers(self) -> Mapping[int, Callable[[Self, Connection, Command], Answer]]: ...
-    async def commit(self) -> None: ...
-
-
-L = TypeVar("L", bound=PartsLeader)
-
-
 @attrs.frozen
 class LogicalQueue:
     """A logical queue, as one request sees it. `parts` are its readable parts, oldest first."""
 
-    broker: PartsLeader
+    round: Round
     conn: Connection
     command: Command
     topic: str
@@ -73,10 +59,10 @@ class LogicalQueue:
 
         Returns an answer with SUCCESS or QUERY_NOT_FOUND. Raises `RemoteRefused` for any other code.
         """
-        if part.bname == self.broker.config.broker_name:
+        if part.bname == self.round.broker.config.broker_name:
             answer = await self._ask_here(Command(code, 0, fields=fields | naming(self.topic, part)))
         else:
-            answer = await forward(self.broker, self.topic, part, code, fields)
+            answer = await forward(self.round, self.topic, part, code, fields)
         if answer.code not in (ResponseCode.SUCCESS, ResponseCode.QUERY_NOT_FOUND):
             raise RemoteRefused(answer.code, f"{part.bname}: {answer.remark}")
         return answer
@@ -85,7 +71,7 @@ class LogicalQueue:
         """Call this broker's own handler, wait for all that it needs, and return the decoded answer."""
         while True:
             try:
-                answer = self.broker.handlers[command.code](self.broker, self.conn, command)
+                answer = self.round.handlers[command.code](self.round, self.conn, command)
                 if isinstance(answer, Generator):
                     answer = await finished(answer)
             except Crowded as crowded:
@@ -97,8 +83,8 @@ class LogicalQueue:
             else:
                 break
         # Under elections, an offset commit may have appended a record. Write it, and wait for the answer.
-        if isinstance(answer, Stored) and isinstance(changes := self.broker.changes, ElectedChanges):
-            await self.broker.commit()
+        if isinstance(answer, Stored) and isinstance(changes := self.round.changes, ElectedChanges):
+            await self.round.opened.commit()
             answer = await changes.answer(answer.answer)
         frame = await answer.run() if isinstance(answer, Job) else answer
         assert isinstance(frame, bytes)
@@ -122,24 +108,25 @@ class LogicalQueue:
         return encode_response(self.command, ResponseCode.SUCCESS, OffsetResponse(part.logic_offset + offset))
 
 
-def _queue(broker: PartsLeader, conn: Connection, command: Command) -> LogicalQueue | None:
+def _queue(round_: Round, conn: Connection, command: Command) -> LogicalQueue | None:
     """The logical queue that the request names, or None. A request with an empty `BEGAN_MS` asks about the topic, and names no queue."""
+    broker = round_.broker
     mapping = broker.topics.mappings.get(command.ext.get("topic", ""))
     if mapping is None or is_physical(broker.config, command) or command.ext.get(BEGAN_MS) == "":
         return None
     header = command.header(GetMinOffset)  # each of these requests has its two fields
-    return LogicalQueue(broker, conn, command, header.topic, readable_parts(mapping, header.queue_id))
+    return LogicalQueue(round_, conn, command, header.topic, readable_parts(mapping, header.queue_id))
 
 
-def or_logical(answer: Callable[[LogicalQueue], Awaitable[bytes]]) -> Callable[[HandlerOf[L]], HandlerOf[L]]:
+def or_logical(answer: Callable[[LogicalQueue], Awaitable[bytes]]) -> Callable[[Handler], Handler]:
     """Wrap the handler for physical queues, so that `answer` serves logical ones."""
 
-    def wrap(handler: HandlerOf[L]) -> HandlerOf[L]:
+    def wrap(handler: Handler) -> Handler:
         @wraps(handler)
-        def run(broker: L, conn: Connection, command: Command) -> Answer:
-            if broker.topics.mappings and (queue := _queue(broker, conn, command)) is not None:
+        def run(round_: Round, conn: Connection, command: Command) -> Answer:
+            if round_.broker.topics.mappings and (queue := _queue(round_, conn, command)) is not None:
                 return Job(partial(answer, queue))
-            return handler(broker, conn, command)
+            return handler(round_, conn, command)
 
         return run
 
@@ -210,16 +197,17 @@ async def group_offset(queue: LogicalQueue) -> bytes:
     return encode_response(command, ResponseCode.QUERY_NOT_FOUND, remark="Not found, maybe this group consumer boot first")
 
 
-def or_logical_commit(handler: HandlerOf[L]) -> HandlerOf[L]:
+def or_logical_commit(handler: Handler) -> Handler:
     """Wrap the handler of commits, so that it also takes logical offsets.
 
     A commit within the leader's own last part is stored at once, in the order of the connection. Any other commit becomes a job.
     """
 
     @wraps(handler)
-    def run(broker: L, conn: Connection, command: Command) -> Answer:
-        if not broker.topics.mappings or (queue := _queue(broker, conn, command)) is None:
-            return handler(broker, conn, command)
+    def run(round_: Round, conn: Connection, command: Command) -> Answer:
+        broker = round_.broker
+        if not broker.topics.mappings or (queue := _queue(round_, conn, command)) is None:
+            return handler(round_, conn, command)
         header = command.header(UpdateConsumerOffset)
         last = queue.parts[-1]
         if header.commit_offset < 0:
@@ -230,7 +218,7 @@ def or_logical_commit(handler: HandlerOf[L]) -> HandlerOf[L]:
         fields = command.ext | naming(queue.topic, last) | {"commitOffset": str(offset)}
         if header.last_read:
             fields[LAST_READ] = trail_from(header.last_read, last.logic_offset)
-        return handler(broker, conn, Command(command.code, command.opaque, command.flag, fields=fields, serialize=command.serialize))
+        return handler(round_, conn, Command(command.code, command.opaque, command.flag, fields=fields, serialize=command.serialize))
 
     return run
 

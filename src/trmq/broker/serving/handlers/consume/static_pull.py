@@ -15,7 +15,8 @@ import trio
 from msgspec.structs import asdict, replace
 
 from trmq.broker.services.clients.subscription import Subscription
-from trmq.broker.serving.static_topics.parts import RouteFinder, forward, proof
+from trmq.broker.serving.static_topics.parts import forward, proof
+from trmq.broker.state.round import Round
 from trmq.errors import RemoteProtocolError, RemoteRefused
 from trmq.host import Buffer
 from trmq.log import Store
@@ -79,9 +80,7 @@ def check_end(store: Store, header: PullMessage) -> None:
         raise RemoteProtocolError("the last messages of this part are not confirmed yet; try again", ResponseCode.SYSTEM_BUSY)
 
 
-async def pull_older(
-    broker: RouteFinder, command: Command, header: PullMessage, subscription: Subscription, parts: Sequence[Part]
-) -> bytes:
+async def pull_older(round_: Round, command: Command, header: PullMessage, subscription: Subscription, parts: Sequence[Part]) -> bytes:
     """Pull from `parts[0]`. At its end, the answer sends the consumer on to `parts[1]`, if there is one."""
     part = parts[0]
     offset = parts[0].physical(header.queue_offset)
@@ -93,7 +92,7 @@ async def pull_older(
         expression_type=subscription.kind,
     )
     fields = fields_of(asked) | proof(command, header.last_read, parts)
-    answer = await forward(broker, header.topic, part, RequestCode.PULL_MESSAGE, fields)
+    answer = await forward(round_, header.topic, part, RequestCode.PULL_MESSAGE, fields)
     code = answer.code
     delta = part.logic_offset
     if code != ResponseCode.SUCCESS and code not in NOTHING:

@@ -8,16 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Set
 from functools import partial
-from typing import Protocol, TypeAlias
+from typing import TypeAlias
 
 from msgspec.structs import replace
 
 from trmq.broker.features.timers.admission import QUEUE, checked_ms, recall_handle, slot_ms
-from trmq.broker.features.timers.service import TimerService
-from trmq.broker.features.transactions.service import Transactions
-from trmq.broker.services.stats import BrokerStats, Event
+from trmq.broker.services.stats import Event
 from trmq.broker.services.write.put_hooks import Encoded
-from trmq.config import BrokerConfig
+from trmq.broker.state.round import Round
 from trmq.log import Put
 from trmq.message import (
     MOVED_FROM,
@@ -38,19 +36,7 @@ OF_HOOKS = OF_A_COPY | OF_TIMERS | {REAL_TOPIC, REAL_QID, TRANSACTION_ID, CHECK_
 """Properties that a put hook checks, changes or removes."""
 
 
-class Waiting(Protocol):
-    """What a message uses of the broker on its way into a system topic."""
-
-    config: BrokerConfig
-    stats: BrokerStats
-    timers: TimerService
-    transactions: Transactions
-
-    def now_ms(self) -> int: ...
-    def put_encoded(self, message: Encoded) -> Put: ...
-
-
-FastPath: TypeAlias = Callable[[Waiting, Encoded], tuple[Put, dict[str, str] | None]]
+FastPath: TypeAlias = Callable[[Round, Encoded], tuple[Put, dict[str, str] | None]]
 """Appends a message whose first key is its UNIQ_KEY. Also returns more fields for the answer. Raises the errors of a put hook."""
 
 
@@ -68,20 +54,22 @@ def fast_path_for(properties: Mapping[str, str], rare: Set[str]) -> FastPath | N
     return partial(_timer, {name: properties[name] for name in rare}) if rare and rare <= set(TIMERS) else None
 
 
-def _half(group: str, broker: Waiting, message: Encoded) -> tuple[Put, None]:
-    return broker.transactions.begin(message, group), None
+def _half(group: str, round_: Round, message: Encoded) -> tuple[Put, None]:
+    return round_.opened.transactions.begin(message, group), None
 
 
-def _timer(asked: Mapping[str, str], broker: Waiting, message: Encoded) -> tuple[Put, dict[str, str] | None]:
+def _timer(asked: Mapping[str, str], round_: Round, message: Encoded) -> tuple[Put, dict[str, str] | None]:
     """Append a timer to the timer topic, and return its recall handle. A message that is due already goes straight to its own topic."""
+    broker = round_.broker
+    opened = round_.opened
     config = broker.config
     now_ms = broker.now_ms()
-    broker.timers.check_date(asked, message.born_ms)
+    opened.timers.check_date(asked, message.born_ms)
     if (due_ms := checked_ms(asked, config, now_ms)) <= now_ms:
-        return broker.put_encoded(message), None
+        return opened.appender.put_encoded(message), None
     out_ms = slot_ms(due_ms, config.timer_slot_ms)
     properties = message.properties + f"{TIMER_OUT_MS}\x01{out_ms}\x02{message.real_queue}".encode()
-    broker.timers.admit_size(len(message.body), len(message.topic), len(properties))
+    opened.timers.admit_size(len(message.body), len(message.topic), len(properties))
     broker.stats.note(Event.TIMER_SET, message.topic, out_ms)
     moved = replace(message, topic=TIMER_TOPIC, queue_id=QUEUE, properties=properties, decoded={**asked, TIMER_OUT_MS: str(out_ms)})
-    return broker.put_encoded(moved), recall_handle(message.topic, config.broker_name, out_ms, message.keys[0])
+    return opened.appender.put_encoded(moved), recall_handle(message.topic, config.broker_name, out_ms, message.keys[0])

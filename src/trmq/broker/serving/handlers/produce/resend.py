@@ -11,34 +11,26 @@ If the search misses it, the message is stored twice.
 
 from __future__ import annotations
 
-from typing import Protocol
-
 from trmq import message as names
 from trmq.broker.base.commit.pending_acks import Stored
-from trmq.broker.features.lite.service import LiteTopics
-from trmq.broker.features.pop.service import Pops
 from trmq.broker.features.timers.admission import QUEUE, slot_ms
 from trmq.broker.features.timers.rolled_copies import own_properties
-from trmq.broker.features.timers.service import TimerService
 from trmq.broker.features.transactions.ledger import State
 from trmq.broker.features.transactions.recovery import FOR_EVER
-from trmq.broker.features.transactions.service import Transactions
-from trmq.broker.services.write.admission import Admission
 from trmq.broker.services.write.put_hooks import PutRequest, RealTopics
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.broker.tables.attributes import is_compacted
-from trmq.broker.tables.deletion import GROUP, DeletedTopics
-from trmq.broker.tables.topics import TopicTable
+from trmq.broker.tables.deletion import GROUP
 from trmq.common.record import decode_record
-from trmq.config import BrokerConfig
 from trmq.errors import MessageIllegal, RemoteProtocolError, TrmqError
 from trmq.host import WouldBlock
-from trmq.log import Put, Store
 from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.timer_code import KIND_BITS, timer_code
 from trmq.log.index.key_index import QUERY_MAX
 from trmq.message import HALF_TOPIC, SCHEDULE_TOPIC, TIMER_TOPIC, StoredMessage
 from trmq.remoting import Connection, HandlerSteps
-from trmq.replica.standing.assignment import Failover
 from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import ResponseCode
@@ -57,24 +49,6 @@ QUEUES_MAX = 1_024
 EXPORT = "export its messages with `trmq store tail`"
 
 
-class Resending(Protocol):
-    """What a resend uses of the broker. A message may go to any feature."""
-
-    admission: Admission
-    config: BrokerConfig
-    deleted: DeletedTopics
-    failover: Failover | None
-    lite: LiteTopics
-    pops: Pops
-    store: Store
-    timers: TimerService
-    topics: TopicTable
-    transactions: Transactions
-
-    def put(self, draft: PutRequest) -> Put: ...
-    def put_as_it_is(self, draft: PutRequest) -> Put: ...
-
-
 class ResendAnswer(Stored, gc=False, eq=False):
     """The answer to a resend. It becomes an error if the flush or the slaves do not confirm the records."""
 
@@ -83,7 +57,7 @@ class ResendAnswer(Stored, gc=False, eq=False):
         return self.answer and encode_response(self.request, ResponseCode.SYSTEM_ERROR, remark=remark)
 
 
-def resend_records(broker: Resending, conn: Connection, command: Command) -> HandlerSteps:
+def resend_records(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Store the first records of the request, and answer with their verdicts. The client sends the rest again.
 
     It takes as many records as fit into the time of `STEPS_AT_ONCE` steps, without a pause, so that one commit decides on all of them.
@@ -93,8 +67,8 @@ def resend_records(broker: Resending, conn: Connection, command: Command) -> Han
     if not all(len(text) < 11 and text.isdecimal() for text in counts):
         raise RemoteProtocolError(f"queueCounts must have 1 to {PAGE_RECORDS} numbers, with commas", ResponseCode.INVALID_PARAMETER)
     yield
-    broker.admission.check_replicas()
-    broker.admission.wait_for_index()
+    round_.admission.check_replicas()
+    round_.admission.wait_for_index()
     verdicts = list[str]()
     at = 0
     pace = Pace()
@@ -103,7 +77,7 @@ def resend_records(broker: Resending, conn: Connection, command: Command) -> Han
         try:
             message = decode_record(command.body, at)
             at += message.size
-            verdicts.append(_take(broker, message, min(int(text), QUEUES_MAX), header.tail_start, dry_run=header.dry_run))
+            verdicts.append(_take(round_, message, min(int(text), QUEUES_MAX), header.tail_start, dry_run=header.dry_run))
         except MessageIllegal as error:
             verdicts.append(str(error))
         except (WouldBlock, TrmqError):
@@ -114,28 +88,30 @@ def resend_records(broker: Resending, conn: Connection, command: Command) -> Han
         if (steps := steps + pace.due()) == STEPS_AT_ONCE:
             break
     answer = None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS, body=encode_body(Verdicts(verdicts)))
-    end = broker.admission.cover_log()  # this covers the records that were found, too
+    end = round_.admission.cover_log()  # this covers the records that were found, too
     return ResendAnswer(command, answer, end, waits=True)
 
 
-def _take(broker: Resending, message: StoredMessage, queue_count: int, tail_start: int, *, dry_run: bool) -> str:
+def _take(round_: Round, message: StoredMessage, queue_count: int, tail_start: int, *, dry_run: bool) -> str:
     """Store one lost message where it belongs now: as a half message, as a timer, or in its topic. Returns `STORED` or `PRESENT`.
 
     `queue_count` is for a topic that must be created, and `tail_start` is the log offset at which the tail begins. With `dry_run`,
     nothing is stored. Raises `MessageIllegal` with the reason of a refusal.
     """
-    if (queue := destination(message)) is None or queue[0] in broker.admission.not_sendable or message.sys_flag & names.INNER_BATCH:
+    broker = round_.broker
+    opened = round_.opened
+    if (queue := destination(message)) is None or queue[0] in round_.admission.not_sendable or message.sys_flag & names.INNER_BATCH:
         raise MessageIllegal(f"a record of {message.topic[:255]} is no single message: use the brokers' version of trmq")
     topic, queue_id = queue
     is_half = message.topic in HALF_TOPICS
     due_ms = _due_ms(broker, message)
-    waits = due_ms > broker.store.now_ms()
+    waits = due_ms > opened.store.now_ms()
     places = (topic, *DELAY_TOPICS) if names.REAL_TOPIC in message.properties else (topic,)
-    own_half = _find(broker, message, HALF_TOPIC) if names.TRAN_MSG in message.properties else None
+    own_half = _find(opened, message, HALF_TOPIC) if names.TRAN_MSG in message.properties else None
     # Nothing is to be stored if this log has the message, or if the record recalls a timer whose time has passed.
-    if (is_half and own_half) or (is_recall(message) and not waits) or any(_find(broker, message, place) for place in places):
+    if (is_half and own_half) or (is_recall(message) and not waits) or any(_find(opened, message, place) for place in places):
         return PRESENT
-    _check_removals(broker, message, topic, tail_start)
+    _check_removals(opened, message, topic, tail_start)
     _check_queue(broker, topic, queue_id)
     if is_compacted(broker.topics.get(topic)) and not waits:
         raise MessageIllegal(f"they could replace newer values of the compaction topic {topic}: {EXPORT}")
@@ -143,10 +119,10 @@ def _take(broker: Resending, message: StoredMessage, queue_count: int, tail_star
         raise MessageIllegal("the master takes no half messages: set rejectTransactionMessage=false")
     if waits and message.topic == TIMER_TOPIC and not broker.config.timer_wheel_enable:
         raise MessageIllegal("the master takes no timers: set timerWheelEnable=true")
-    if dry_run or (own_half and _commit(broker, own_half)):
+    if dry_run or (own_half and _commit(opened, own_half)):
         return STORED
     broker.topics.adopt(topic, max(1, queue_count))
-    queue_id = RealTopics(broker.topics, broker.deleted, broker.put).read_queue(topic, queue_id)
+    queue_id = RealTopics(broker.topics, broker.deleted, opened.appender.put).read_queue(topic, queue_id)
     if is_half:
         properties = {key: value for key, value in message.properties.items() if key not in OF_A_COPY}
     else:
@@ -155,21 +131,21 @@ def _take(broker: Resending, message: StoredMessage, queue_count: int, tail_star
     # The group's offset in this retry topic may have been lost too. `for_pops` gives it one, so that its pops find the message.
     if _is_pop_retry(topic):
         group, _, origin = topic.removeprefix(names.RETRY_PREFIX).partition("+")
-        broker.pops.check()
-        request = broker.pops.resends.for_pops(request, group, origin)
+        opened.pops.check()
+        request = opened.pops.resends.for_pops(request, group, origin)
     if is_half:
-        if (refusal := broker.transactions.refusal()) is not None:
+        if (refusal := opened.transactions.refusal()) is not None:
             raise refusal
-        broker.put_as_it_is(request.via(HALF_TOPIC, 0, request.properties))
+        opened.appender.put_as_it_is(request.via(HALF_TOPIC, 0, request.properties))
     elif waits and broker.config.timer_wheel_enable:
-        _put_timer(broker, request, due_ms, message.properties[names.TIMER_OUT_MS] if message.topic == TIMER_TOPIC else "")
+        _put_timer(opened, request, due_ms, message.properties[names.TIMER_OUT_MS] if message.topic == TIMER_TOPIC else "")
     elif waits:
         # Timers are off, so a delayed message waits for its whole delay level once more.
-        broker.put(request)
+        opened.appender.put(request)
     elif names.LITE_TOPIC in request.properties and not topic.startswith(OF_GROUPS):
-        broker.lite.append(request)
+        opened.lite.append(request)
     else:
-        broker.put_as_it_is(request)
+        opened.appender.put_as_it_is(request)
     return STORED
 
 
@@ -178,23 +154,24 @@ def _is_pop_retry(topic: str) -> bool:
     return topic.startswith(names.RETRY_PREFIX) and "+" in topic
 
 
-def _find(broker: Resending, message: StoredMessage, topic: str) -> StoredMessage | None:
+def _find(opened: OpenStore, message: StoredMessage, topic: str) -> StoredMessage | None:
     """A record of this message in `topic`, if one step of a search finds it. Raises `WouldBlock`."""
-    if broker.store.index is None or not (key := message.properties.get(names.UNIQ_KEY)):
+    if opened.store.index is None or not (key := message.properties.get(names.UNIQ_KEY)):
         return None
-    search = broker.store.search(topic, key, QUERY_MAX, 0, FOR_EVER)
-    read_nowait(broker.store.disk, search.step)
+    search = opened.store.search(topic, key, QUERY_MAX, 0, FOR_EVER)
+    read_nowait(opened.store.disk, search.step)
     found = (decode_record(view, check_crc=False) for view in search.found)
-    return next((one for one in found if one.topic == topic and is_record_of(message, one, _due_ms(broker, message))), None)
+    return next((one for one in found if one.topic == topic and is_record_of(message, one, _due_ms(opened.broker, message))), None)
 
 
-def _check_removals(broker: Resending, message: StoredMessage, topic: str, tail_start: int) -> None:
+def _check_removals(opened: OpenStore, message: StoredMessage, topic: str, tail_start: int) -> None:
     """Raise `MessageIllegal` if the message's topic or consumer group was deleted, or its topic purged, after the forced switch.
 
     The record's log offset is that of another log, so the record counts as stored just before the switch. A purge spares timers and open
     transactions.
     """
-    switches = [] if broker.failover is None else broker.failover.epochs.forced_switches()
+    broker = opened.broker
+    switches = [] if opened.failover is None else opened.failover.epochs.forced_switches()
     switch = max((at for at in switches if at <= tail_start), default=min(switches, default=0))
     stored_at = max(0, switch - 1)
     is_retry = topic.startswith(names.RETRY_PREFIX)
@@ -207,7 +184,7 @@ def _check_removals(broker: Resending, message: StoredMessage, topic: str, tail_
             raise MessageIllegal(f"topic {name} was deleted or purged after the switch: if you need them, {EXPORT}")
 
 
-def _check_queue(broker: Resending, topic: str, queue_id: int) -> None:
+def _check_queue(broker: BrokerProcess, topic: str, queue_id: int) -> None:
     """Raise `MessageIllegal` unless this master may write to the queue, or may create its topic."""
     config = broker.topics.get(topic)
     mapping = broker.topics.mappings.get(topic)
@@ -226,18 +203,18 @@ def _check_queue(broker: Resending, topic: str, queue_id: int) -> None:
         raise MessageIllegal(f"a queue of the static topic {topic} has moved: {EXPORT}")
 
 
-def _commit(broker: Resending, own_half: StoredMessage) -> bool:
+def _commit(opened: OpenStore, own_half: StoredMessage) -> bool:
     """Commit this log's half message of a lost message. Returns whether its transaction is now committed.
 
     The producer has committed at the old site. If the transaction stayed open here, a check would store the message a second time.
     """
-    if broker.deleted.covers(own_half.properties[names.REAL_TOPIC], own_half.phy_offset):
+    if opened.broker.deleted.covers(own_half.properties[names.REAL_TOPIC], own_half.phy_offset):
         return False
-    transactions = broker.transactions
+    transactions = opened.transactions
     return transactions.end(transactions.ready(own_half.queue_offset), own_half, State.COMMITTED) == State.COMMITTED
 
 
-def _due_ms(broker: Resending, message: StoredMessage) -> int:
+def _due_ms(broker: BrokerProcess, message: StoredMessage) -> int:
     """When a timer or a delayed message is due. 0 for any other message."""
     if message.topic == SCHEDULE_TOPIC:
         levels = broker.config.delay_levels_ms
@@ -245,13 +222,13 @@ def _due_ms(broker: Resending, message: StoredMessage) -> int:
     return (timer_code(message.properties, message.store_ms) or 0) >> KIND_BITS if message.topic == TIMER_TOPIC else 0
 
 
-def _put_timer(broker: Resending, request: PutRequest, due_ms: int, slot: str) -> None:
+def _put_timer(opened: OpenStore, request: PutRequest, due_ms: int, slot: str) -> None:
     """Store the message as a timer for `due_ms`.
 
     A former timer keeps its `slot` (TIMER_OUT_MS), which its recall handle names. For a delayed message, `slot` is "".
     """
     kept = {key: value for key, value in request.properties.items() if key != names.DELAY and key not in names.TIMER_PROPERTIES}
-    times = {names.TIMER_DELIVER_MS: str(due_ms), names.TIMER_OUT_MS: slot or str(slot_ms(due_ms, broker.config.timer_slot_ms))}
+    times = {names.TIMER_DELIVER_MS: str(due_ms), names.TIMER_OUT_MS: slot or str(slot_ms(due_ms, opened.broker.config.timer_slot_ms))}
     timer = request.via(TIMER_TOPIC, QUEUE, kept | times)
-    broker.timers.admit(timer, len(request.topic), 1)
-    broker.put_as_it_is(timer)
+    opened.timers.admit(timer, len(request.topic), 1)
+    opened.appender.put_as_it_is(timer)

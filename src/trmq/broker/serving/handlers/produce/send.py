@@ -41,7 +41,9 @@ from trmq.broker.features.compaction.writer import check_fits_a_snapshot
 from trmq.broker.features.dedup.recent_keys import has_window, key_hash
 from trmq.broker.features.dedup.stored_sends import Copies, answer_fields
 from trmq.broker.services.write.put_hooks import Encoded, PutHooks, PutRequest
-from trmq.broker.state import BrokerState
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.broker.tables.attributes import BATCH_QUEUES, QUEUE_TYPE, is_compacted
 from trmq.common.inner_batch import COUNT_MAX, FLAGS
 from trmq.common.record import FIXED_SIZE
@@ -115,11 +117,11 @@ FEW_KEYS = 8
 FEW_KEY_CHARS = 512
 
 
-def send_message(broker: BrokerState, conn: Connection, command: Command) -> Answer:
-    return _send(broker, conn, command, command.header(SendMessage))
+def send_message(round_: Round, conn: Connection, command: Command) -> Answer:
+    return _send(round_, conn, command, command.header(SendMessage))
 
 
-def send_message_v2(broker: BrokerState, conn: Connection, command: Command) -> Answer:
+def send_message_v2(round_: Round, conn: Connection, command: Command) -> Answer:
     """Serve a send whose header has the short field names."""
     try:
         header: SendMessage = command.header(SendMessageV2)
@@ -128,7 +130,7 @@ def send_message_v2(broker: BrokerState, conn: Connection, command: Command) -> 
             raise
         # This header has one-letter names ("b" is the topic), but some clients send the long names of code 10 under the new codes.
         header = command.header(SendMessage)
-    return _send(broker, conn, command, header)
+    return _send(round_, conn, command, header)
 
 
 def slow_to_index(keys: Sequence[str], unique: str = "") -> bool:
@@ -192,44 +194,46 @@ def _summarise(text: str, hooks: PutHooks) -> PropertySummary:
     )
 
 
-def _send(broker: BrokerState, conn: Connection, command: Command, header: SendMessage, physical: bool = False) -> Answer:
+def _send(round_: Round, conn: Connection, command: Command, header: SendMessage, physical: bool = False) -> Answer:
     """Check a send and choose its path. An ordinary message is appended here, with its properties still encoded.
 
     The queue id of a static topic is logical. `send_logical` maps it, and calls this again with `physical`.
     """
+    broker = round_.broker
+    opened = round_.opened
     topic = header.topic
     if conn in broker.send_origins.overtaken and not physical:
         command = as_overtaken(broker.send_origins, conn, command)
     if topic in broker.topics.mappings and not physical:
-        return _send_static(broker, conn, command, header)
+        return _send_static(round_, conn, command, header)
     if command.remark and command.remark.startswith(MARKS):
-        return _send_marked(broker, conn, command, header)
+        return _send_marked(round_, conn, command, header)
     config = broker.topics.table.get(topic)
-    if config is None or not config.perm & WRITE or not broker.writable or topic in broker.not_sendable:
-        config = broker.admission.topic_for(header)
+    if config is None or not config.perm & WRITE or not broker.writable or topic in opened.not_sendable:
+        config = round_.admission.topic_for(header)
     queue_id = header.queue_id
     if queue_id >= config.write_queue_nums and queue_id >= config.read_queue_nums:
         raise _no_such_queue(topic, config, queue_id)
     if queue_id < 0:
-        queue_id = broker.admission.any_queue(config.write_queue_nums)
+        queue_id = round_.admission.any_queue(config.write_queue_nums)
     if SEND_RATE in config.attributes or broker.users.send_rates:
         broker.send_limits.admit(command, topic, is_batch=header.batch or command.code == SEND_BATCH_MESSAGE)
     if header.batch or command.code == SEND_BATCH_MESSAGE:
-        return _send_batch(broker, conn, command, header, config, queue_id)
+        return _send_batch(round_, conn, command, header, config, queue_id)
     body = command.body
     if not body:
         raise RemoteProtocolError("the message has no body: send at least one byte", ResponseCode.MESSAGE_ILLEGAL)
     text = header.properties or ""
-    summary = _summarise(text, broker.put_hooks)
+    summary = _summarise(text, opened.put_hooks)
     if config.attributes and is_compacted(config):
-        _check_compacted(broker, topic, summary, len(body) + len(text.encode()))
+        _check_compacted(opened, topic, summary, len(body) + len(text.encode()))
     if summary.slow_to_index:
-        broker.admission.wait_for_index()
+        round_.admission.wait_for_index()
     # Retry and dead-letter topics begin with "%". A retried message keeps TRAN_MSG, and the fast path would make it a half message again.
     if topic[0] == "%" or summary.needs_general_path or header.sys_flag & INNER_BATCH or (summary.fast_path and header.reconsume_times):
-        return _send_general(broker, conn, command, header, config, queue_id, _pairs(text))
-    if broker.replication.policy.gated and summary.waits:
-        broker.admission.check_replicas()
+        return _send_general(round_, conn, command, header, config, queue_id, _pairs(text))
+    if round_.replication.policy.gated and summary.waits:
+        round_.admission.check_replicas()
     if text and text[-1] != "\x02":
         text += "\x02"
     if not (unique := summary.unique):
@@ -239,12 +243,12 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     if len(stored) > PROPERTIES_BYTES_MAX:
         raise too_long(stored)
     sys_flag = header.sys_flag | MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else header.sys_flag
-    store = broker.store
-    duplicates = broker.duplicates
+    store = opened.store
+    duplicates = opened.duplicates
     # One call looks the key up and enters it, with the log offset that the record will most likely get.
     if duplicates is not None and not duplicates.window.add(hashed := key_hash((topic, unique)), phy := store.log.next_phy):
         request = _as_sent(header, body, decode_properties(stored), header.flag)
-        if (first_copy := repeated(broker.stored_sends, duplicates, command, request, hashed)) is not None:
+        if (first_copy := repeated(round_.stored_sends, duplicates, command, request, hashed)) is not None:
             return first_copy
         # No retry: another message has the same hash, or the first copy is gone. Dropping this one would lose it.
         duplicates.window.add(hashed, phy)
@@ -259,7 +263,7 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
             broker.stats.put(topic, 1, put.size)
         else:
             message = Encoded(topic, queue_id, body, stored, header.flag, sys_flag, born_ms, born_host, retries, summary.tags_code, keys)
-            put, more = summary.fast_path(broker, message)
+            put, more = summary.fast_path(round_, message)
     except Exception:
         # Nothing was stored, so the window's entry would point at the record of the next sender.
         if duplicates is not None:
@@ -268,44 +272,45 @@ def _send(broker: BrokerState, conn: Connection, command: Command, header: SendM
     # The record did not fit the segment, and begins the next one. With the wrong offset, a retry would not find it and be stored again.
     if duplicates is not None and put.phy_offset != phy:
         duplicates.misplaced(hashed, phy, put.phy_offset)
-    message_id = broker.message_id_prefix + put.phy_offset.to_bytes(8).hex().upper()
+    message_id = opened.message_id_prefix + put.phy_offset.to_bytes(8).hex().upper()
     queue_offset = put.queue_offset
     end = put.phy_offset + put.size
     answer = None if command.flag & FLAG_ONEWAY else broker.send_ok(command, 0, message_id, queue_id, queue_offset, unique, more=more)
     return SendAnswer(command, answer, end, summary.waits, message_id, queue_id, queue_offset, unique, broker.send_ok, more)
 
 
-def _send_static(broker: BrokerState, conn: Connection, command: Command, header: SendMessage) -> Answer:
-    send = partial(_send, broker, conn, command, physical=True)
-    return send_logical(broker.topics, broker.routes, broker.put_hooks, broker.host.random.choice, header, send)
+def _send_static(round_: Round, conn: Connection, command: Command, header: SendMessage) -> Answer:
+    send = partial(_send, round_, conn, command, physical=True)
+    return send_logical(round_.broker.topics, round_.broker.routes, round_.opened.put_hooks, round_.broker.host.random.choice, header, send)
 
 
-def _send_marked(broker: BrokerState, conn: Connection, command: Command, header: SendMessage) -> Answer:
+def _send_marked(round_: Round, conn: Connection, command: Command, header: SendMessage) -> Answer:
     """Serve a send with a mark: look for its first copies, and store only the messages that have none.
 
     The search comes before the rate limits and the topic's permission, because a first copy has passed them.
     """
+    broker = round_.broker
     if len(text := header.properties or "") > PROPERTIES_BYTES_MAX:
         raise too_long(text.encode())
     marked = MarkedSend(
-        sends=broker.stored_sends, index=broker.first_copies, connections=broker.send_origins, conn=conn, command=command, header=header
+        sends=round_.stored_sends, index=round_.first_copies, connections=broker.send_origins, conn=conn, command=command, header=header
     )
-    store = partial(_send, broker, conn, physical=True)
+    store = partial(_send, round_, conn, physical=True)
     producers = ((one.conn, one.client_id) for one in broker.clients.producers.get(header.producer_group, {}).values())
-    return _begun(marked.steps(_messages_of(broker, command, header), store, broker.admission.check_replicas, producers))
+    return _begun(marked.steps(_messages_of(round_.opened, command, header), store, round_.admission.check_replicas, producers))
 
 
-def _messages_of(broker: BrokerState, command: Command, header: SendMessage) -> Iterator[PutRequest]:
+def _messages_of(opened: OpenStore, command: Command, header: SendMessage) -> Iterator[PutRequest]:
     """The content of each record that this send stores, without what the broker adds."""
     properties = decode_properties(header.properties or "")
-    config = broker.topics.get(header.topic)
+    config = opened.broker.topics.get(header.topic)
     if not header.batch and command.code != SEND_BATCH_MESSAGE:
         yield _as_sent(header, command.body, properties, header.flag)
-    elif config is not None and config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES and _can_be_inner(broker.put_hooks, header):
-        kept = {name: value for name, value in properties.items() if name not in broker.put_hooks.rare}
+    elif config is not None and config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES and _can_be_inner(opened.put_hooks, header):
+        kept = {name: value for name, value in properties.items() if name not in opened.put_hooks.rare}
         yield _as_sent(header, command.body, kept, header.flag, FLAGS)
     else:
-        yield from _parts_of(command, header, _common_properties(broker, header)[0])
+        yield from _parts_of(command, header, _common_properties(opened, header)[0])
 
 
 def _parts_of(command: Command, header: SendMessage, common: bytes) -> Iterator[PutRequest]:
@@ -331,12 +336,12 @@ def _no_such_queue(topic: str, config: TopicConfig, queue_id: int) -> RemoteProt
     return RemoteProtocolError(f"request queueId[{queue_id}] is illegal, topic {topic} has {count} queues", ResponseCode.INVALID_PARAMETER)
 
 
-def _check_compacted(broker: BrokerState, topic: str, summary: PropertySummary, size: int) -> None:
+def _check_compacted(opened: OpenStore, topic: str, summary: PropertySummary, size: int) -> None:
     """Refuse a message for a compacted topic if it is too large for a snapshot, or has no key.
 
     Such a topic keeps the newest message of each key.
     """
-    check_fits_a_snapshot(topic, size + len(broker.properties_suffix), broker.store.log.segment_size)
+    check_fits_a_snapshot(topic, size + len(opened.broker.properties_suffix), opened.store.log.segment_size)
     if summary.keyless:
         complaint = f"Required message key is missing: topic {topic} has cleanup.policy=COMPACTION, so set KEYS"
         raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
@@ -350,15 +355,10 @@ def too_long(stored: bytes) -> RemoteProtocolError:
 
 
 def _send_general(
-    broker: BrokerState,
-    conn: Connection,
-    command: Command,
-    header: SendMessage,
-    config: TopicConfig,
-    queue_id: int,
-    properties: dict[str, str],
+    round_: Round, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int, properties: dict[str, str]
 ) -> Answer:
     """The slow path, for any single message. It changes the decoded properties, passes the put hooks, and encodes them again."""
+    broker = round_.broker
     topic = header.topic
     if header.sys_flag & INNER_BATCH or INNER_NUM in properties:
         raise _forged_inner_batch()
@@ -369,11 +369,11 @@ def _send_general(
     if is_retry_copy:
         properties.pop(WAIT, None)
     if properties.get(WAIT) != "false":
-        broker.admission.check_replicas()
+        round_.admission.check_replicas()
     if PRIORITY in properties:
         queue_id = by_priority(properties, config, queue_id)
     if topic.startswith(RETRY_PREFIX):
-        topic, queue_id = dead_letter(broker, command, header, topic, queue_id, properties)
+        topic, queue_id = dead_letter(round_, command, header, topic, queue_id, properties)
     if not properties.get(UNIQ_KEY):
         properties[UNIQ_KEY] = broker.unique_key()
     properties.update(broker.own_properties)
@@ -382,25 +382,27 @@ def _send_general(
         topic, queue_id, command.body, properties, header.flag, sys_flag, header.born_timestamp, conn.born_host, header.reconsume_times or 0
     )
     if TIMER_DEL_UNIQKEY in properties and MOVED_TIMERS in config.attributes:
-        check_sent_recall(broker.store, config, broker.config, command, request)
-    return _store_request(broker, command, request, RetryCopyAnswer if is_retry_copy else SendAnswer)
+        check_sent_recall(round_.opened.store, config, broker.config, command, request)
+    return _store_request(round_, command, request, RetryCopyAnswer if is_retry_copy else SendAnswer)
 
 
-def _store_request(broker: BrokerState, command: Command, request: PutRequest, kind: type[SendAnswer] = SendAnswer) -> SendAnswer:
+def _store_request(round_: Round, command: Command, request: PutRequest, kind: type[SendAnswer] = SendAnswer) -> SendAnswer:
     """Append a message with decoded properties. A producer's retry is not stored, and gets the answer of its first copy."""
+    broker = round_.broker
+    opened = round_.opened
     topic = request.topic
     queue_id = request.queue_id
     properties = request.properties
-    duplicates = broker.duplicates if has_window(topic) else None
+    duplicates = opened.duplicates if has_window(topic) else None
     hashed = key_hash((topic, properties[UNIQ_KEY]))
-    if duplicates is not None and (first_copy := repeated(broker.stored_sends, duplicates, command, request, hashed)) is not None:
+    if duplicates is not None and (first_copy := repeated(round_.stored_sends, duplicates, command, request, hashed)) is not None:
         return first_copy
     lite = _is_lite(broker, topic, properties)
-    moved = request if lite else broker.put_hooks.apply(request)
-    put = broker.lite.append(request) if lite else broker.put_as_it_is(moved)
+    moved = request if lite else opened.put_hooks.apply(request)
+    put = opened.lite.append(request) if lite else opened.appender.put_as_it_is(moved)
     if duplicates is not None:
         duplicates.window.add(hashed, put.phy_offset)
-    message_id = f"{broker.message_id_prefix}{put.phy_offset:016X}"
+    message_id = f"{opened.message_id_prefix}{put.phy_offset:016X}"
     unique = properties[UNIQ_KEY]
     waits = properties.get(WAIT) != "false"
     more = answer_fields(broker.config.broker_name, moved.topic, moved.properties)
@@ -417,7 +419,7 @@ def _forged_inner_batch() -> RemoteProtocolError:
     return RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
 
 
-def _is_lite(broker: BrokerState, topic: str, properties: Mapping[str, str]) -> bool:
+def _is_lite(broker: BrokerProcess, topic: str, properties: Mapping[str, str]) -> bool:
     """Whether the message goes to a lite topic. Raises `RemoteProtocolError` if it asks for a light message queue instead.
 
     A retried or dead message keeps its properties, but is in no lite topic.
@@ -428,15 +430,15 @@ def _is_lite(broker: BrokerState, topic: str, properties: Mapping[str, str]) -> 
     return LITE_TOPIC in properties and not topic.startswith((RETRY_PREFIX, DLQ_PREFIX))
 
 
-def _send_batch(broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int) -> Answer:
+def _send_batch(round_: Round, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int) -> Answer:
     """Store several messages in one queue, all or nothing: as consecutive records, or as one inner batch.
 
     Very many messages are prepared in steps.
     """
     if header.sys_flag & INNER_BATCH:
         raise _forged_inner_batch()
-    inner = config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES and _can_be_inner(broker.put_hooks, header)
-    return _begun((_inner_in_steps if inner else _batch_in_steps)(broker, conn, command, header, config, queue_id))
+    inner = config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES and _can_be_inner(round_.opened.put_hooks, header)
+    return _begun((_inner_in_steps if inner else _batch_in_steps)(round_, conn, command, header, config, queue_id))
 
 
 def _begun(steps: HandlerSteps) -> Answer:
@@ -484,14 +486,16 @@ def _can_be_inner(hooks: PutHooks, header: SendMessage) -> bool:
 
 
 def _inner_in_steps(
-    broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int
+    round_: Round, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int
 ) -> HandlerSteps:
     """Store a batch as one record (`trmq.common.inner_batch`). Only the batch's own keys are indexed."""
+    broker = round_.broker
+    opened = round_.opened
     topic = header.topic
     text = header.properties or ""
     count = step_bytes = 0
     for count, (_, _, encoded) in enumerate(batch_parts(command.body, COUNT_MAX), 1):
-        if _summarise(encoded.decode("utf-8", "replace"), broker.put_hooks).forbidden_in_batch:
+        if _summarise(encoded.decode("utf-8", "replace"), opened.put_hooks).forbidden_in_batch:
             raise _not_in_a_batch(encoded)
         if len(encoded) > SHORT_BYTES:
             _check_part(encoded)
@@ -499,46 +503,47 @@ def _inner_in_steps(
         if not count % PARTS_A_STEP or step_bytes > PROPERTY_BYTES_A_STEP:
             step_bytes = 0
             yield
-    summary = _summarise(text, broker.put_hooks)
+    summary = _summarise(text, opened.put_hooks)
     if summary.slow_to_index:
-        broker.admission.wait_for_index()
+        round_.admission.wait_for_index()
     if summary.waits:
-        broker.admission.check_replicas()
+        round_.admission.check_replicas()
     # An operator has deleted the topic between two steps. The batch would create its queue again, and outlive the deletion.
     if topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
-    properties = {name: value for name, value in decode_properties(text).items() if name not in broker.put_hooks.rare}
+    properties = {name: value for name, value in decode_properties(text).items() if name not in opened.put_hooks.rare}
     properties.update(broker.own_properties)
-    properties |= {INNER_NUM: str(count), INNER_BASE: str(broker.store.open_queue_nowait(topic, queue_id).next_offset)}
+    properties |= {INNER_NUM: str(count), INNER_BASE: str(opened.store.open_queue_nowait(topic, queue_id).next_offset)}
     sys_flag = header.sys_flag | FLAGS | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
     request = PutRequest(
         topic, queue_id, command.body, properties, header.flag, sys_flag, header.born_timestamp, conn.born_host, header.reconsume_times or 0
     )
-    stored = _store_request(broker, command, request)
+    stored = _store_request(round_, command, request)
     broker.send_limits.count_batch(command, topic, count)
     return stored
 
 
 def _batch_in_steps(
-    broker: BrokerState, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int
+    round_: Round, conn: Connection, command: Command, header: SendMessage, config: TopicConfig, queue_id: int
 ) -> HandlerSteps:
     """Check and encode the messages of a batch, a part in each step. Nothing is appended before all have passed."""
+    opened = round_.opened
     topic = header.topic
     if topic.startswith(RETRY_PREFIX):
         raise RemoteProtocolError("a batch cannot be sent to a retry topic", ResponseCode.MESSAGE_ILLEGAL)
-    common, waits = _common_properties(broker, header)
+    common, waits = _common_properties(opened, header)
     if waits:
-        broker.admission.check_replicas()
+        round_.admission.check_replicas()
     sys_flag = header.sys_flag | (MULTI_TAGS if config.topic_filter_type == "MULTI_TAG" else 0)
     born_host = conn.born_host
-    batch = Batch(broker.store.config, topic, queue_id, sys_flag, header.born_timestamp, born_host, header.reconsume_times or 0)
+    batch = Batch(opened.store.config, topic, queue_id, sys_flag, header.born_timestamp, born_host, header.reconsume_times or 0)
     parts: list[BatchPart] = []
-    parts_max = broker.store.config.batch_bytes_max // (FIXED_SIZE + len(common))
+    parts_max = opened.store.config.batch_bytes_max // (FIXED_SIZE + len(common))
     key_count = step_bytes = 0
     for flag, body, properties in batch_parts(command.body, parts_max):
-        summary = _summarise(properties.decode("utf-8", "replace"), broker.put_hooks)
+        summary = _summarise(properties.decode("utf-8", "replace"), opened.put_hooks)
         if config.attributes and is_compacted(config):
-            _check_compacted(broker, topic, summary, len(body) + len(properties) + len(common))
+            _check_compacted(opened, topic, summary, len(body) + len(properties) + len(common))
         if summary.forbidden_in_batch:
             raise _not_in_a_batch(properties)
         stored = properties + common if not properties or properties[-1] == 2 else properties + b"\x02" + common
@@ -564,37 +569,39 @@ def _batch_in_steps(
     is_large = len(batch) > 0 or key_count + len(parts) >= PARTS_A_STEP
     batch.add(parts)
     if not is_large and (key_count > FEW_KEYS or step_bytes > len(parts) * FEW_KEY_CHARS):
-        broker.admission.wait_for_index()
-    while is_large and broker.store.put_keys():
+        round_.admission.wait_for_index()
+    while is_large and opened.store.put_keys():
         yield
-    return (yield from _store_batch(broker, command, header, batch, common, waits))
+    return (yield from _store_batch(round_, command, header, batch, common, waits))
 
 
-def _store_batch(broker: BrokerState, command: Command, header: SendMessage, batch: Batch, common: bytes, waits: bool) -> HandlerSteps:
+def _store_batch(round_: Round, command: Command, header: SendMessage, batch: Batch, common: bytes, waits: bool) -> HandlerSteps:
     """Append a prepared batch, without the messages that an earlier try of its producer has stored."""
+    broker = round_.broker
+    opened = round_.opened
     topic = batch.topic
     copies = Copies()
     hashed = None
-    if (duplicates := broker.duplicates) is not None and has_window(topic) and (unique := _first_key(command)):
+    if (duplicates := opened.duplicates) is not None and has_window(topic) and (unique := _first_key(command)):
         hashed = key_hash((topic, unique))
-        search = BatchSearch(broker.stored_sends, duplicates, broker.store, broker.topics, broker.deleted, broker.failover)
+        search = BatchSearch(round_.stored_sends, duplicates, opened.store, broker.topics, broker.deleted, opened.failover)
         copies = yield from search.copies(partial(_parts_of, command, header, common), hashed, header.queue_id)
         # An earlier try has stored the batch. If a failover has left only its first messages, the others follow them in the same queue.
         if copies.first is not None:
             if copies.missing is None:
-                return broker.stored_sends.answer(command, copies, is_batch=True, waits=waits)
+                return round_.stored_sends.answer(command, copies, is_batch=True, waits=waits)
             batch.continue_in(copies.first.queue_id, len(copies.ids))
             hashed = key_hash((topic, copies.missing.properties[UNIQ_KEY]))
         duplicates.window.remove(hashed)
     # An operator has deleted the topic between two steps. The batch would create its queue again, and outlive the deletion.
     if topic not in broker.topics:
         raise RemoteProtocolError(f"topic[{topic}] was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
-    put = broker.store.append_prepared(batch)
+    put = opened.store.append_prepared(batch)
     if duplicates is not None and hashed is not None:
         duplicates.window.add(hashed, put.phy_offset)
     broker.stats.put(topic, len(batch), put.size)
     broker.send_limits.count_batch(command, topic, len(batch))
-    prefix = broker.message_id_prefix
+    prefix = opened.message_id_prefix
     # The ids of all messages, with commas between. Each is the prefix and the log offset in hex.
     offsets = struct.pack(f">{len(batch)}Q", *batch.offsets)
     message_id = prefix + offsets.hex(",", 8).upper().replace(",", "," + prefix)
@@ -611,17 +618,17 @@ def _first_key(command: Command) -> str:
     return decode_properties(properties).get(UNIQ_KEY, "")
 
 
-def _common_properties(broker: BrokerState, header: SendMessage) -> tuple[bytes, bool]:
+def _common_properties(opened: OpenStore, header: SendMessage) -> tuple[bytes, bool]:
     """The properties that each record of a batch gets from the request and the broker, and whether the answer waits."""
     text = header.properties or ""
     if len(text) > PROPERTIES_BYTES_MAX:
         raise too_long(text.encode())
-    rare = broker.put_hooks.rare
+    rare = opened.put_hooks.rare
     kept = {name: value for name, value in decode_properties(text).items() if name not in NOT_COMMON and name not in rare}
     # Apache's proxy adds PRODUCER_GROUP, and gives a batch the properties of its first message. The other messages must not get those.
     if PRODUCER_GROUP in kept:
         kept = {}
-    return encode_properties(kept) + broker.properties_suffix, kept.get(WAIT) != "false"
+    return encode_properties(kept) + opened.broker.properties_suffix, kept.get(WAIT) != "false"
 
 
 def by_priority(properties: dict[str, str], config: TopicConfig, queue_id: int) -> int:
@@ -640,19 +647,20 @@ def by_priority(properties: dict[str, str], config: TopicConfig, queue_id: int) 
 
 
 def dead_letter(
-    broker: BrokerState, command: Command, header: SendMessage, topic: str, queue_id: int, properties: dict[str, str]
+    round_: Round, command: Command, header: SendMessage, topic: str, queue_id: int, properties: dict[str, str]
 ) -> tuple[str, int]:
     """The queue for a message sent to a retry topic: unchanged, or the dead-letter queue after too many retries.
 
     A group that holds queue locks consumes in order; its failed messages go straight to the dead-letter topic.
     Source: `SendMessageProcessor#handleRetryAndDLQ`.
     """
+    broker = round_.broker
     group = topic[len(RETRY_PREFIX) :]
     if broker.groups.find(group) is None:
         raise RemoteProtocolError(f"subscription group not exist, {group}", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
-    times_max = broker.pops.retries.retries_max(group, header.max_reconsume_times, command.version)
+    times_max = round_.opened.pops.retries.retries_max(group, header.max_reconsume_times, command.version)
     has_retries_left = (header.reconsume_times or 0) <= times_max
-    if has_retries_left and not broker.locks.any_held(group, broker.clock_ms()):
+    if has_retries_left and not round_.locks.any_held(group, broker.clock_ms()):
         return topic, queue_id
     dead = DLQ_PREFIX + group
     broker.topics.create(dead, 1)

@@ -24,26 +24,23 @@ Source: ref:client#6; `AbstractSendMessageProcessor#consumerSendMsgBack`. Uphold
 from __future__ import annotations
 
 import logging
-from typing import Literal, Protocol
+from typing import Literal
 
 import trio
 from msgspec.structs import replace
 
 from trmq.broker.base.commit.pending_acks import Stored
-from trmq.broker.features.pop.service import Pops
-from trmq.broker.services.stats import BrokerStats
-from trmq.broker.services.write.admission import Admission
-from trmq.broker.services.write.put_hooks import PutHooks, PutRequest
-from trmq.broker.serving.handlers.records import RecordSource, permitted_record
+from trmq.broker.services.write.put_hooks import PutRequest
+from trmq.broker.serving.handlers.records import permitted_record
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
+from trmq.broker.state.round import Round
 from trmq.broker.tables.attributes import is_compacted
-from trmq.broker.tables.groups import GroupTable
-from trmq.broker.tables.topics import TopicTable
 from trmq.common import client_times
 from trmq.common.inner_batch import InnerBatch
 from trmq.common.record import decode_record
 from trmq.config import BrokerConfig
 from trmq.errors import MessageIllegal, RemoteProtocolError
-from trmq.log import Put
 from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.dispatch import index_keys
 from trmq.message import (
@@ -63,7 +60,7 @@ from trmq.message import (
     encode_host,
     message_id,
 )
-from trmq.remoting import Answer, Connection, HandlerSteps, Job, RemotingClient
+from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.replica.repeat_filter import RepeatFilter
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import ResponseCode
@@ -86,39 +83,19 @@ AT_ONCE_BYTES_MAX = 8 << 10
 """Other connections run before a larger record is copied. The request is small, so one read batch may have hundreds."""
 
 
-class PassingOn(RecordSource, Protocol):
-    """What a broker uses to pass a send-back on to its master."""
-
-    remoting: RemotingClient
-
-
-class TakingBack(RecordSource, Protocol):
-    """What a master uses to store the copy."""
-
-    admission: Admission
-    config: BrokerConfig
-    groups: GroupTable
-    pops: Pops
-    put_hooks: PutHooks
-    stats: BrokerStats
-    topics: TopicTable
-
-    def put(self, draft: PutRequest) -> Put: ...
-
-
-def send_back(broker: TakingBack, conn: Connection, command: Command) -> Answer:
+def send_back(round_: Round, conn: Connection, command: Command) -> Answer:
     """Serve a send-back at a master. A large message is copied in a later step."""
     try:
-        answer = _take_back(broker, conn, command, at_once=True)
+        answer = _take_back(round_, conn, command, at_once=True)
     except RemoteProtocolError as error:
         # Go's client gets no answer, so its own log shows only a timeout. Log the reason here.
-        if not _can_send_own_copy(broker, command):
+        if not _can_send_own_copy(round_.broker, command):
             _warn(conn, "keeps a failed message, because this broker cannot take it back", str(error))
         raise
-    return _take_back_large(broker, conn, command) if answer is False else answer
+    return _take_back_large(round_, conn, command) if answer is False else answer
 
 
-def _can_send_own_copy(broker: RecordSource, command: Command) -> bool:
+def _can_send_own_copy(broker: BrokerProcess, command: Command) -> bool:
     """Whether the client can send the message to the retry topic itself after a refusal. Go's client cannot.
 
     `PASSED_ON` also stands for Go's client, but only from a caller to whom no policy of access control applies.
@@ -133,70 +110,72 @@ def _warn(conn: Connection, outcome: str, cause: str) -> None:
         logger.warning("a Go consumer (through %s) %s: %.300r", conn.peer[0], outcome, cause)
 
 
-def _take_back_large(broker: TakingBack, conn: Connection, command: Command) -> HandlerSteps:
+def _take_back_large(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     yield
-    answer = _take_back(broker, conn, command, at_once=False)
+    answer = _take_back(round_, conn, command, at_once=False)
     assert answer is not False
     return answer
 
 
-def _take_back(broker: TakingBack, conn: Connection, command: Command, *, at_once: bool) -> bytes | SendBackAnswer | Literal[False] | None:
+def _take_back(round_: Round, conn: Connection, command: Command, *, at_once: bool) -> bytes | SendBackAnswer | Literal[False] | None:
     """Check a send-back, read its message, and store the copy.
 
     Returns the answer. Returns False, and stores no copy, if the message is too large to be copied `at_once`.
     """
+    broker = round_.broker
+    opened = round_.opened
     header = command.header(ConsumerSendMsgBack)
     can_go_elsewhere = _can_send_own_copy(broker, command)
     group = _allowed_group(broker, header, needs_write=can_go_elsewhere)
     # A group without retry queues gets no retries.
     if group.retry_queue_nums <= 0:
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
-    if not can_go_elsewhere and _has_expired(broker, header):
+    if not can_go_elsewhere and _has_expired(opened, header):
         # The message has expired while the consumer had it. Without an answer, one that always fails would hold up its queue for ever.
         _warn(conn, "gives up a failed message that retention has deleted", f"{header.origin_msg_id} of group {header.group}")
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
-    broker.admission.check_replicas()
+    round_.admission.check_replicas()
     _create_retry_topic(broker, header, group.retry_queue_nums, needs_write=can_go_elsewhere)
-    view = _record(broker, conn, command, header)
+    view = _record(opened, conn, command, header)
     message = decode_record(view)
     if at_once:
         if slow_to_index(index_keys(message.properties)):
-            broker.admission.wait_for_index()
+            round_.admission.wait_for_index()
         if len(view) > AT_ONCE_BYTES_MAX:
             return False
-    return _store_copy(broker, command, header, group, _named(message, header))
+    return _store_copy(round_, command, header, group, _named(message, header))
 
 
-def _has_expired(broker: TakingBack, header: ConsumerSendMsgBack) -> bool:
+def _has_expired(opened: OpenStore, header: ConsumerSendMsgBack) -> bool:
     """Whether retention has deleted the message.
 
     A compaction topic's message does not count. It stays in a snapshot, and consumers get it with its first log offset.
     """
-    return 0 <= header.offset < broker.store.min_phy and not is_compacted(broker.topics.get(header.origin_topic or ""))
+    return 0 <= header.offset < opened.store.min_phy and not is_compacted(opened.broker.topics.get(header.origin_topic or ""))
 
 
-def pass_on(broker: PassingOn, conn: Connection, command: Command, master: str) -> HandlerSteps:
+def pass_on(round_: Round, conn: Connection, command: Command, master: str) -> HandlerSteps:
     """Let the master take a message back. Go's orderly consumer asks only the broker that stored it, however long ago its role ended."""
     header = command.header(ConsumerSendMsgBack)
-    if broker.guard.limits(command):
+    if round_.broker.guard.limits(command):
         # The master sees only this broker's user, so the caller's right on the topic is checked here. The id keeps a master with
         # another log from taking another message.
         yield
-        message = _named(decode_record(_record(broker, conn, command, header)), header)
+        message = _named(decode_record(_record(round_.opened, conn, command, header)), header)
         own_id = message.properties.get(UNIQ_KEY) or message_id(encode_host(message.store_host), message.phy_offset)
         header = replace(header, origin_msg_id=own_id)
     command.body = b""  # Go 2.1.0 attaches the message
 
     async def ask() -> bytes:
-        answer = await broker.remoting.request(master, command.code, fields_of(header) | {PASSED_ON: "true"}, timeout=PASS_ON_S)
+        answer = await round_.remoting.request(master, command.code, fields_of(header) | {PASSED_ON: "true"}, timeout=PASS_ON_S)
         return encode_response(command, answer.code, remark=answer.remark)
 
     return Job(ask)
 
 
-def _record(broker: RecordSource, conn: Connection, command: Command, header: ConsumerSendMsgBack) -> memoryview:
+def _record(opened: OpenStore, conn: Connection, command: Command, header: ConsumerSendMsgBack) -> memoryview:
     """Read the record at the request's log offset. Raises `RemoteProtocolError` if there is none, or if the caller may not read it."""
-    view = read_nowait(broker.store.disk, lambda: permitted_record(broker, conn, command, header.offset, "Sub", group=header.group))
+    view = read_nowait(opened.store.disk, lambda: permitted_record(opened, conn, command, header.offset, "Sub", group=header.group))
     if view is None:
         raise RemoteProtocolError(f"look message by offset failed, {header.offset}", ResponseCode.SYSTEM_ERROR)
     return view
@@ -223,7 +202,7 @@ def _one_of(batch: InnerBatch, unique: str | None) -> StoredMessage:
     return decode_record(batch.record(found[0]))
 
 
-def _allowed_group(broker: TakingBack, header: ConsumerSendMsgBack, *, needs_write: bool) -> SubscriptionGroupConfig:
+def _allowed_group(broker: BrokerProcess, header: ConsumerSendMsgBack, *, needs_write: bool) -> SubscriptionGroupConfig:
     """The consumer group's settings. Raises `RemoteProtocolError` if it does not exist, or with `needs_write` at a read-only broker."""
     group = broker.groups.find(header.group)
     if group is None:
@@ -233,7 +212,7 @@ def _allowed_group(broker: TakingBack, header: ConsumerSendMsgBack, *, needs_wri
     return group
 
 
-def _create_retry_topic(broker: TakingBack, header: ConsumerSendMsgBack, queues: int, *, needs_write: bool) -> None:
+def _create_retry_topic(broker: BrokerProcess, header: ConsumerSendMsgBack, queues: int, *, needs_write: bool) -> None:
     """Create a missing retry topic. Raises `RemoteProtocolError` without room, or with `needs_write` if it is read-only."""
     topic = retry_topic(header.group)
     if broker.topics.full and topic not in broker.topics:
@@ -244,14 +223,16 @@ def _create_retry_topic(broker: TakingBack, header: ConsumerSendMsgBack, queues:
 
 
 def _store_copy(
-    broker: TakingBack, command: Command, header: ConsumerSendMsgBack, group: SubscriptionGroupConfig, message: StoredMessage
+    round_: Round, command: Command, header: ConsumerSendMsgBack, group: SubscriptionGroupConfig, message: StoredMessage
 ) -> bytes | SendBackAnswer | None:
     """Store the message in the group's retry topic, or in its dead-letter topic."""
+    broker = round_.broker
+    opened = round_.opened
     properties = retried_properties(message)
     # The message's topic was deleted or purged while the consumer had it. So drop the message.
     if broker.deleted.drops_retry(properties[RETRY_TOPIC], header.offset):
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
-    times_max = broker.pops.retries.retries_max(header.group, header.max_reconsume_times, command.version)
+    times_max = opened.pops.retries.retries_max(header.group, header.max_reconsume_times, command.version)
     level = next_level(header.delay_level, message.reconsume_times, times_max)
     if level is None:
         topic = dlq_topic(header.group)
@@ -260,19 +241,21 @@ def _store_copy(
         properties = with_reason(properties, header.trmq_failure or "")
     else:
         topic = retry_topic(header.group)
-        queue_id = broker.admission.any_queue(group.retry_queue_nums)
+        queue_id = round_.admission.any_queue(group.retry_queue_nums)
         by_policy = not header.delay_level or BY_POLICY in command.ext
         delay_ms = policy_delay_ms(group.group_retry_policy, message.reconsume_times) if by_policy else None
         properties = properties | {DELAY: str(level)} if delay_ms is None else delayed(properties, delay_ms, broker.config)
     copy = PutRequest.copy_of(message, topic, queue_id, properties, reconsume_times=message.reconsume_times + 1)
     try:
-        put = broker.put(copy)
+        put = opened.appender.put(copy)
     except MessageIllegal:
         if _can_send_own_copy(broker, command):
             raise
         # The properties have no room for those of a retry. Only a dead letter with its own properties frees the queue.
         broker.topics.create(dlq_topic(header.group), DEAD_LETTER_QUEUES)
-        put = broker.put(replace(copy, topic=dlq_topic(header.group), queue_id=0, properties=broker.put_hooks.without(message.properties)))
+        put = opened.appender.put(
+            replace(copy, topic=dlq_topic(header.group), queue_id=0, properties=opened.put_hooks.without(message.properties))
+        )
     broker.stats.sent_back(header.group, properties[RETRY_TOPIC])
     answer = None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     return SendBackAnswer(command, answer, put.phy_offset + put.size, waits=True)

@@ -7,17 +7,12 @@ Source: ref:features#1.2, #1.4; `EndTransactionProcessor`, `AdminBrokerProcessor
 
 from __future__ import annotations
 
-from typing import Protocol
-
 from trmq.broker.base.commit.pending_acks import Stored
 from trmq.broker.features.transactions import half
 from trmq.broker.features.transactions.ledger import State
 from trmq.broker.features.transactions.recovery import was_resumed
-from trmq.broker.features.transactions.service import Transactions
-from trmq.broker.services.access.guard import Guard
-from trmq.broker.services.write.admission import Admission
+from trmq.broker.state.round import Round
 from trmq.errors import RemoteProtocolError
-from trmq.log import Store
 from trmq.log.base.cold_reads import read_nowait
 from trmq.message import (
     CHECK_MAX_TOPIC,
@@ -45,47 +40,40 @@ ENDED_AS: dict[int, str] = {
 AS_SENT = "use the values from the answer to the half message"
 
 
-class Ending(Protocol):
-    """What the end of a transaction uses of the broker."""
-
-    admission: Admission
-    guard: Guard
-    store: Store
-    transactions: Transactions
-
-
-def end_transaction(broker: Ending, conn: Connection, command: Command) -> Answer:
+def end_transaction(round_: Round, conn: Connection, command: Command) -> Answer:
     """Commit or roll back a transaction.
 
     The outcome UNKNOWN changes nothing, and a repeated request succeeds again. Raises `RemoteProtocolError` if the request names no half
     message, or if the transaction has ended in another way.
     """
+    broker = round_.broker
+    opened = round_.opened
     header = command.header(EndTransaction)
     if header.commit_or_rollback == UNKNOWN:
         return _success(command)
     if (wanted := OUTCOMES.get(header.commit_or_rollback)) is None:
         remark = f"commitOrRollback={header.commit_or_rollback} must be 8 (commit), 12 (roll back) or 0 (unknown)"
         raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
-    store = broker.store
+    store = opened.store
     offset = header.tran_state_table_offset
-    ledger = broker.transactions.ready(offset)
-    recent = broker.transactions.take_recent(offset)
+    ledger = opened.transactions.ready(offset)
+    recent = opened.transactions.take_recent(offset)
     # The usual commit: its half message is still in memory, so the log need not be read.
     if recent is not None and wanted == State.COMMITTED and _names(header, recent):
         broker.guard.check_topic(conn, command, recent.committed.topic, "Pub")
-        if broker.transactions.commit_recent(ledger, recent):
-            return _stored(broker, command)
+        if opened.transactions.commit_recent(ledger, recent):
+            return _stored(round_, command)
     message = read_nowait(store.disk, lambda: half.read(store, store.queue(HALF_TOPIC, 0), offset))
     if message is not None:
         broker.guard.check_topic(conn, command, message.properties.get(REAL_TOPIC, HALF_TOPIC), "Pub")
     message = _checked(message, header)
     # The producer has just sent this half message again. The rollback is about its first try, and must not end the second one.
-    if wanted == State.ROLLED_BACK and header.from_transaction_check and broker.transactions.is_at_work(message):
+    if wanted == State.ROLLED_BACK and header.from_transaction_check and opened.transactions.is_at_work(message):
         return _success(command)  # as for UNKNOWN: the next check asks again
-    state = broker.transactions.end(ledger, message, wanted)
+    state = opened.transactions.end(ledger, message, wanted)
     if state != wanted and state in ENDED_AS and (state, wanted) != (State.DISCARDED, State.ROLLED_BACK):
         raise RemoteProtocolError(f"the transaction has ended: it was {ENDED_AS[state]}", ResponseCode.TRANSACTION_FAILED)
-    return _stored(broker, command)
+    return _stored(round_, command)
 
 
 def _names(header: EndTransaction, recent: half.Recent) -> bool:
@@ -133,12 +121,13 @@ def _is_for(message: StoredMessage, topic: str | None, system_topic: str) -> boo
     return not topic or topic in (real, system_topic, real.partition("%")[2])
 
 
-def resume_check(broker: Ending, conn: Connection, command: Command) -> Answer:
+def resume_check(round_: Round, conn: Connection, command: Command) -> Answer:
     """Open a transaction again that was discarded after its last check, so that the broker checks it anew."""
+    opened = round_.opened
     header = command.header(ResumeCheckHalfMessage)
-    store = broker.store
+    store = opened.store
     _, phy = decode_message_id(header.msg_id or "")
-    ledger = broker.transactions.ready()
+    ledger = opened.transactions.ready()
 
     def read() -> StoredMessage | None:
         queue = store.queue(CHECK_MAX_TOPIC, 0)
@@ -148,31 +137,32 @@ def resume_check(broker: Ending, conn: Connection, command: Command) -> Answer:
     if message is None or message.phy_offset != phy or not _is_for(message, header.topic, CHECK_MAX_TOPIC):
         remark = f"Put message back to {HALF_TOPIC} failed: msgId must be the offset message id of a message in {CHECK_MAX_TOPIC}"
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
-    broker.guard.check_topic(conn, command, message.properties.get(REAL_TOPIC, HALF_TOPIC), "Pub", "Update")
+    round_.broker.guard.check_topic(conn, command, message.properties.get(REAL_TOPIC, HALF_TOPIC), "Pub", "Update")
     if store.index is None:
-        return _resume_once(broker, command, message)
-    broker.transactions.resume(ledger, message)
-    return _stored(broker, command)
+        return _resume_once(round_, command, message)
+    opened.transactions.resume(ledger, message)
+    return _stored(round_, command)
 
 
-def _resume_once(broker: Ending, command: Command, discarded: StoredMessage) -> HandlerSteps:
+def _resume_once(round_: Round, command: Command, discarded: StoredMessage) -> HandlerSteps:
     """Resume a transaction on a broker without a key index, unless an earlier resume has ended already.
 
     Only the key index shows whether an earlier resume has led to a commit.
     """
-    is_repeat = yield from was_resumed(broker.store, discarded)
-    ledger = broker.transactions.ready()
+    opened = round_.opened
+    is_repeat = yield from was_resumed(opened.store, discarded)
+    ledger = opened.transactions.ready()
     if is_repeat and half.identity(discarded) not in ledger.copies:
         remark = f"the transaction was resumed before, and has ended: if it is in {CHECK_MAX_TOPIC} again, resume its newest message there"
         raise RemoteProtocolError(remark, ResponseCode.TRANSACTION_FAILED)
-    broker.transactions.resume(ledger, discarded)
-    return _stored(broker, command)
+    opened.transactions.resume(ledger, discarded)
+    return _stored(round_, command)
 
 
 def _success(command: Command) -> bytes | None:
     return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
 
 
-def _stored(broker: Ending, command: Command) -> Stored:
+def _stored(round_: Round, command: Command) -> Stored:
     """A SUCCESS that waits for the log's end. For a repeated request, that covers the records of the first one."""
-    return Stored(command, _success(command), broker.admission.cover_log(), waits=True)
+    return Stored(command, _success(command), round_.admission.cover_log(), waits=True)

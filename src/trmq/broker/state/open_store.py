@@ -1,0 +1,301 @@
+"""`OpenStore`: the parts of a broker that live as long as its store is open, in any role."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+import attrs
+import msgspec
+
+from trmq import kernel
+from trmq.broker.base.commit.ack_service import AckService
+from trmq.broker.base.commit.batcher import WriteBatcher
+from trmq.broker.base.commit.pending_acks import PendingBatch
+from trmq.broker.base.latest import Latest
+from trmq.broker.features.clock.keeper import ClockKeeper
+from trmq.broker.features.compaction.service import Compaction
+from trmq.broker.features.dedup.duplicates import Duplicates
+from trmq.broker.features.delay.service import DelayService
+from trmq.broker.features.feature import BrokerServices, Features
+from trmq.broker.features.lite.service import LiteTopics
+from trmq.broker.features.pop.service import Pops
+from trmq.broker.features.retention.policy import BrokerRetention
+from trmq.broker.features.retention.service import TopicRetention
+from trmq.broker.features.timers.service import TimerService
+from trmq.broker.features.transactions.service import Transactions
+from trmq.broker.services.changes.deletions import DeletionCopy
+from trmq.broker.services.fitness.check import FitnessCheck
+from trmq.broker.services.write.appender import Appender
+from trmq.broker.services.write.put_hooks import PutHooks
+from trmq.broker.tables import deletion
+from trmq.broker.tables.log_start import LogStart
+from trmq.broker.tables.role_file import save_identity
+from trmq.errors import DiskFull, RemoteProtocolError
+from trmq.log import Store, StoreService
+from trmq.log.durability.cleaner import Cleaner
+from trmq.message import MSG_REGION, TIMERS, TRACE_ON, TRAN_MSG
+from trmq.replica.standing.assignment import Failover
+from trmq.replica.standing.group_file import GroupFile
+from trmq.replica.standing.identity import Identity
+from trmq.replica.standing.replica_state import Loss, ReplicaState, loss_at_start
+from trmq.wire.codes import VERSION, ResponseCode
+from trmq.wire.command import encode_response
+from trmq.wire.names import NOT_SENDABLE_TOPICS
+
+from .process import BrokerProcess
+
+if TYPE_CHECKING:
+    from trmq._kernel import Stamp
+
+
+class OpenStore:
+    """One open store, with the features that keep their state in it. Each part is valid until the store is closed, also between rounds.
+
+    A broker opens its store a second time only to repair it, and then makes a new object.
+    """
+
+    def __init__(self, broker: BrokerProcess, service: StoreService, group_file: GroupFile, identity: Identity) -> None:
+        """Make the parts for a store that was just opened. Its tables are not loaded yet. Raises `StoreMismatch` for a damaged file."""
+        self.broker = broker
+        self.store_service = service
+        self.store: Store = service.store
+        self.group_file = group_file
+        self.identity = identity
+        """The content of role.json. `note_role` replaces it."""
+        self.lost_tail = broker.lost_tail
+        """`replica` reads it here, with the other two files."""
+        self.last_stop: str = service.report.how
+        """How the previous round ended, in the words of recovery."""
+        self.phy_at_start = self.store.max_phy
+        """The log's end when the store was opened. A truncation may lower it."""
+        self.message_id_prefix = self.store.config.store_host.hex().upper()
+        """Hex of the store host: an offset message id without its offset."""
+        self.store.now_ms = service.clock.now_ms
+        broker.store_opened(service)
+        broker.lost_tail.damaged_at = None
+        broker.forced_tails.load()
+        self.duplicates = Duplicates(broker.config, service) if broker.config.duplicate_window_keys else None
+        self.fitness = FitnessCheck(broker.host, self.store, broker.metadata, broker.registration, broker.rounds)
+        self.put_hooks = PutHooks()
+        self.appender = Appender(service, self.put_hooks, broker.topics, broker.stats)
+        self.latest_acks = Latest[AckService]()
+        """Those of the newest round. They answer the sends that `batcher` has written."""
+        self.batcher = WriteBatcher(self._commit, self._committed, self._refuse)
+        self.services = self._new_services()
+        """What the features use."""
+        self.features = Features(self.services)
+        self._add_features(self.features)
+        self.system_queues: dict[str, Callable[[int, int], None]] = {one.topic: one.arrived for one in self.features if one.topic}
+        """System topic -> its reader's `arrived`."""
+        self.not_sendable = NOT_SENDABLE_TOPICS.union(self.system_queues)
+        self._make_retention(service.cleaner)
+        self.replica = ReplicaState(self.store, self)
+        """Whether the log may lead, serve or be truncated."""
+        self.failover = self._new_failover() if broker.config.elects else None
+        """None unless an election chooses the master."""
+        self.store.on_arrival = self._arrived
+        broker.groups.on_made = self._group_made
+        broker.topics.on_made = self._topic_made
+        broker.delay_table.service.value = self.delay
+
+    def _new_services(self) -> BrokerServices:
+        broker = self.broker
+        return BrokerServices(
+            current_config=broker.current_config,
+            now_ms=broker.now_ms,
+            metadata=broker.metadata,
+            topics=broker.topics,
+            groups=broker.groups,
+            offsets=broker.offsets,
+            deleted=broker.deleted,
+            clients=broker.clients,
+            holds=broker.holds,
+            holders=broker.holders,
+            guard=broker.guard,
+            stats=broker.stats,
+            disk_full=broker.disk_full,
+            group_file=self.group_file,
+            store=self.store,
+            store_service=self.store_service,
+            batcher=self.batcher,
+            put_hooks=self.put_hooks,
+            unsure=self.unsure,
+            commit=self.commit,
+            put=self.appender.put,
+            put_as_it_is=self.appender.put_as_it_is,
+            put_encoded=self.appender.put_encoded,
+            round=Latest(),
+        )
+
+    def _add_features(self, features: Features) -> None:
+        """Make the features. Their order matters, because the first put hook that takes a message decides what becomes of it.
+
+        So the delay of a transactional message begins at its commit, and a delay level wins over a timer.
+        """
+        # The address is read at each use, because its port may be known only when the broker listens.
+        self.clock_keeper = features.add(partial(ClockKeeper, lambda: self.broker.public_address, self._clock_changed))
+        self.transactions = features.add(Transactions)
+        self.delay = features.add(DelayService)
+        self.timers = features.add(TimerService)
+        self.pops = features.add(Pops)
+        self.lite = features.add(LiteTopics)
+        self.compaction = features.add(Compaction)
+
+    def _make_retention(self, cleaner: Cleaner) -> None:
+        """Make the parts that decide which messages are kept, and give the store's `cleaner` its policy."""
+        broker = self.broker
+        features = self.features
+        self.log_start = LogStart(
+            store=self.store,
+            offsets=broker.offsets,
+            topics=broker.topics,
+            group_file=self.group_file,
+            is_slave=lambda: broker.is_slave,  # the role changes while the store is open
+            copied_out=features.copied_out,
+            waiting={one.waiting: one.needed_from for one in features if one.waiting},
+            now_ms=broker.now_ms,
+            elects=broker.config.elects,
+        )
+        self.retention = TopicRetention(self.services, self._is_working_master, self._note_hidden, self._deletions_shared)
+        self.log_start.has_left = broker.clients.has_left
+        self.log_start.holders_below = self.retention.holders_below
+        self.retention_policy = cleaner.policy = BrokerRetention(features, self.log_start, self.retention, broker.reserve)
+
+    def _new_failover(self) -> Failover:
+        """Make the state of the elections, from what the last stop may have taken from the log."""
+        loss = loss_at_start(self.identity, self.last_stop, self.broker.host.boot_id, sync_flush=self.store.config.sync_flush)
+        self.identity.catches_up = loss is not Loss.NOTHING  # saved with the new boot id, before a port is opened
+        return Failover(self.store, self.replica, self.broker.rounds.restart_role, loss)
+
+    # --- for handlers and roles
+
+    async def commit(self) -> None:
+        """Write all appended records. Raises `DiskFull`; then none of them is stored."""
+        await self.batcher.commit()
+
+    def check_committed(self) -> None:
+        """Raises `RemoteProtocolError` while the queues and the key index may show records that a failover can remove."""
+        if self.unsure():
+            raise RemoteProtocolError("this broker does not know yet whether its newest messages are committed", ResponseCode.SYSTEM_BUSY)
+
+    def unsure(self) -> bool:
+        """Whether the queues may show records that a failover can remove."""
+        return self.failover is not None and not self.replica.may_serve_reads
+
+    def use_store_host(self, store_host: bytes) -> None:
+        """Put this encoded address into new records and message ids."""
+        self.store.config = attrs.evolve(self.store.config, store_host=store_host)
+        self.message_id_prefix = store_host.hex().upper()
+
+    def deletion_copy(self) -> DeletionCopy:
+        broker = self.broker
+        return DeletionCopy(self.store, broker.offsets, broker.deleted, broker.metadata, broker.holds, broker.stats, self.retention.hide)
+
+    async def note_role(self, *, demoted: bool = False, changed: bool = False) -> None:
+        """Save the current role in the store; see `save_identity`."""
+        broker = self.broker
+        self.identity = await save_identity(broker.host, self.identity, broker.config, broker.metadata, demoted=demoted, changed=changed)
+
+    def stamp(self) -> Stamp:
+        """Build the kernel's `Stamp`: what this broker adds to each message and answer, and its size limits."""
+        config = self.store.config
+        own = self.broker.own_properties
+        fields = [(name.encode(), own[name].encode(), msgspec.json.encode(own[name])[1:-1]) for name in (TRACE_ON, MSG_REGION)]
+        # The kernel does not copy a timer or a half message into its own topic if it has one of these properties.
+        rare = (self.put_hooks.alone - {TRAN_MSG, *TIMERS}) | {name for feature in self.features for name in feature.private_properties}
+        return kernel.native.Stamp(
+            config.store_host,
+            self.broker.properties_suffix,
+            config.max_message_size,
+            config.batch_bytes_max,
+            self.message_id_prefix.encode(),
+            fields,
+            VERSION,
+            [name.encode() for name in rare],
+        )
+
+    # --- callbacks of group commit
+
+    def _commit(self) -> int:
+        """Write the appended records, serve the pulls that waited for them, and return the log's end. Raises `DiskFull`."""
+        broker = self.broker
+        # `serve_at_once` follows, so the arrivals need not wake the task that serves the holds.
+        broker.holds.quiet = True
+        try:
+            end = self.store.commit()
+        except DiskFull:
+            if self.duplicates is not None:
+                self.duplicates.refused()
+            for feature in self.features:
+                feature.refused()
+            raise
+        finally:
+            broker.holds.quiet = False
+        if broker.disk_full.last:
+            broker.disk_full.last = ""
+        broker.holds.serve_at_once()
+        return end
+
+    def _committed(self, batch: PendingBatch) -> list[bytes]:
+        """Pass a written batch to the round that has appended it. Returns the answers that are ready."""
+        return self.latest_acks.require().pending.add(batch)
+
+    def _refuse(self, batch: PendingBatch, error: DiskFull) -> list[bytes]:
+        """Report and count a batch that a full disk has refused. Returns the error answers for its requests that want an answer."""
+        self.broker.disk_full.refused(error)
+        code = ResponseCode.SERVICE_NOT_AVAILABLE
+        remark = f"service not available now, nothing was stored: {error}"
+        self.broker.stats.refused(batch.answers, (self.batcher.now() - batch.began) * 1000, code)
+        return [encode_response(one.request, code, remark=remark) for one in batch.singly() if one.answer is not None]
+
+    # --- callbacks of the store, the tables and the features
+
+    def _arrived(self, topic: str, queue_id: int, max_offset: int) -> None:
+        """Tell the holds and the features that messages have reached a queue.
+
+        The store calls this once for each queue and commit, in the middle of the commit.
+        """
+        self.broker.holds.arrived(topic, queue_id, max_offset)
+        if self.lite.index.unsettled:  # the messages of lite topics are stored in ordinary topics
+            self.lite.dispatched()
+        if topic in self.system_queues:
+            self.system_queues[topic](queue_id, max_offset)
+
+    def _group_made(self, group: str) -> None:
+        """Note the log's end at the creation of a group, if the table of deletions has entries and this broker serves as the master.
+
+        The check of offsets then knows that the group's consumers have no offsets from a topic that was deleted earlier. Nothing is noted
+        for a group that had been deleted itself, nor when a group's record is replayed: that says nothing about the group's age.
+        """
+        broker = self.broker
+        is_made_again = deletion.GROUP + group in broker.deleted.table
+        if broker.deleted.table and not is_made_again and not broker.is_slave and broker.rounds.serving:
+            broker.divergences.note_made(deletion.GROUP + group, self.store.max_phy)
+
+    def _topic_made(self, topic: str) -> None:
+        """Note the log's end at the creation of a topic, if this master may lack queues whose messages had all expired.
+
+        The check of offsets then knows that the topic is too new to have such a queue.
+        """
+        broker = self.broker
+        if any(one.lacks_only_queues for one in broker.divergences.known) and not broker.is_slave and broker.rounds.serving:
+            broker.divergences.note_made(topic, self.store.max_phy)
+
+    def _clock_changed(self) -> None:
+        self.timers.clock_changed()
+        self.delay.worker.clock_changed()
+
+    def _is_working_master(self) -> bool:
+        """Whether this broker runs the features, and its queues show only committed records."""
+        return self.delay.working and not self.unsure()
+
+    def _note_hidden(self, name: str, end: int) -> None:
+        """Enter a purge or an expiry into the table of deletions. An elected master does that when its group has committed it."""
+        self.broker.latest_changes.hide(name, end)
+
+    async def _deletions_shared(self) -> None:
+        """Commit the changes of the tables. Then wait, for a limited time, until disk and slaves have the table of deletions."""
+        await self.broker.latest_changes.commit()
+        await self.broker.latest_changes.shared(deletion.PATH)

@@ -1,0 +1,166 @@
+"""`Round`: the parts of a broker that must not outlive its role. It imports no handler and starts no task: `broker.round` runs it."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import NamedTuple, TypeAlias
+
+import trio
+
+from trmq import kernel
+from trmq.broker.base.commit.ack_service import AckService
+from trmq.broker.base.commit.pending_acks import PendingBatch
+from trmq.broker.features.dedup.first_copies import FirstCopies
+from trmq.broker.features.dedup.stored_sends import StoredSends
+from trmq.broker.features.feature import RoundServices
+from trmq.broker.services.changes.base import Changes
+from trmq.broker.services.changes.master import MasterChanges, MasterParts
+from trmq.broker.services.cluster.answers import committed_frames
+from trmq.broker.services.cluster.replication import Replication
+from trmq.broker.services.start_times import StartTimes
+from trmq.broker.services.write.admission import Admission
+from trmq.broker.services.write.kernel_writer import KernelWriter
+from trmq.broker.tables.locks import QueueLocks
+from trmq.remoting import Answer, Connection, RemotingClient
+from trmq.wire.command import Command
+
+from .open_store import OpenStore
+
+Handler: TypeAlias = Callable[["Round", Connection, Command], Answer]
+
+
+class RoleHandlers(NamedTuple):
+    """How a role answers requests at present."""
+
+    by_code: dict[int, Handler]
+    accepts_sends: bool
+    """Sends and ends of transactions have their usual handlers, and not a refusal. Only then may the kernel store them itself."""
+
+
+class Round:
+    """The time in which a broker serves in one role. Each request handler gets the round in which its request has arrived.
+
+    A handler, a held request or a task of `nursery` ends before the next round is made, so it may keep this object. Ports and electors
+    outlive a round, and keep a `Latest[Round]` instead.
+    """
+
+    def __init__(self, opened: OpenStore, nursery: trio.Nursery, remoting: RemotingClient, former: Round | None) -> None:
+        """Make the parts for the role that the configuration has now, and tell the longer-lived parts that a round begins.
+
+        `former` is the broker's previous round, if it had one.
+        """
+        broker = opened.broker
+        config = broker.config
+        service = opened.store_service
+        rule = None if opened.failover is None else opened.failover.serving.rule
+        self.broker = broker
+        self.opened = opened
+        self.nursery = nursery
+        """For tasks that end with the round."""
+        self.remoting = remoting
+        """For requests to name servers and other brokers. Its connections stay open for the next round."""
+        self.handlers: dict[int, Handler] = {}
+        """By request code. The role gives them before a port serves this round, and may replace them; see `use_handlers`."""
+        self.accepts_sends = False
+        self.changes = Changes(broker.tables, broker.deleted, broker.metadata)
+        """What a change of a table waits for. On a master that is more than its own disk; see `use_changes`."""
+        self.clean_as_slave: Callable[[], Awaitable[None]] | None = None
+        """A slave removes unused topics with this function, because only its master knows which topics are unused. None on a master."""
+        # If another broker of the group may grant queue locks, those in memory are dropped: a master reads the valid ones from its log.
+        is_in_group = broker.is_slave or config.elects or opened.group_file.known.slaves > 0
+        self.locks: QueueLocks = QueueLocks() if former is None or is_in_group else former.locks
+        self.replication = Replication(config, opened.store, broker.holds, self._recount, rule)
+        self.first_copies = FirstCopies(opened.store, nursery.start_soon, config.client_send_timeout_s)
+        self.start_times = StartTimes(
+            config=broker.current_config,
+            now_ms=broker.now_ms,
+            offsets=broker.offsets,
+            topics=broker.topics,
+            holds=broker.holds,
+            store=opened.store,
+            offset_by_time=opened.compaction.offset_by_time,
+            check_committed=opened.check_committed,
+            confirmed=self._confirmed,
+            nursery=nursery,
+            remoting=remoting,
+        )
+        broker.registration.begin_round(config)
+        opened.clock_keeper.begin_round(self.replication)
+        holders = rule or self.replication.replicas
+        frames = PendingBatch.frames if rule is None else partial(committed_frames, rule)
+        self.acks = AckService(config, holders, service.flushed, service.request_flush, broker.stats.stored, frames)
+        self.admission = Admission(
+            config=broker.current_config,
+            topics=broker.topics,
+            not_sendable=opened.not_sendable,
+            service=service,
+            replication=self.replication,
+            acks=self.acks,
+            failover=opened.failover,
+        )
+        self.stored_sends = self._new_stored_sends()
+        self.kernel_writer = self._new_kernel_writer() if kernel.compiled else None
+        broker.latest_changes = self.changes
+        opened.latest_acks.value = self.acks
+        opened.services.round.value = RoundServices(self.start_times, self.kernel_writer)
+        opened.fitness.begin_round(nursery, remoting)
+
+    def _new_stored_sends(self) -> StoredSends:
+        broker = self.broker
+        opened = self.opened
+        return StoredSends(
+            opened.store,
+            broker.deleted,
+            opened.transactions,
+            self.acks,
+            self.replication.can_vouch_for,
+            opened.commit,
+            broker.rounds.stop,
+            broker.send_ok,
+            broker.config.broker_name,
+        )
+
+    def _new_kernel_writer(self) -> KernelWriter:
+        broker = self.broker
+        opened = self.opened
+        return KernelWriter(opened.store, broker.stats, broker.topics, broker.deleted, opened.not_sendable, opened.stamp)
+
+    # --- for the role
+
+    def master_parts(self) -> MasterParts:
+        """Return the parts that a master's `changes` need in this round."""
+        broker = self.broker
+        return MasterParts(
+            config=broker.current_config,
+            service=self.opened.store_service,
+            batcher=self.opened.batcher,
+            replication=self.replication,
+            tables=broker.tables,
+            deleted=broker.deleted,
+            metadata=broker.metadata,
+            locks=self.locks,
+        )
+
+    def use_changes(self, changes: MasterChanges) -> None:
+        """Let the changes of tables wait as this master's mode requires. Its role calls this once, in the step that makes the round."""
+        self.changes = changes
+        self.broker.latest_changes = changes
+
+    def use_handlers(self, handlers: RoleHandlers) -> None:
+        """Serve the next requests with these handlers, which come from `Role.handlers`.
+
+        The two fields are copied into attributes, because each request reads one of them.
+        """
+        self.handlers = handlers.by_code
+        self.accepts_sends = handlers.accepts_sends
+
+    # --- callbacks of the parts
+
+    def _recount(self) -> None:
+        """Answer the sends that have enough copies now."""
+        self.acks.pending.replicated()
+
+    async def _confirmed(self, path: str, slaves_s: float) -> None:
+        """Wait for a change of the table at `path` in the way of this round's role."""
+        await self.changes.confirmed(path, slaves_s)

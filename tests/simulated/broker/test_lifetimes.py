@@ -1,0 +1,53 @@
+"""The three objects of a broker: what a new round replaces, and what must not outlive the old one."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from simulated.broker.harness import CONFIG, running
+from trmq.broker.service import Broker
+from trmq.broker.services.clients.holds import Hold
+from trmq.broker.services.clients.housekeeping import AT_ONCE
+from trmq.broker.state.round import Round
+from trmq.config import BrokerConfig
+from trmq.sim.world import World
+
+
+async def test_a_broker_has_no_store_and_no_round_before_it_runs() -> None:
+    broker = Broker(World(7).host("broker"), BrokerConfig(**CONFIG))
+    assert broker.latest_store.value is None
+    assert broker.latest_round.value is None
+    assert broker.failover is None
+    await broker.drain()
+
+
+@pytest.mark.parametrize("repairs", [False, True])
+async def test_a_round_finds_no_hold_of_the_former(autojump_clock: trio.abc.Clock, monkeypatch: pytest.MonkeyPatch, repairs: bool) -> None:
+    """One step removes only some holds of a closed connection. The others would read the former round, or a closed store."""
+    async with running() as lab:
+        broker = lab.broker
+        former = broker.round
+        await lab.client()
+        await trio.sleep(1)
+        (conn,) = broker.housekeeping.histories
+        for _ in range(20 * AT_ONCE):
+            assert broker.holds.hold(Hold(conn, ("T", 0), 0, trio.current_time() + 60, Mock(), 1))
+        holds_at_begin = []
+
+        def counting(*arguments: Any, **options: Any) -> Round:
+            holds_at_begin.append(len(broker.holds.holds))
+            return Round(*arguments, **options)
+
+        monkeypatch.setattr("trmq.broker.service.Round", counting)
+        if repairs:
+            broker.rounds.repair()
+        else:
+            broker.rounds.restart_role()
+        await trio.sleep(5)
+        assert holds_at_begin == [0]
+        assert (broker.opened is not former.opened) == repairs
+        assert broker.round.locks is former.locks, "a master without slaves keeps its queue locks"
