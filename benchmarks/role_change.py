@@ -72,12 +72,12 @@ class Group:
         )
 
     async def promote(self) -> None:
-        await wait_until_async(lambda: self.broker.replication.link_is_up, "the broker follows", pause=0.002)
+        await wait_until_async(lambda: self.broker.round.replication.link_is_up, "the broker follows", pause=0.002)
         await self.load(self.other, self.options.queues)
         await self.admin.change_role(self.other, "SLAVE", 2)
         with self.timed("promotion"):
             await self.broker.change_role(MASTER)
-        await wait_until_async(lambda: self.broker.replication.replicas.connected > 0, "its slave is connected", pause=0.002)
+        await wait_until_async(lambda: self.broker.round.replication.replicas.connected > 0, "its slave is connected", pause=0.002)
         await self.load(self.broker.public_address, self.options.queues)
 
     async def demote(self) -> None:
@@ -87,10 +87,10 @@ class Group:
 
     async def demote_with_tail(self) -> None:
         broker = self.broker
-        assert broker.replication.master is not None
-        await broker.replication.master.log_copied()
-        broker.handlers[RequestCode.TRMQ_JOIN] = while_leaving(REQUESTS[RequestCode.TRMQ_JOIN])
-        broker.replication.master.sessions.dismiss("the benchmark needs a tail")
+        assert broker.round.replication.master is not None
+        await broker.round.replication.master.log_copied()
+        broker.round.handlers[RequestCode.TRMQ_JOIN] = while_leaving(REQUESTS[RequestCode.TRMQ_JOIN])
+        broker.round.replication.master.sessions.dismiss("the benchmark needs a tail")
         await self.load(broker.public_address, self.options.tail)
         with self.timed("demotion of a master that has lost its slave"):
             await broker.change_role("SLAVE", 1)
@@ -128,7 +128,7 @@ async def measure(folder: Path, other: str, names: str, options: argparse.Namesp
     async with trmq.connect(names) as mq, trio.open_nursery() as nursery:
         await nursery.start(broker.run)
         group = Group(broker, other, mq, RemotingClient(broker.host, nursery), options)
-        await wait_until_async(lambda: broker.replication.link_is_up, "the broker follows", pause=0.002)
+        await wait_until_async(lambda: broker.round.replication.link_is_up, "the broker follows", pause=0.002)
         await mq.admin.create_group("g")  # a broker refuses the offsets of an unknown group
         for step in [group.promote, group.demote, group.promote, group.demote_with_tail] * options.runs:
             await step()

@@ -210,7 +210,7 @@ class Cluster:
         for node in self._group(group):
             if isinstance(broker := node.server, Broker) and address_text(*node.address) == listed and not broker.is_slave:
                 elected = broker.failover is None or (
-                    broker.failover.assignment.rule is not None and not broker.replication.policy.refusal()
+                    broker.failover.assignment.rule is not None and not broker.round.replication.policy.refusal()
                 )
                 return node.name if elected and not broker.rounds.leaving.is_set() else None
         return None
@@ -221,10 +221,10 @@ class Cluster:
         if name is None or not isinstance(master := self._nodes[name].server, Broker) or not isinstance(names, NameServer):
             return None
         running = [node.server for node in self._group(group) if isinstance(node.server, Broker)]
-        counted = self._shape.mode != "controller" or master.replication.policy.size() >= len(running)
+        counted = self._shape.mode != "controller" or master.round.replication.policy.size() >= len(running)
         copied = all(broker.store.max_phy >= min(log_end, master.store.max_phy) for broker in running)
         members = sum(broker.failover is None or not broker.failover.is_standby for broker in running)
-        known = master.replication.policy.in_sync() >= members and names.registry.has_members(self._broker_name(group), members)
+        known = master.round.replication.policy.in_sync() >= members and names.registry.has_members(self._broker_name(group), members)
         return name if counted and copied and known else None
 
     async def _until(self, find: Callable[[], str | None], timeout: float, otherwise: str) -> str:

@@ -39,12 +39,13 @@ class Starting(Protocol):
     """The parts of a broker that a client in its process needs to reach the broker, or the broker's master."""
 
     config: BrokerConfig
-    failover: Failover | None
     host: Host
     is_slave: bool
     local_port: LocalPort | None
     rounds: Transitions
 
+    @property
+    def failover(self) -> Failover | None: ...
     @property
     def public_address(self) -> str: ...
 

@@ -20,7 +20,6 @@ from trmq import kernel
 from trmq.broker.membership.naming.group_count import compare_group_counts
 from trmq.broker.service import Broker
 from trmq.broker.serving.switching.forwarding import forwards
-from trmq.broker.serving.switching.hand_over import drain
 from trmq.cli.base.group_stores import refuse_to_hide_groups, store_of
 from trmq.cli.start.application_user import create_application_user
 from trmq.cli.start.peers import check_surroundings
@@ -88,7 +87,7 @@ async def _drain_all(broker: Broker, proxy: Proxy | None, relay: Relay | None) -
                 first.start_soon(proxy.drain)
             if relay is not None:
                 await drain_before_brokers(relay, broker.config, stopping)
-        await drain(broker)
+        await broker.drain()
 
 
 async def _serve(
@@ -147,9 +146,9 @@ async def _serve(
             with trio.move_on_after(REGISTERED_S):  # a first send needs the route
                 await broker.registration.answered.wait()
             if definitions is not None and config.elects:
-                inner.start_soon(definitions.apply_if_elected, broker, partial(forwards, broker))
+                inner.start_soon(definitions.apply_if_elected, broker, lambda: forwards(broker.opened))
             elif definitions is not None and not broker.is_slave:  # a script may send as soon as it reads the boot line
-                await definitions.apply(broker, partial(forwards, broker))
+                await definitions.apply(broker, lambda: forwards(broker.opened))
             proxy_lines = [] if proxy is None else [grpc_line(await inner.start(proxy.run))]
             proxy_lines += [] if relay is None else [relay_line(await inner.start(relay.run))]
             _say_broker(broker.config, port, folder, proxy_lines)

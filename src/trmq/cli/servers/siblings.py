@@ -56,12 +56,14 @@ class Sibling(Protocol):
     """What this module uses of a broker: its topics, and the state that tells whether it may change them now."""
 
     config: BrokerConfig
-    failover: Failover | None
     host: Host
     is_slave: bool
     registration: Registration
     rounds: Transitions
     topics: TopicTable
+
+    @property
+    def failover(self) -> Failover | None: ...
 
 
 class Siblings:

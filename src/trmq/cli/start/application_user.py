@@ -40,7 +40,7 @@ async def create_application_user(broker: Broker, takes_changes: Callable[[], bo
                 broker.users.save(model, *passwords)
                 logger.info("the user %s of the applications is created", user.access_key)
             with trio.move_on_after(broker.config.slave_timeout / 1000):  # the round may end without an answer
-                if await broker.changes.commit() is None and broker.rounds.serving == round_number and takes_changes():
+                if await broker.latest_changes.commit() is None and broker.rounds.serving == round_number and takes_changes():
                     broker.updates.set_for_group({DONE: "0"})
         await trio.sleep(AGAIN_S)
 
@@ -50,7 +50,7 @@ async def _wanted(broker: Broker, user: Credentials) -> tuple[User, tuple[bytes,
     first = User(user.access_key, entries=RIGHTS)
     if broker.config.await_users_of in ("", broker.config.broker_name):
         return first, (user.secret_key.encode(),)
-    settings = read_updates(await ask_older_group(broker, RequestCode.TRMQ_GET_TABLE, {"path": PATH}))
-    if DONE not in settings or (older := await older_users(broker)) is None:
+    settings = read_updates(await ask_older_group(broker.round, RequestCode.TRMQ_GET_TABLE, {"path": PATH}))
+    if DONE not in settings or (older := await older_users(broker.round)) is None:
         return None
     return (first, ()) if (model := older.users.get(user.access_key)) is None else (model, broker.users.passwords_of(model))

@@ -201,7 +201,7 @@ class Search:
             since = index.max_offset if since_ms is None else store.offset_by_time(place.topic, place.queue_id, since_ms)
             start = max(start, min(since, index.max_offset - 1))
             if start > index.min_offset:
-                pops.broker.start_times.before_skip(*place)
+                pops.broker.round.require().start_times.before_skip(*place)
         if pops.stands_in and start == index.min_offset > 0:
             return None
         return Progress(place, start) if self._terms.invisible_ms is None else pops.begin(place, queue, start)
