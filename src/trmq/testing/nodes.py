@@ -233,7 +233,7 @@ class Cluster:
                 # In the manual mode, the role is enough. An elected master must also have its rule for commits, and that must let it take
                 # sends.
                 elected = broker.failover is None or (
-                    broker.failover.assignment.rule is not None and not broker.replication.policy.refusal()
+                    broker.failover.assignment.rule is not None and not broker.round.replication.policy.refusal()
                 )
                 return node.name if elected and not broker.rounds.leaving.is_set() else None
         return None
@@ -246,11 +246,11 @@ class Cluster:
             return None
         running = [node.server for node in self._group(group) if isinstance(node.server, Broker)]
         # A controller elects only members of the SyncStateSet, so each running broker must be in that.
-        counted = self._shape.mode != "controller" or master.replication.policy.size() >= len(running)
+        counted = self._shape.mode != "controller" or master.round.replication.policy.size() >= len(running)
         copied = all(broker.store.max_phy >= min(log_end, master.store.max_phy) for broker in running)
         # The master and the name server must both know each running broker that is no standby.
         members = sum(broker.failover is None or not broker.failover.is_standby for broker in running)
-        known = master.replication.policy.in_sync() >= members and names.registry.has_members(self._broker_name(group), members)
+        known = master.round.replication.policy.in_sync() >= members and names.registry.has_members(self._broker_name(group), members)
         return name if counted and copied and known else None
 
     async def _until(self, find: Callable[[], str | None], timeout: float, otherwise: str) -> str:
