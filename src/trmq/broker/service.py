@@ -33,6 +33,7 @@ from .membership.failover.roles import prepare_store
 from .membership.failover.vote import broker_ids, configured_group, forget_vote
 from .membership.naming.addresses import find_own_ip
 from .membership.roles.loading import load_tables
+from .released import ReleasedBroker
 from .round import Role, Rounds
 from .services.cluster.cluster_lookup import refuse_duplicate_broker
 from .serving.switching.hand_over import drain
@@ -44,7 +45,7 @@ from .state.round import Round
 logger = logging.getLogger("trmq.broker")
 
 
-class Broker(BrokerProcess):
+class Broker(BrokerProcess, ReleasedBroker):
     """A broker that can be run and stopped. It adds the life cycle to `BrokerProcess`. Handlers and services never see this class.
 
     Code beside a broker, such as its metrics or a test, reaches the open store and the round from here.
@@ -157,6 +158,7 @@ class Broker(BrokerProcess):
         """Make the next round, and put it in the place of the former one."""
         round_ = Round(opened, nursery, remoting, former=self.latest_round.value)
         self.latest_round.value = round_
+        self.begin_round()
         return round_
 
     def _round_started(self, role: Role) -> None:
@@ -176,6 +178,7 @@ class Broker(BrokerProcess):
             await forget_vote(self.host.disk)  # it may leave a marker, which `Failover` reads
         opened = OpenStore(self, service, group_file, identity)
         self.latest_store.value = opened
+        self.attach(service)
         return opened
 
     async def _open_and_serve(self) -> None:

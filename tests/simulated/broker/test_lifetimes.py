@@ -12,6 +12,7 @@ from simulated.broker.harness import CONFIG, running
 from trmq.broker.service import Broker
 from trmq.broker.services.clients.holds import Hold
 from trmq.broker.services.clients.housekeeping import AT_ONCE
+from trmq.broker.services.write.put_hooks import PutRequest
 from trmq.broker.state.round import Round
 from trmq.config import BrokerConfig
 from trmq.sim.world import World
@@ -51,3 +52,33 @@ async def test_a_round_finds_no_hold_of_the_former(autojump_clock: trio.abc.Cloc
         assert holds_at_begin == [0]
         assert (broker.opened is not former.opened) == repairs
         assert broker.round.locks is former.locks, "a master without slaves keeps its queue locks"
+
+
+async def test_a_subclass_for_release_0_4_still_gets_its_hooks_and_members(autojump_clock: trio.abc.Clock) -> None:
+    seen = []
+
+    class Watched(Broker):
+        def attach(self, service):
+            super().attach(service)
+            seen.append(self.store is service.store)
+
+        def begin_round(self):
+            super().begin_round()
+            seen.append(self.acks)
+
+    async def serve(host) -> None:
+        broker = Watched(host, BrokerConfig(**CONFIG))
+        async with trio.open_nursery() as nursery:
+            await nursery.start(broker.run)
+            broker.put(PutRequest("T", 0, b"body", {}))
+            await broker.commit()
+            assert broker.store.find_queue("T", 0).committed_next == 1
+            first = broker.acks
+            broker.rounds.restart_role()
+            await trio.sleep(5)
+            assert seen == [True, first, broker.round.acks]
+            assert first is not broker.acks
+            broker.stop()
+
+    await World(7).host("broker").run(serve)
+    assert len(seen) == 3

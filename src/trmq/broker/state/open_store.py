@@ -82,7 +82,7 @@ class OpenStore:
         self.appender = Appender(service, self.put_hooks, broker.topics, broker.stats)
         self.latest_acks = Latest[AckService]()
         """Those of the newest round. They answer the sends that `batcher` has written."""
-        self.batcher = WriteBatcher(self._commit, self._committed, self._refuse)
+        self.batcher = WriteBatcher(self._commit, self._committed, self.refuse)
         self.services = self._new_services()
         """What the features use."""
         self.features = Features(self.services)
@@ -158,7 +158,7 @@ class OpenStore:
             now_ms=broker.now_ms,
             elects=broker.config.elects,
         )
-        self.retention = TopicRetention(self.services, self._is_working_master, self._note_hidden, self._deletions_shared)
+        self.retention = TopicRetention(self.services, self._is_working_master, self.note_hidden, self._deletions_shared)
         self.log_start.has_left = broker.clients.has_left
         self.log_start.holders_below = self.retention.holders_below
         self.retention_policy = cleaner.policy = BrokerRetention(features, self.log_start, self.retention, broker.reserve)
@@ -242,7 +242,7 @@ class OpenStore:
         """Pass a written batch to the round that has appended it. Returns the answers that are ready."""
         return self.latest_acks.require().pending.add(batch)
 
-    def _refuse(self, batch: PendingBatch, error: DiskFull) -> list[bytes]:
+    def refuse(self, batch: PendingBatch, error: DiskFull) -> list[bytes]:
         """Report and count a batch that a full disk has refused. Returns the error answers for its requests that want an answer."""
         self.broker.disk_full.refused(error)
         code = ResponseCode.SERVICE_NOT_AVAILABLE
@@ -291,7 +291,7 @@ class OpenStore:
         """Whether this broker runs the features, and its queues show only committed records."""
         return self.delay.working and not self.unsure()
 
-    def _note_hidden(self, name: str, end: int) -> None:
+    def note_hidden(self, name: str, end: int) -> None:
         """Enter a purge or an expiry into the table of deletions. An elected master does that when its group has committed it."""
         self.broker.latest_changes.hide(name, end)
 
