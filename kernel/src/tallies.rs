@@ -1,6 +1,6 @@
 //! Sums up the answers to pulls, so that Python updates its statistics once for many of them.
 //!
-//! The meaning: `BrokerStats.pulled`, `OffsetTable.commit_pull`.
+//! The meaning: `BrokerStats.pulled`, `PulledOffsets.note`.
 
 /// The answers to the pulls of one shape.
 pub struct Tally<T> {

@@ -166,7 +166,7 @@ def test_every_key_we_honour_is_read_somewhere() -> None:
 
 
 def test_harmless_values_of_promises_are_accepted() -> None:
-    for key, promise in other_keys.PROMISES.items():
+    for key, promise in other_keys.UNSUPPORTED.items():
         for value in promise.harmless:
             assert load_broker(f"{key}={value}").unneeded == (key,)
 

@@ -8,7 +8,7 @@ _ACTIVE = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u206
 """Control characters but tab and line feed, Unicode's line breaks, and the marks that reverse text."""
 
 
-def inert(text: str, indent: int = 0) -> str:
+def escape_controls(text: str, indent: int = 0) -> str:
     """Make a text safe to print: replace each character of `_ACTIVE` by its JSON escape, so that a JSON text keeps its meaning.
 
     Each line but the first is indented by `indent` spaces.

@@ -77,7 +77,7 @@ def _field(
     return attrs.field(default=default, repr=not secret, metadata=metadata)
 
 
-def _gives(function: Callable[[Any], object]) -> Check:
+def _check_that(function: Callable[[Any], object]) -> Check:
     """A check that `function(value)` is true."""
 
     def check(_: object, __: object, value: Any) -> None:
@@ -91,12 +91,12 @@ def whole(default: Any, doc: str, low: int = 0, high: int = INT_MAX, *, key: str
     """An integer from `low` to `high`, both inclusive."""
     step = f" that is a multiple of {multiple}" if multiple > 1 else ""
     expects = f"a whole number from {low} to {high}{step}, in plain digits"
-    return _field(default, doc, int, expects, ge(low), le(high), _gives(lambda n: not n % multiple), form="[+-]?[0-9]{1,19}", key=key)
+    return _field(default, doc, int, expects, ge(low), le(high), _check_that(lambda n: not n % multiple), form="[+-]?[0-9]{1,19}", key=key)
 
 
 def copies(default: str, doc: str) -> Any:
     """A number of replicas (at least 1) or `all`, kept as text."""
-    return _field(default, doc, Copies, "a whole number from 1 to 999, or all", _gives(bool), form="(?i:all)|[0-9]{1,3}")
+    return _field(default, doc, Copies, "a whole number from 1 to 999, or all", _check_that(bool), form="(?i:all)|[0-9]{1,3}")
 
 
 def flag(default: bool, doc: str, *, key: str | None = None) -> Any:
@@ -178,7 +178,7 @@ def parse_hosts(value: str) -> tuple[str, ...]:
 
 def hosts(doc: str) -> Any:
     expects = "different host names or IP addresses without a port, separated by ';'"
-    return _field("", doc, str, expects, _gives(lambda value: not value or parse_hosts(value)))
+    return _field("", doc, str, expects, _check_that(lambda value: not value or parse_hosts(value)))
 
 
 def peer_entries(value: str) -> list[tuple[str, str]]:
@@ -192,7 +192,7 @@ def endpoints(default: str, doc: str) -> Any:
 
 
 def endpoint(default: str, doc: str) -> Any:
-    return _field(default, doc, Endpoints, "one host:port", _gives(lambda value: ";" not in value))
+    return _field(default, doc, Endpoints, "one host:port", _check_that(lambda value: ";" not in value))
 
 
 def parse_group_endpoints(value: str) -> dict[str, str]:
@@ -234,7 +234,7 @@ def delay_levels(default_ms: tuple[int, ...], doc: str) -> Any:
     """A list of delays, such as `1s 5s 1m`. Each default is written in the largest unit that divides it."""
     default = " ".join(next(f"{ms // size}{unit}" for unit, size in reversed(DELAY_UNITS_MS.items()) if not ms % size) for ms in default_ms)
     return _field(
-        default, doc, str, "numbers with a unit s, m, h or d, separated by blanks, as in '1s 5s 1m 2h'", _gives(parse_delay_levels)
+        default, doc, str, "numbers with a unit s, m, h or d, separated by blanks, as in '1s 5s 1m 2h'", _check_that(parse_delay_levels)
     )
 
 
@@ -247,7 +247,7 @@ def parse_hours(value: str) -> tuple[int, ...]:
 
 
 def hours(default: str, doc: str) -> Any:
-    return _field(default, doc, str, "hours of the day from 00 to 23, several separated by ';'", _gives(parse_hours))
+    return _field(default, doc, str, "hours of the day from 00 to 23, several separated by ';'", _check_that(parse_hours))
 
 
 def parse_credentials(value: str, names: tuple[str, str]) -> Credentials | None:

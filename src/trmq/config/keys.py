@@ -1,8 +1,8 @@
 """The keys of Apache RocketMQ 5.5.1 that trmq does not use. There are two kinds.
 
-* The keys in `PROMISES` change a broker's guarantees: safety, stored data or permissions. Ignoring them would mislead the operator, so only
-  harmless values are accepted. A few of them only warn.
-* All other keys tune parts that trmq does not have (thread pools, buffers, mmap), or belong to a feature that one of the `PROMISES`
+* The keys in `UNSUPPORTED` change a broker's guarantees: safety, stored data or permissions. Ignoring them would mislead the operator, so
+  only harmless values are accepted. A few of them only warn.
+* All other keys tune parts that trmq does not have (thread pools, buffers, mmap), or belong to a feature that a key in `UNSUPPORTED`
   switches on. They are ignored, and listed once at the start.
 
 Source: the setters and fields of BrokerConfig, MessageStoreConfig, NettyServerConfig, NettyClientConfig, AuthConfig, NamesrvConfig,
@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 
-class Promise(NamedTuple):
+class UnsupportedKey(NamedTuple):
     """The rule for one of Apache's keys that can ask for a behaviour that trmq does not have."""
 
     harmless: tuple[str, ...]
@@ -25,64 +25,68 @@ class Promise(NamedTuple):
     """Another value gets a warning and no error, because it endangers neither data nor access."""
 
 
-def _own_class(name: str) -> Promise:
+def _own_class(name: str) -> UnsupportedKey:
     """The rule for a key that names a Java class of access control. Only Apache's own class `name` is accepted, or an empty value."""
-    return Promise(("", f"org.apache.rocketmq.auth.{name}".lower()), "plug-ins for access control are Java classes: leave the key out")
+    return UnsupportedKey(
+        ("", f"org.apache.rocketmq.auth.{name}".lower()), "plug-ins for access control are Java classes: leave the key out"
+    )
 
 
-PROMISES: dict[str, Promise] = {
-    "enableSlaveActingMaster": Promise(("false",), "use enableControllerMode or enableDLegerCommitLog for failover; leave it false"),
-    "enableRemoteEscape": Promise(("false",), "use enableControllerMode or enableDLegerCommitLog for failover; leave it false"),
-    "controllerType": Promise(("dledger",), "list the controllers in controllerDLegerPeers, and leave controllerType out"),
-    "duplicationEnable": Promise(("false",), "only brokerRole controls replication; leave it false"),
-    "isBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
-    "brokerConfigPaths": Promise(("",), "run one process per broker instead of a container"),
-    "isInBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
-    "inBrokerContainer": Promise(("false",), "run one process per broker instead of a container"),
-    "aclEnable": Promise(("false",), "ACL 1.0 is gone, and the broker would be open: set authenticationEnabled and authorizationEnabled"),
-    "migrateAuthFromV1Enabled": Promise(("false",), "plain_acl.yml is not read: create its users with `trmq user` or mqadmin"),
+UNSUPPORTED: dict[str, UnsupportedKey] = {
+    "enableSlaveActingMaster": UnsupportedKey(("false",), "use enableControllerMode or enableDLegerCommitLog for failover; leave it false"),
+    "enableRemoteEscape": UnsupportedKey(("false",), "use enableControllerMode or enableDLegerCommitLog for failover; leave it false"),
+    "controllerType": UnsupportedKey(("dledger",), "list the controllers in controllerDLegerPeers, and leave controllerType out"),
+    "duplicationEnable": UnsupportedKey(("false",), "only brokerRole controls replication; leave it false"),
+    "isBrokerContainer": UnsupportedKey(("false",), "run one process per broker instead of a container"),
+    "brokerConfigPaths": UnsupportedKey(("",), "run one process per broker instead of a container"),
+    "isInBrokerContainer": UnsupportedKey(("false",), "run one process per broker instead of a container"),
+    "inBrokerContainer": UnsupportedKey(("false",), "run one process per broker instead of a container"),
+    "aclEnable": UnsupportedKey(
+        ("false",), "ACL 1.0 is gone, and the broker would be open: set authenticationEnabled and authorizationEnabled"
+    ),
+    "migrateAuthFromV1Enabled": UnsupportedKey(("false",), "plain_acl.yml is not read: create its users with `trmq user` or mqadmin"),
     "authenticationProvider": _own_class("authentication.provider.DefaultAuthenticationProvider"),
     "authenticationMetadataProvider": _own_class("authentication.provider.LocalAuthenticationMetadataProvider"),
     "authorizationProvider": _own_class("authorization.provider.DefaultAuthorizationProvider"),
     "authorizationMetadataProvider": _own_class("authorization.provider.LocalAuthorizationMetadataProvider"),
-    "tls.test.mode.enable": Promise(
+    "tls.test.mode.enable": UnsupportedKey(
         ("false",), "trmq makes no certificate itself; set it to false, and set tls.server.certPath", warns=True
     ),
-    "socksProxyConfig": Promise(("", "{}"), "connections are made directly"),
-    "storeType": Promise(("default",), "the store has one format, Apache's default one, without RocksDB"),
-    "configManagerVersion": Promise(("v1",), "the store has one format, Apache's default one, without RocksDB"),
-    "useSingleRocksDBForAllConfigs": Promise(("false",), "the store has one format, Apache's default one, without RocksDB"),
-    "rocksdbCQDoubleWriteEnable": Promise(("false",), "the store has one format, Apache's default one, without RocksDB"),
-    "timerRocksDBEnable": Promise(("false",), "the store has one format, Apache's default one, without RocksDB"),
-    "timerStopEnqueue": Promise(("false",), "timers are always delivered"),
-    "timerStopDequeue": Promise(("false",), "timers are always delivered"),
-    "transRocksDBEnable": Promise(("false",), "the store has one format, Apache's default one, without RocksDB"),
-    "indexRocksDBEnable": Promise(("false",), "the store has one format, Apache's default one, without RocksDB"),
-    "transientStorePoolEnable": Promise(("false",), "a crash of the process would lose acknowledged messages"),
-    "readOnlyCommitLogStorePaths": Promise(("", "null"), "the commit log is kept in one folder"),
-    "messageStorePlugIn": Promise(("",), "store plug-ins are Java classes"),
-    "enableConsumeQueueExt": Promise(("false",), "extended consume-queue units are not written"),
-    "enableLmqQuota": Promise(("false",), "the number of lite topics has no limit"),
-    "enableBatchPush": Promise(("false",), "it is a setting of DLedger, which is not supported"),
-    "readUnCommitted": Promise(("false",), "consumers read confirmed messages only"),
-    "enabledAppendPropCRC": Promise(("false",), "the checksum property is not written"),
-    "forceVerifyPropCRC": Promise(("false",), "the checksum property is not verified"),
-    "maxTopicLength": Promise(("127",), "topic names have at most 127 bytes"),
-    "indexFileWriteEnable": Promise(("true",), "use messageIndexEnable=false to switch off the key index"),
-    "indexFileReadEnable": Promise(("true",), "use messageIndexEnable=false to switch off the key index"),
-    "rejectPullConsumerEnable": Promise(("false",), "pull consumers are always served"),
-    "litePullMessageEnable": Promise(("true",), "lite pull consumers are always served"),
-    "disableConsumeIfConsumerReadSlowly": Promise(("false",), "slow consumers are always served"),
-    "useStaticSubscription": Promise(("false",), "subscriptions come from the clients' heartbeats"),
-    "startAcceptSendRequestTimeStamp": Promise(("0",), "sends are accepted from the start"),
-    "validateSystemTopicWhenUpdateTopic": Promise(("true",), "system topics are always protected"),
-    "useServerSideResetOffset": Promise(("true",), "offsets are reset in the broker"),
-    "fetchNameSrvAddrByDnsLookup": Promise(("false",), "list the name servers in namesrvAddr"),
-    "fetchNamesrvAddrByAddressServer": Promise(("false",), "list the name servers in namesrvAddr"),
-    "clusterTest": Promise(("false",), "the name server answers from its own tables only"),
+    "socksProxyConfig": UnsupportedKey(("", "{}"), "connections are made directly"),
+    "storeType": UnsupportedKey(("default",), "the store has one format, Apache's default one, without RocksDB"),
+    "configManagerVersion": UnsupportedKey(("v1",), "the store has one format, Apache's default one, without RocksDB"),
+    "useSingleRocksDBForAllConfigs": UnsupportedKey(("false",), "the store has one format, Apache's default one, without RocksDB"),
+    "rocksdbCQDoubleWriteEnable": UnsupportedKey(("false",), "the store has one format, Apache's default one, without RocksDB"),
+    "timerRocksDBEnable": UnsupportedKey(("false",), "the store has one format, Apache's default one, without RocksDB"),
+    "timerStopEnqueue": UnsupportedKey(("false",), "timers are always delivered"),
+    "timerStopDequeue": UnsupportedKey(("false",), "timers are always delivered"),
+    "transRocksDBEnable": UnsupportedKey(("false",), "the store has one format, Apache's default one, without RocksDB"),
+    "indexRocksDBEnable": UnsupportedKey(("false",), "the store has one format, Apache's default one, without RocksDB"),
+    "transientStorePoolEnable": UnsupportedKey(("false",), "a crash of the process would lose acknowledged messages"),
+    "readOnlyCommitLogStorePaths": UnsupportedKey(("", "null"), "the commit log is kept in one folder"),
+    "messageStorePlugIn": UnsupportedKey(("",), "store plug-ins are Java classes"),
+    "enableConsumeQueueExt": UnsupportedKey(("false",), "extended consume-queue units are not written"),
+    "enableLmqQuota": UnsupportedKey(("false",), "the number of lite topics has no limit"),
+    "enableBatchPush": UnsupportedKey(("false",), "it is a setting of DLedger, which is not supported"),
+    "readUnCommitted": UnsupportedKey(("false",), "consumers read confirmed messages only"),
+    "enabledAppendPropCRC": UnsupportedKey(("false",), "the checksum property is not written"),
+    "forceVerifyPropCRC": UnsupportedKey(("false",), "the checksum property is not verified"),
+    "maxTopicLength": UnsupportedKey(("127",), "topic names have at most 127 bytes"),
+    "indexFileWriteEnable": UnsupportedKey(("true",), "use messageIndexEnable=false to switch off the key index"),
+    "indexFileReadEnable": UnsupportedKey(("true",), "use messageIndexEnable=false to switch off the key index"),
+    "rejectPullConsumerEnable": UnsupportedKey(("false",), "pull consumers are always served"),
+    "litePullMessageEnable": UnsupportedKey(("true",), "lite pull consumers are always served"),
+    "disableConsumeIfConsumerReadSlowly": UnsupportedKey(("false",), "slow consumers are always served"),
+    "useStaticSubscription": UnsupportedKey(("false",), "subscriptions come from the clients' heartbeats"),
+    "startAcceptSendRequestTimeStamp": UnsupportedKey(("0",), "sends are accepted from the start"),
+    "validateSystemTopicWhenUpdateTopic": UnsupportedKey(("true",), "system topics are always protected"),
+    "useServerSideResetOffset": UnsupportedKey(("true",), "offsets are reset in the broker"),
+    "fetchNameSrvAddrByDnsLookup": UnsupportedKey(("false",), "list the name servers in namesrvAddr"),
+    "fetchNamesrvAddrByAddressServer": UnsupportedKey(("false",), "list the name servers in namesrvAddr"),
+    "clusterTest": UnsupportedKey(("false",), "the name server answers from its own tables only"),
 }
 TUNING = frozenset({"transientStorePoolEnable", "enableConsumeQueueExt", "enableBatchPush"})
-"""The keys of `PROMISES` that only make Apache's broker faster. Under Apache's start scripts, they are ignored with any value."""
+"""The keys of `UNSUPPORTED` that only make Apache's broker faster. Under Apache's start scripts, they are ignored with any value."""
 
 _SERVER = """
     enableShutdownGracefully serverAsyncSemaphoreValue serverCallbackExecutorThreads serverNettyWorkerGroupEnable
@@ -198,5 +202,5 @@ _FORMER = """
 """
 """Keys of earlier releases, and of the templates that circulate. Apache 5.5.1 ignores them too."""
 
-BROKER_OTHERS = frozenset((*PROMISES, *" ".join((_SERVER, _CLIENT, _BROKER, _STORE, _AUTH, _SYSTEM, _FORMER)).split()))
-NAMESRV_OTHERS = frozenset((*PROMISES, *_SERVER.split(), *_CLIENT.split(), *_NAMESRV.split(), *_CONTROLLER.split()))
+BROKER_OTHERS = frozenset((*UNSUPPORTED, *" ".join((_SERVER, _CLIENT, _BROKER, _STORE, _AUTH, _SYSTEM, _FORMER)).split()))
+NAMESRV_OTHERS = frozenset((*UNSUPPORTED, *_SERVER.split(), *_CLIENT.split(), *_NAMESRV.split(), *_CONTROLLER.split()))

@@ -101,14 +101,14 @@ def attributes(kind: Kind) -> dict[str, attrs.Attribute[Any]]:
     return _BROKER if kind is BrokerConfig else _NAMESRV if kind is NamesrvConfig else _CONTROLLER
 
 
-def _others(kind: Kind) -> frozenset[str]:
+def _unused_keys(kind: Kind) -> frozenset[str]:
     """The keys that this kind of server knows, but does not use."""
     return keys.BROKER_OTHERS if kind is BrokerConfig else keys.NAMESRV_OTHERS if kind is NamesrvConfig else _CONTROLLER_OTHERS
 
 
 def _folded(kind: Kind) -> dict[str, str]:
     """All keys that this kind of server knows, by their spelling in lower case and without dots."""
-    return {key.lower().replace(".", ""): key for key in (*attributes(kind), *ALIASES, *_others(kind))}
+    return {key.lower().replace(".", ""): key for key in (*attributes(kind), *ALIASES, *_unused_keys(kind))}
 
 
 def load_leniently(
@@ -200,7 +200,7 @@ def _from_all(kind: type[C], settings: list[Setting], file: str) -> Loaded[C]:
     as_written = loaded = _from_settings(kind, settings)
     if any(setting.key == "machines" and setting.value for setting in settings):
         # NAMESRV_ADDR is left out. For a proxy that runs beside an application, it names that proxy itself, not the name servers.
-        settings = [_beside(file, setting) for setting in settings if setting.origin != APACHE_VARIABLE]
+        settings = [_with_absolute_path(file, setting) for setting in settings if setting.origin != APACHE_VARIABLE]
         loaded = _from_settings(kind, settings)
     if more := _from_tls_file(loaded.config, loaded.origins):
         settings = more + settings
@@ -211,7 +211,7 @@ def _from_all(kind: type[C], settings: list[Setting], file: str) -> Loaded[C]:
     return attrs.evolve(loaded, warnings=tuple(dict.fromkeys(loaded.warnings + as_written.warnings)))
 
 
-def _beside(file: str, setting: Setting) -> Setting:
+def _with_absolute_path(file: str, setting: Setting) -> Setting:
     """If the setting is a path from the configuration `file`, make it absolute, starting at that file's folder."""
     if not (setting.in_file and setting.key in _PATHS and setting.value):
         return setting
@@ -247,9 +247,9 @@ def _from_settings(kind: type[C], settings: list[Setting]) -> Loaded[C]:
                 warnings += _warnings(attribute, setting)
             # A known key that this server does not use. Another server's key is normal in a shared file. As a flag or a variable it was
             # meant for this server, so it is refused if it asks for anything.
-            elif key in _others(kind) or (key in _ANY_SERVER and (setting.in_file or _asks_nothing(setting))):
-                if key in keys.PROMISES:
-                    warnings += _broken_promise(setting)
+            elif key in _unused_keys(kind) or (key in _ANY_SERVER and (setting.in_file or _is_off_or_default(setting))):
+                if key in keys.UNSUPPORTED:
+                    warnings += _check_unsupported(setting)
                 unneeded[setting.key] = None
             elif not setting.commented:
                 raise ConfigError(f"{setting.origin}: {unknown(kind, setting.key)}")
@@ -264,19 +264,19 @@ def _from_settings(kind: type[C], settings: list[Setting]) -> Loaded[C]:
     return Loaded(kind(**values), origins, tuple(unneeded), tuple(warnings), old_sizes)
 
 
-def _asks_nothing(setting: Setting) -> bool:
+def _is_off_or_default(setting: Setting) -> bool:
     """Whether another server's key is switched off, or has its default."""
     attribute = _BROKER.get(setting.key) or _NAMESRV.get(setting.key)
     return setting.value.lower() in ("false", in_java(attribute.default).lower() if attribute else None)
 
 
-def _broken_promise(setting: Setting) -> list[str]:
-    """Check the value of a key of `keys.PROMISES`. If it is not harmless, raise `ConfigError`, or return a warning if the key
+def _check_unsupported(setting: Setting) -> list[str]:
+    """Check the value of a key of `keys.UNSUPPORTED`. If it is not harmless, raise `ConfigError`, or return a warning if the key
     only warns."""
     try:
-        refuse_unless_default(setting)
+        refuse_unless_harmless(setting)
     except ConfigError as error:
-        if not keys.PROMISES[setting.key].warns:
+        if not keys.UNSUPPORTED[setting.key].warns:
             raise
         return [str(error)]
     return []
@@ -353,11 +353,11 @@ def read_value(attribute: attrs.Attribute[Any], setting: Setting) -> Any:
         raise ConfigError(f"{problem}; {cause}" if cause else problem) from None
 
 
-def refuse_unless_default(setting: Setting) -> None:
-    """Raise `ConfigError` unless this key of `keys.PROMISES` has one of its harmless values."""
-    promise = keys.PROMISES[setting.key]
-    if setting.value.strip().lower() not in promise.harmless:
-        why = pitfalls.in_value(setting.value) or promise.why
+def refuse_unless_harmless(setting: Setting) -> None:
+    """Raise `ConfigError` unless this key of `keys.UNSUPPORTED` has one of its harmless values."""
+    unsupported = keys.UNSUPPORTED[setting.key]
+    if setting.value.strip().lower() not in unsupported.harmless:
+        why = pitfalls.in_value(setting.value) or unsupported.why
         raise ConfigError(f"{setting.origin}: {setting.key}={setting.value} is not supported: {why}")
 
 
@@ -398,9 +398,9 @@ def changed(config: Running, text: str, origin: str) -> tuple[Running, dict[str,
             attribute = attributes(kind)[key]
             values[attribute.name] = read_value(attribute, setting)
             done[key] = in_java(values[attribute.name])
-        elif key in keys.PROMISES:
-            refuse_unless_default(setting)
-        elif key not in _others(kind):
+        elif key in keys.UNSUPPORTED:
+            refuse_unless_harmless(setting)
+        elif key not in _unused_keys(kind):
             raise ConfigError(unknown(kind, key))
     return attrs.evolve(config, **values), done
 

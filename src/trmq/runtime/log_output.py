@@ -25,7 +25,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Literal
 
-from trmq.common.plain_text import inert
+from trmq.common.plain_text import escape_controls
 from trmq.errors import ConfigError
 
 LINES_MAX = 1000
@@ -149,7 +149,7 @@ class TextFormatter(logging.Formatter):
         group = getattr(record, "group", None)
         record = copy(record)
         # A message may quote a client's text. Escape control characters and indent further lines, so that it cannot forge a log line.
-        record.message = inert(f"[{group}] {record.message}" if group else record.message, 4)
+        record.message = escape_controls(f"[{group}] {record.message}" if group else record.message, 4)
         return super().formatMessage(record)
 
 
@@ -165,7 +165,7 @@ class JsonFormatter(logging.Formatter):
             fields["group"] = group
         if record.exc_info or record.exc_text:
             fields["exception"] = self.formatException(record.exc_info) if record.exc_info else str(record.exc_text)
-        return inert(json.dumps(fields, ensure_ascii=False))
+        return escape_controls(json.dumps(fields, ensure_ascii=False))
 
 
 class RotatingFile:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 
-from trmq.common.plain_text import inert
+from trmq.common.plain_text import escape_controls
 from trmq.errors import ConfigError
 
 
 def row(layout: str, *cells: object) -> None:
-    print(inert(layout % cells))
+    print(escape_controls(layout % cells))
 
 
 def java(value: object) -> str:

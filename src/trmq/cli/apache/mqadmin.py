@@ -16,7 +16,7 @@ import trio
 from trmq.cli.base.session import DEFAULT_NAMESRV, with_client
 from trmq.client import Client
 from trmq.client.internals import Internals
-from trmq.common.plain_text import inert
+from trmq.common.plain_text import escape_controls
 from trmq.config.properties import read_properties
 from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, RouteNotFound, TrmqError
 from trmq.wire.codes import ResponseCode
@@ -150,5 +150,6 @@ def _failed(name: str, error: TrmqError) -> int:
         cause = f"CODE: {error.code}  DESC: {error.remark}"
     elif isinstance(error, RouteNotFound):
         cause = f"CODE: {ResponseCode.TOPIC_NOT_EXIST}  DESC: No topic route info in name server: {error}"
-    print(f"SubCommandException: {name[0].upper()}{name[1:]}SubCommand command failed\nCaused by: {inert(cause)}", file=sys.stderr)
+    print(f"SubCommandException: {name[0].upper()}{name[1:]}SubCommand command failed", file=sys.stderr)
+    print(f"Caused by: {escape_controls(cause)}", file=sys.stderr)
     return 0

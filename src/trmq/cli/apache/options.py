@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
-from trmq.common.plain_text import inert
+from trmq.common.plain_text import escape_controls
 from trmq.errors import ConfigError
 
 
@@ -25,7 +25,7 @@ class Options(dict[str, str]):
 
 
 def warn(text: str) -> None:
-    print(f"trmq: {inert(text)}", file=sys.stderr, flush=True)
+    print(f"trmq: {escape_controls(text)}", file=sys.stderr, flush=True)
 
 
 def parse(program: str, usage: str, words: Sequence[str]) -> Options:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from trmq.common.plain_text import inert
+from trmq.common.plain_text import escape_controls
 from trmq.errors import ConfigError, ConnectionLost, CorruptRecord, MessageIllegal, RequestTimeout, SendFailed, StoreMismatch
 
 EXIT_FAILED = 1
@@ -19,7 +19,7 @@ EXIT_INTERRUPTED = 130
 
 def fail(message: str, code: int = EXIT_FAILED) -> int:
     """Print one sentence on standard error, and return the exit code."""
-    print(f"trmq: {inert(message, len('trmq: '))}", file=sys.stderr)
+    print(f"trmq: {escape_controls(message, len('trmq: '))}", file=sys.stderr)
     return code
 
 

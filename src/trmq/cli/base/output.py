@@ -11,7 +11,7 @@ from enum import StrEnum
 from shutil import get_terminal_size
 from typing import TYPE_CHECKING, Any
 
-from trmq.common.plain_text import inert
+from trmq.common.plain_text import escape_controls
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -30,7 +30,7 @@ class Output(StrEnum):
 
 def as_json(value: object) -> str:
     """Encode a value as JSON on one line. Characters that a terminal or a reader of lines could act on are escaped."""
-    return inert(json.dumps(value, ensure_ascii=False, default=str))
+    return escape_controls(json.dumps(value, ensure_ascii=False, default=str))
 
 
 def show(rows: Sequence[Mapping[str, Any]], output: Output, *, title: str | None = None, empty: str = "nothing found") -> None:
@@ -53,7 +53,7 @@ def show_one(fields: Mapping[str, Any], output: Output) -> None:
         return
     width = max(len(name) for name in fields)
     for name, value in fields.items():
-        print(f"{name:<{width}}  {'' if value is None else inert(str(value), width + 2)}".rstrip())
+        print(f"{name:<{width}}  {'' if value is None else escape_controls(str(value), width + 2)}".rstrip())
 
 
 def _table(rows: Sequence[Mapping[str, Any]], title: str | None) -> None:
@@ -102,7 +102,7 @@ def table(rows: Sequence[Mapping[str, Any]], title: str | None = None) -> Table:
 
 
 def _cell(value: object) -> str:
-    return "" if value is None else f"{value:,.1f}" if isinstance(value, float) else inert(str(value))
+    return "" if value is None else f"{value:,.1f}" if isinstance(value, float) else escape_controls(str(value))
 
 
 def reader_left() -> None:

@@ -15,7 +15,7 @@ import trio
 
 from trmq.client import Client, connect
 from trmq.client.internals import Internals
-from trmq.common.plain_text import inert
+from trmq.common.plain_text import escape_controls
 from trmq.config import BrokerConfig, load_tls
 from trmq.config.client_file import file_in_variable, load_client
 from trmq.credentials import Credentials
@@ -85,7 +85,7 @@ def unless_denied(what: str) -> Iterator[None]:
     except RemoteRefused as error:
         if error.code != ResponseCode.NO_PERMISSION or error.remark == NOT_AUTHENTICATED:
             raise
-        print(inert(f"cannot tell {what}: {error.remark}"), file=sys.stderr)
+        print(escape_controls(f"cannot tell {what}: {error.remark}"), file=sys.stderr)
 
 
 def of_all_groups(

@@ -12,7 +12,7 @@ from trmq.cli.base.exit_codes import EXIT_DIFFERENT
 from trmq.cli.base.options import NameServer
 from trmq.cli.base.session import with_client
 from trmq.client import Client
-from trmq.common.plain_text import inert
+from trmq.common.plain_text import escape_controls
 from trmq.errors import ConfigError
 
 from .user import BrokerGroup
@@ -36,7 +36,7 @@ def export_cluster(*, broker: BrokerGroup = None, cluster: str | None = None, na
 
 
 def _print_note(note: str) -> None:
-    print(inert(note), file=sys.stderr)
+    print(escape_controls(note), file=sys.stderr)
 
 
 def diff_cluster(

@@ -16,7 +16,7 @@ from trmq.client import Client
 from trmq.cluster_ops.moving import DrainOptions, MoveContext, Ordered, add_group, drain_groups, undo_drain
 from trmq.cluster_ops.moving.drain import MOVE_AFTER_S
 from trmq.cluster_ops.moving.session import ROUTES_S
-from trmq.common.plain_text import inert
+from trmq.common.plain_text import escape_controls
 from trmq.errors import ConfigError
 
 BAR = 20
@@ -106,13 +106,13 @@ class Progress:
     def say(self, text: str) -> None:
         """Print a line that stays, after clearing the bar."""
         self._show("")
-        print(inert(text), flush=True)
+        print(escape_controls(text), flush=True)
 
     def status(self, text: str, done: float | None = None) -> None:
         """Show what the command is doing now. `done` is the finished share from 0 to 1, or None for no bar."""
         bar = "" if done is None else f"[{'#' * int(done * BAR):<{BAR}}] "
         if sys.stderr.isatty():
-            self._show(inert(bar + " ".join(text.split()))[: get_terminal_size().columns - 1])
+            self._show(escape_controls(bar + " ".join(text.split()))[: get_terminal_size().columns - 1])
         elif abs(trio.current_time() - self._logged_at) >= LOGGED_S:
             self._logged_at = trio.current_time()
-            print(inert(bar + text), file=sys.stderr, flush=True)
+            print(escape_controls(bar + text), file=sys.stderr, flush=True)

@@ -18,7 +18,7 @@ from trmq.cli.base.output import Output, as_json, reader_left
 from trmq.cli.base.session import with_client
 from trmq.client import Client, Consumer, FromWhere, Reader, SimpleConsumer, Sql
 from trmq.client.core.unsupported import OnlyApacheProxy
-from trmq.common.plain_text import inert, printable
+from trmq.common.plain_text import escape_controls, printable
 from trmq.errors import ConfigError, RemoteRefused, RouteNotFound, TrmqError
 
 GROUP_CHARS_MAX = 120
@@ -153,7 +153,7 @@ async def inherit_offsets(mq: Client, group: str, topic: str) -> None:
             print(f"group {group} goes on at the offsets of group {FORMER_GROUP}; give --peek to read all messages", file=sys.stderr)
     except TrmqError as error:
         problem = f"offsets that an earlier release may have left in group {FORMER_GROUP} are not used ({error})"
-        print(inert(f"{problem}: to go on at them, give --group {FORMER_GROUP}"), file=sys.stderr)
+        print(escape_controls(f"{problem}: to go on at them, give --group {FORMER_GROUP}"), file=sys.stderr)
 
 
 async def put_arriving(
@@ -189,7 +189,7 @@ def put(message: Any, output: Output) -> None:
     if output is not Output.table:
         line = as_json(message.as_dict() | {"body": printable(line)}).encode()
     elif sys.stdout.isatty():  # a pipe gets the body unchanged
-        line = inert(printable(line)).encode()
+        line = escape_controls(printable(line)).encode()
     left = line + b"\n"
     while left:
         taken = sys.stdout.buffer.write(left)

@@ -16,7 +16,7 @@ from trmq.client import Client
 from trmq.client.internals import Internals
 from trmq.cluster_ops.survey.causes import duration
 from trmq.cluster_ops.survey.groups import group_rows, group_view
-from trmq.common.plain_text import inert
+from trmq.common.plain_text import escape_controls
 from trmq.errors import ConfigError
 
 from .limits import limit_group as limit_group
@@ -150,11 +150,11 @@ def _show_tables(group: str, view: dict[str, Any]) -> None:
 def _show_findings(view: dict[str, Any], *, even_none: bool) -> None:
     """Print each finding with its remedy, and then what is unknown. With `even_none`, also say that there is no finding."""
     for finding in view["findings"]:
-        print(f"{'STUCK' if finding['stuck'] else 'note'}: {inert(finding['text'])}\n  {inert(finding['remedy'])}")
+        print(f"{'STUCK' if finding['stuck'] else 'note'}: {escape_controls(finding['text'])}\n  {escape_controls(finding['remedy'])}")
     if even_none and not view["findings"]:
         print(f"no finding; the lag is {view['lag']}")
     for sentence in view["unknown"]:
-        print(f"unknown: {inert(sentence)}")
+        print(f"unknown: {escape_controls(sentence)}")
 
 
 def reset_group(group: str, topic: str, to: str, *, yes: bool = False, namesrv: NameServer = None, output: Format = Output.table) -> int:

@@ -19,7 +19,7 @@ from trmq.client import Client
 from trmq.client.admin.site_plan import SwitchPlan, voter_ids
 from trmq.client.core.parallel import ask_each
 from trmq.client.internals import Internals
-from trmq.common.plain_text import inert
+from trmq.common.plain_text import escape_controls
 from trmq.errors import ConfigError, TrmqError
 
 
@@ -163,7 +163,7 @@ def _refuse(failures: Mapping[str, TrmqError]) -> None:
 
 
 def _say(group: str, text: str) -> None:
-    print(inert(f"{group}: {text}"), flush=True)
+    print(escape_controls(f"{group}: {text}"), flush=True)
 
 
 def _warn(text: str) -> None:

@@ -14,7 +14,7 @@ from trmq.cli.base.session import with_client
 from trmq.client import Client
 from trmq.cluster_ops.survey.changes import topic_settings
 from trmq.cluster_ops.survey.retention_time import SECONDS
-from trmq.common.plain_text import count_of, inert
+from trmq.common.plain_text import count_of, escape_controls
 from trmq.errors import ConfigError, TrmqError
 from trmq.wire.limits import RATES
 
@@ -39,10 +39,10 @@ def _seconds(text: str) -> float:
 def _say_rate(who: str, verb: str, rate: int | None, brokers: Sequence[str]) -> None:
     """Print the new limit. It holds at each of the broker groups `brokers`, so the sum is printed too if there are several."""
     if rate is None:
-        print(f"{inert(who)} has no rate limit")
+        print(f"{escape_controls(who)} has no rate limit")
         return
     total = f" at each of {len(brokers)} broker groups, so up to {rate * len(brokers):,} in all" if len(brokers) > 1 else ""
-    print(f"{inert(who)} {verb} at most {count_of(rate, 'message')} a second{total}")
+    print(f"{escape_controls(who)} {verb} at most {count_of(rate, 'message')} a second{total}")
 
 
 async def send_limit_for_people(mq: Client, topic: str) -> dict[str, str]:
@@ -87,7 +87,7 @@ def pause_group(
 
     async def work(mq: Client) -> None:
         await mq.admin.pause_group(group, seconds=seconds, cluster=cluster)
-        print(inert(f"group {group} is paused " + (f"for {duration}" if duration else f"until `trmq group resume {group}`")))
+        print(escape_controls(f"group {group} is paused " + (f"for {duration}" if duration else f"until `trmq group resume {group}`")))
 
     return with_client(work, namesrv)
 
@@ -97,7 +97,7 @@ def resume_group(group: str, *, cluster: str | None = None, namesrv: NameServer 
 
     async def work(mq: Client) -> None:
         await mq.admin.resume_group(group, cluster=cluster)
-        print(f"group {inert(group)} is not paused")
+        print(f"group {escape_controls(group)} is not paused")
 
     return with_client(work, namesrv)
 

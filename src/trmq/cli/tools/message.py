@@ -18,7 +18,7 @@ from trmq.client.internals import Internals
 from trmq.client.values.messages import Received
 from trmq.cluster_ops.survey.fate import fate_at, fate_of
 from trmq.cluster_ops.survey.waiting import open_transactions, pending_timers
-from trmq.common.plain_text import inert, printable
+from trmq.common.plain_text import escape_controls, printable
 from trmq.errors import ConfigError, MessageIllegal, RouteNotFound
 from trmq.message import HALF_TOPIC, TRACE_TOPIC, MessageQueue
 from trmq.wire.waiting import WAITING_TOPICS
@@ -111,13 +111,13 @@ async def _show_with_fate(mq: Client, message: Received, bodies: Bodies, output:
 def _show_fate(fate: dict[str, Any]) -> None:
     """Print a message's fate: why it still waits, or else its state in each consumer group. What is unknown goes to standard error."""
     if fate["waiting"] is not None:
-        print(f"\n{inert(fate['waiting']['text'])}")
+        print(f"\n{escape_controls(fate['waiting']['text'])}")
     elif fate["groups"]:
         show(
             [{"group": one["group"], "fate": one["state"].replace("_", " "), "detail": one["text"]} for one in fate["groups"]], Output.table
         )
     elif not fate["unknown"]:
-        print(inert(f"\nNo group has consumed topic {fate['topic']}."))
+        print(escape_controls(f"\nNo group has consumed topic {fate['topic']}."))
     _tell(fate["unknown"])
 
 
@@ -125,7 +125,7 @@ def _tell(sentences: list[str]) -> None:
     """Print sentences to standard error, behind all that was printed to standard output."""
     sys.stdout.flush()
     for sentence in sentences:
-        print(inert(sentence), file=sys.stderr)
+        print(escape_controls(sentence), file=sys.stderr)
 
 
 def timers_message(topic: str, *, max: int = 100, namesrv: NameServer = None, output: Format = Output.table) -> int:

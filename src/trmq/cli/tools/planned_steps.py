@@ -6,7 +6,7 @@ import sys
 from collections.abc import Sequence
 
 from trmq.cluster_ops.definitions.user_plan import Step
-from trmq.common.plain_text import count_of, inert
+from trmq.common.plain_text import count_of, escape_controls
 
 
 async def run_steps(steps: Sequence[Step], *, dry_run: bool) -> None:
@@ -19,5 +19,5 @@ async def run_steps(steps: Sequence[Step], *, dry_run: bool) -> None:
     finally:
         # Printing comes last, because a closed output must not stop the changes half way.
         for step in steps[:done]:
-            print(inert(step.text).encode(sys.stdout.encoding, "backslashreplace").decode(sys.stdout.encoding))
+            print(escape_controls(step.text).encode(sys.stdout.encoding, "backslashreplace").decode(sys.stdout.encoding))
     print(f"{count_of(done, 'change')} {'would be made' if dry_run else 'made'}")

@@ -16,7 +16,7 @@ from trmq.client import Client
 from trmq.client.admin.admin import NEW_TOPIC_QUEUES
 from trmq.client.internals import Internals
 from trmq.cluster_ops.survey.topics import queue_row, topic_row, topic_rows
-from trmq.common.plain_text import amount, inert
+from trmq.common.plain_text import amount, escape_controls
 from trmq.errors import ConfigError, RouteNotFound
 
 from .limits import limit_topic as limit_topic
@@ -83,7 +83,7 @@ def _for_people(row: Mapping[str, Any]) -> dict[str, Any]:
 def _say_unknown(rows: Sequence[Mapping[str, Any]]) -> None:
     """Print to standard error why values of these rows are unknown, each reason once."""
     for sentence in dict.fromkeys(sentence for row in rows for sentence in row["unknown"]):
-        print(inert(sentence), file=sys.stderr)
+        print(escape_controls(sentence), file=sys.stderr)
 
 
 def create_topic(

@@ -12,7 +12,7 @@ from trmq.client import Client
 from trmq.client.internals import Internals
 from trmq.cluster_ops.survey.changes import masters_of
 from trmq.cluster_ops.survey.retention_time import SECONDS, reserved_hours, time_text
-from trmq.common.plain_text import amount, inert
+from trmq.common.plain_text import amount, escape_controls
 from trmq.errors import ConfigError, RemoteRefused
 from trmq.wire.retention import BROKERS_TIME, GROUP_SEPARATOR, HOUR_MS, RESERVE_TIME, UNTIL_READ, RetentionRule, check_retention
 
@@ -73,7 +73,7 @@ async def tell_retention(mq: Client, topic: str, wanted: Mapping[str, str], addr
     if lacking := [address for address, known in found.items() if not wanted.items() <= known.items()]:
         raise ConfigError(f"{', '.join(lacking)} ignored the retention of topic {topic}: only trmq's brokers have one for each topic")
     rule = RetentionRule.of(next(iter(found.values())))
-    print(inert(f"its messages are kept {_kept(rule.hours, rule.groups)}"))
+    print(escape_controls(f"its messages are kept {_kept(rule.hours, rule.groups)}"))
     for group in rule.groups if UNTIL_READ in wanted else ():
         with suppress(RemoteRefused):  # this user may not ask
             if await mq.admin.group(group) is None:

@@ -12,7 +12,7 @@ from trmq.host import Disk
 from trmq.log.consumequeue.queue_ends import topic_names
 
 
-def twin_name(topic: str) -> str:
+def case_safe_name(topic: str) -> str:
     """The folder name of a *twin*: a topic whose own name is taken by a topic that differs only in case."""
     return f"{topic}.{zlib.crc32(topic.encode()):08x}"
 
@@ -28,16 +28,16 @@ class TopicFolders:
         self._top = top
         self._spellings: dict[str, tuple[str, ...]] = {}
         """By a name in lower case: the topics that have a folder with their own name."""
-        self._twins: set[str] = set()
-        """The topics whose folder has their `twin_name`."""
+        self._case_clashes: set[str] = set()
+        """The topics whose folder has their `case_safe_name`."""
 
     def load(self) -> list[str]:
         """Read the folder names from the disk, and return the topics that have a folder."""
         topics = {}
         for name in topic_names(self._disk, self._top):
             topic = name.rpartition(".")[0]
-            if topic and name == twin_name(topic):
-                self._twins.add(topic)
+            if topic and name == case_safe_name(topic):
+                self._case_clashes.add(topic)
             else:
                 topic = name
                 self._spellings[name.lower()] = tuple({*self._spellings.get(name.lower(), ()), name})
@@ -47,12 +47,12 @@ class TopicFolders:
     def of(self, topic: str) -> str:
         """The path of a topic's folder. For a new topic, this call decides whether it is a twin."""
         spellings = self._spellings.get(topic.lower(), ())
-        if topic not in spellings and topic not in self._twins:
+        if topic not in spellings and topic not in self._case_clashes:
             if spellings and self._is_taken(topic):
-                self._twins.add(topic)
+                self._case_clashes.add(topic)
             else:
                 self._spellings[topic.lower()] = (*spellings, topic)
-        return f"{self._top}/{twin_name(topic) if topic in self._twins else topic}"
+        return f"{self._top}/{case_safe_name(topic) if topic in self._case_clashes else topic}"
 
     def _is_taken(self, topic: str) -> bool:
         """Whether a folder with this new topic's name would be that of another topic, which differs only in case.
@@ -65,6 +65,6 @@ class TopicFolders:
 
     def forget(self, topic: str) -> None:
         """Free a topic's name. Call this when its folder is gone."""
-        self._twins.discard(topic)
+        self._case_clashes.discard(topic)
         if others := tuple(name for name in self._spellings.pop(topic.lower(), ()) if name != topic):
             self._spellings[topic.lower()] = others
