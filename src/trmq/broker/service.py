@@ -87,7 +87,7 @@ class Broker(BrokerProcess, ReleasedBroker):
         full, or this broker stops first.
         """
         change = RoleChange(role, broker_id)
-        await request_change(self, self.latest_round.value, change)
+        await request_change(self, lambda: self.latest_round.value, change)
         await unless(self.rounds.stopping, change.done.wait)
         if not change.done.is_set():
             raise ConfigError(f"the broker stopped before it served as {role}")

@@ -13,8 +13,10 @@ from trmq.broker.service import Broker
 from trmq.broker.services.clients.holds import Hold
 from trmq.broker.services.clients.housekeeping import AT_ONCE
 from trmq.broker.services.write.put_hooks import PutRequest
+from trmq.broker.serving.handlers.cold import run_after
 from trmq.broker.state.round import Round
 from trmq.config import BrokerConfig
+from trmq.host import NotInMemory
 from trmq.sim.world import World
 
 
@@ -52,6 +54,24 @@ async def test_a_round_finds_no_hold_of_the_former(autojump_clock: trio.abc.Cloc
         assert holds_at_begin == [0]
         assert (broker.opened is not former.opened) == repairs
         assert broker.round.locks is former.locks, "a master without slaves keeps its queue locks"
+
+
+@pytest.mark.parametrize("cancelled_load", [1, 2])
+async def test_a_handler_does_not_run_again_if_its_job_was_cancelled_during_a_load(cancelled_load: int) -> None:
+    """A thread cannot be interrupted, so the load returns normally. The handler could then hold a request beyond the round."""
+    loads = []
+
+    async def load(*missing: NotInMemory) -> None:
+        loads.append(missing)
+        if len(loads) == cancelled_load:
+            job.cancel()
+
+    round_ = Mock()
+    round_.opened.store.disk.load = load
+    handler = Mock(side_effect=[NotInMemory.__new__(NotInMemory), None])
+    with trio.CancelScope() as job:
+        await run_after(load, handler, round_, Mock(), Mock())
+    assert handler.call_count == cancelled_load - 1
 
 
 async def test_a_subclass_for_release_0_4_still_gets_its_hooks_and_members(autojump_clock: trio.abc.Clock) -> None:

@@ -65,10 +65,11 @@ ROLE_FROM_UPDATE = "A role change set one of the two: set both in the configurat
 
 
 class BrokerProcess:
-    """The parts of one broker that live from its start to its stop. Each is valid at any time, also while no store is open.
+    """The parts of one broker that live from its start to its stop. Each can be read at any time, also while no store is open.
 
-    The tables are empty until the first store is open, and are loaded again from each store. A lambda here reads a value that changes
-    at run time: a key of the configuration, or the address, whose port may be known only when the broker listens.
+    The tables are loaded from each store when it has been opened, and are written only while it is open. Before the first store, only
+    `updates` has content. A lambda here reads a value that changes at run time: a key of the configuration, or the address, whose port may
+    be known only when the broker listens.
     """
 
     def __init__(self, host: Host, config: BrokerConfig, origins: Mapping[str, str] | None = None, *, zone: str = "") -> None:

@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from typing import TypeVar
 
+import trio
+
 from trmq.host import Disk, NotInMemory, WouldBlock
 
 T = TypeVar("T")
@@ -41,6 +43,9 @@ async def loaded(disk: Disk, read: Callable[[], T]) -> T:
             found: T = end.value
             return found
         await load()
+        # A load in a thread returns normally although the task was cancelled meanwhile. Then `read` must not run: a handler could hold a
+        # request of a closed connection, and that hold would outlive its round.
+        await trio.lowlevel.checkpoint_if_cancelled()
 
 
 def read_nowait(disk: Disk, read: Callable[[], T]) -> T:

@@ -69,6 +69,7 @@ async def run_after(
     """Await `wait`, and then run the handler until it finds its data in memory and is not blocked. Returns its answer."""
     disk = round_.opened.store.disk
     await wait()
+    await trio.lowlevel.checkpoint_if_cancelled()  # as in `loaded`: the connection may have closed during the wait
     while True:
         try:
             answer = await loaded(disk, partial(handler, round_, conn, command))

@@ -58,7 +58,7 @@ ANSWER_BYTES_MAX = 64 << 10
 DECISIONS_MAX = 16
 
 Facts: TypeAlias = tuple[object, ...]
-"""The broker's settings, its handlers, and the change counters of its tables. See `PullRuns.facts`."""
+"""The broker's settings, its round and handlers, and the change counters of its tables. See `PullRuns.facts`."""
 
 
 class PullRuns:
@@ -86,7 +86,8 @@ class PullRuns:
         if broker.is_slave or broker.rounds.between or (opened.failover is not None and not opened.replica.may_serve_reads):
             return None
         tables = broker.topics.version, broker.groups.version, broker.clients.changes, broker.deleted.changes
-        facts = broker.config, self._latest_round.require().handlers, tables, opened.store.open_queues.dropped, broker.divergences.added
+        round_ = self._latest_round.require()
+        facts = broker.config, round_, round_.handlers, tables, opened.store.open_queues.dropped, broker.divergences.added
         if facts != self._facts:
             self._facts = facts
         return self._facts
@@ -186,7 +187,7 @@ class PullRuns:
         if decision is None:
             return False
         self._decided[shape] = decision
-        # An outdated decision keeps its queue and its round's handlers in memory, and its consumer may never return. These are the oldest.
+        # An outdated decision keeps its queue and its round in memory, and its consumer may never return. These are the oldest.
         for _ in range(FORGOTTEN_A_DECISION):
             if len(self._decided) > SHAPES_MAX or next(iter(self._decided.values())).facts is not facts:
                 self._decided.popitem(last=False)

@@ -7,6 +7,7 @@ before the tables of the new role. A crash at any point therefore leaves what a 
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 
 import trio
@@ -28,23 +29,23 @@ logger = logging.getLogger("trmq.broker")
 NO_ROOM = "the disk has no room to save a new role: free some space, or stop this broker and set the role in its file"
 
 
-async def request_change(broker: BrokerProcess, round_: Round | None, change: RoleChange) -> None:
+async def request_change(broker: BrokerProcess, latest: Callable[[], Round | None], change: RoleChange) -> None:
     """Ask the present round to end for this change. Raises `ConfigError` if it cannot be made: the broker then serves as before.
 
-    `round_` is None if the broker has not begun to serve.
+    `latest` returns the present round, which may change during the waits here, or None if the broker has not begun to serve.
     """
     if broker.config.elects:
         raise ConfigError("an election chooses the master of this group: use `trmq ha transfer` to move that role")
     config, _ = _with_role(broker.config, change)
     if not config.is_slave:
-        _check_may_lead(_begun(round_))
+        _check_may_lead(_begun(latest()))
     # The broker has this role already, and no other change is under way.
     if config == broker.config and broker.rounds.change is None:
         change.done.set()
         return
     await refuse_duplicate_broker(broker.host, config, broker.public_address)
     if broker.is_slave and not config.is_slave:
-        await _check_promotion(_begun(round_), config)
+        await _check_promotion(_begun(latest()), config)
     total, free = broker.host.disk.space("")
     if total and free < ELECTION_BYTES:
         raise ConfigError(NO_ROOM)

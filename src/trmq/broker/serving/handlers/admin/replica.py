@@ -60,7 +60,7 @@ def change_role(round_: Round, conn: Connection, command: Command) -> Answer:
 
     async def change() -> None:
         try:
-            await request_change(round_.broker, round_, RoleChange(header.broker_role, header.broker_id))
+            await request_change(round_.broker, lambda: round_, RoleChange(header.broker_role, header.broker_id))
         except ConfigError as error:
             raise RemoteProtocolError(str(error), ResponseCode.NO_PERMISSION) from None
         if not command.is_oneway:
