@@ -67,7 +67,7 @@ class OpenStore:
         self.lost_tail = broker.lost_tail
         """`replica` reads it here, with the other two files."""
         self.last_stop: str = service.report.how
-        """How the previous round ended, in the words of recovery."""
+        """How the store was last left, as `RecoveryReport.how` names it: for example "new" or "clean". After a round it is "clean"."""
         self.phy_at_start = self.store.max_phy
         """The log's end when the store was opened. A truncation may lower it."""
         self.message_id_prefix = self.store.config.store_host.hex().upper()
@@ -83,6 +83,7 @@ class OpenStore:
         self.latest_acks = Latest[AckService]()
         """Those of the newest round. They answer the sends that `batcher` has written."""
         self.batcher = WriteBatcher(self._commit, self._committed, self.refuse)
+        """Group commit. Each round runs its task, and only a round's handlers give it batches to answer."""
         self.services = self._new_services()
         """What the features use."""
         self.features = Features(self.services)
@@ -135,13 +136,13 @@ class OpenStore:
         So the delay of a transactional message begins at its commit, and a delay level wins over a timer.
         """
         # The address is read at each use, because its port may be known only when the broker listens.
-        self.clock_keeper = features.add(partial(ClockKeeper, lambda: self.broker.public_address, self._clock_changed))
-        self.transactions = features.add(Transactions)
-        self.delay = features.add(DelayService)
-        self.timers = features.add(TimerService)
-        self.pops = features.add(Pops)
-        self.lite = features.add(LiteTopics)
-        self.compaction = features.add(Compaction)
+        self.clock_keeper: ClockKeeper = features.add(partial(ClockKeeper, lambda: self.broker.public_address, self._clock_changed))
+        self.transactions: Transactions = features.add(Transactions)
+        self.delay: DelayService = features.add(DelayService)
+        self.timers: TimerService = features.add(TimerService)
+        self.pops: Pops = features.add(Pops)
+        self.lite: LiteTopics = features.add(LiteTopics)
+        self.compaction: Compaction = features.add(Compaction)
 
     def _make_retention(self, cleaner: Cleaner) -> None:
         """Make the parts that decide which messages are kept, and give the store's `cleaner` its policy."""

@@ -67,9 +67,11 @@ ROLE_FROM_UPDATE = "A role change set one of the two: set both in the configurat
 class BrokerProcess:
     """The parts of one broker that live from its start to its stop. Each can be read at any time, also while no store is open.
 
-    The tables are loaded from each store when it has been opened, and are written only while it is open. Before the first store, only
-    `updates` has content. A lambda here reads a value that changes at run time: a key of the configuration, or the address, whose port may
-    be known only when the broker listens.
+    The tables (`_make_tables`) are empty at first, except for `updates`. `load_tables` fills them from each store, before its first
+    round. So code that has a `Round` finds them loaded. They are written only while a store is open.
+
+    A lambda here reads a value that changes at run time: a key of the configuration, or the address, whose port may be known only when the
+    broker listens.
     """
 
     def __init__(self, host: Host, config: BrokerConfig, origins: Mapping[str, str] | None = None, *, zone: str = "") -> None:
@@ -117,18 +119,20 @@ class BrokerProcess:
         self.metadata = Metadata(self.host.disk, self._flush_log)
         self.tables = Tables(self.metadata)
         self.tables.add(self.updates)
-        self.users = self.tables.add(users.UserTable(config, partial(self.metadata.mark, users.PATH)))
-        self.topics = self.tables.add(TopicTable(config, self.now_ms, self._topics_changed, self.clock_ms))
+        self.users: users.UserTable = self.tables.add(users.UserTable(config, partial(self.metadata.mark, users.PATH)))
+        self.topics: TopicTable = self.tables.add(TopicTable(config, self.now_ms, self._topics_changed, self.clock_ms))
         auto = config.auto_create_subscription_group
         made_max = config.auto_create_subscription_group_max
         changed = partial(self.metadata.mark, groups.PATH)
-        self.groups = self.tables.add(GroupTable(auto, self.now_ms, changed, made_max=made_max, in_use=self._keeps_group))
+        group_table = GroupTable(auto, self.now_ms, changed, made_max=made_max, in_use=self._keeps_group)
+        self.groups: GroupTable = self.tables.add(group_table)
         offsets_due = Signal()
         self.offsets: OffsetTable = self.tables.add(OffsetTable(self.now_ms, offsets_due.set, elects=config.elects))
         self.offset_writer = OffsetWriter(self.offsets, self.metadata, self.current_config, offsets_due)
-        self.delay_table = self.tables.add(DelayTable())
-        self.modes = self.tables.add(modes.ModeTable(partial(self.metadata.mark, modes.PATH)))
-        self.divergences = self.tables.add(divergences.Divergences(partial(self.metadata.mark, divergences.PATH)))
+        self.delay_table: DelayTable = self.tables.add(DelayTable())
+        self.modes: modes.ModeTable = self.tables.add(modes.ModeTable(partial(self.metadata.mark, modes.PATH)))
+        """Which consumer groups pop instead of pulling."""
+        self.divergences: divergences.Divergences = self.tables.add(divergences.Divergences(partial(self.metadata.mark, divergences.PATH)))
         self.deleted = DeletedTopics(partial(self.metadata.mark, deletion.PATH))
         self.latest_changes = Changes(self.tables, self.deleted, self.metadata)
         """The `changes` of the newest round, for code that outlives a round. Before the first, a change waits only for the disk."""
@@ -210,7 +214,9 @@ class BrokerProcess:
         self.config = config
         self.is_slave = config.is_slave
         self.readable = bool(config.broker_permission & READ)
+        """brokerPermission allows pulls and pops."""
         self.writable = bool(config.broker_permission & WRITE)
+        """brokerPermission allows sends. Whether one is taken also depends on the role, the replicas and the disk (`Round.admission`)."""
         self.memory_reach = self.host.memory_bytes() * config.access_message_in_memory_max_ratio // 100
         """The number of bytes at the log's end that are assumed to be in the page cache."""
 
