@@ -1,4 +1,4 @@
-"""`ReleasedBroker`: the members that `Broker` had in release 0.4, and that belong to its open store or to its round.
+"""`ReleasedBroker`: the methods and declared attributes that `Broker` had in release 0.4, and that belong to its store or its round.
 
 `Broker` is public, so programs that use these members keep working (docs/reference/compatibility.md). trmq's own code uses none of
 them: it takes them from `OpenStore` and `Round`, whose types say when they are valid.
@@ -18,6 +18,7 @@ from trmq.replica.standing.replica_state import ReplicaState
 
 from .base.commit.ack_service import AckService
 from .base.commit.pending_acks import PendingBatch
+from .base.latest import Latest
 from .services.changes.deletions import DeletionCopy
 from .services.changes.master import MasterParts
 from .services.write.put_hooks import Encoded, PutRequest
@@ -26,7 +27,9 @@ from .state.round import Handler, RoleHandlers, Round
 
 
 class ReleasedBroker(ABC):
-    """Passes each member on to the present store or round. So all of them need a broker that has started."""
+    """Passes each member on to the present store or round. So most of them need a broker that has started."""
+
+    latest_round: Latest[Round]
 
     @property
     @abstractmethod
@@ -104,11 +107,13 @@ class ReleasedBroker(ABC):
 
     @property
     def handlers(self) -> dict[int, Handler]:
-        return self.round.handlers
+        round_ = self.latest_round.value
+        return {} if round_ is None else round_.handlers
 
     @property
     def accepts_sends(self) -> bool:
-        return self.round.accepts_sends
+        round_ = self.latest_round.value
+        return round_ is not None and round_.accepts_sends
 
     def use_handlers(self, handlers: RoleHandlers) -> None:
         self.round.use_handlers(handlers)

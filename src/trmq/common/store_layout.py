@@ -27,6 +27,8 @@ RESTORING = "unfinished-restore"
 TOPICS = "config/topics.json"
 ROLE = "trmq/role.json"
 VOTE = "trmq/vote.json"
+TABLES_POSITION = "trmq/tables-position"
+OWN_CHECKPOINT = "trmq/checkpoint"
 TAILS = "trmq/tail-*.log"
 ASIDE_PREFIX = "aside-"
 """Begins the name of a folder into which resync or forget has moved parts. The date and the time follow."""
@@ -113,7 +115,7 @@ PARTS = (
     Part("config/timercheck", "the progress of timers, for Apache's broker", Backup.COPIES, Resync.KEEPS),
     # --- trmq's own tables
     Part(OWN, "trmq's own files", Backup.COPIES, Resync.MOVES),
-    Part("trmq/tables-position", "up to where the tables have the log's changes", Backup.COPIES_FIRST, Resync.MOVES),
+    Part(TABLES_POSITION, "up to where the tables have the log's changes", Backup.COPIES_FIRST, Resync.MOVES),
     Part("trmq/topic-changes.json", "the changes since the topics were saved", Backup.COPIES_FIRST, Resync.KEEPS, spare=BAK),
     Part("trmq/offset-changes.json", "the changes since the offsets were saved", Backup.COPIES_FIRST, Resync.KEEPS, spare=BAK),
     Part("trmq/updated-config.json", "the keys that admin commands have changed", Backup.COPIES, Resync.KEEPS, spare=BAK),
@@ -132,7 +134,7 @@ PARTS = (
     ),
     # --- trmq's files about the log
     Part(
-        "trmq/checkpoint",
+        OWN_CHECKPOINT,
         "up to where the log and the indexes are durable",
         Backup.BUILDS,
         Resync.MOVES,

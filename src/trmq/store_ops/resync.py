@@ -20,11 +20,29 @@ from typing import Any
 import attrs
 
 from trmq.common.remedies import forget_table
-from trmq.common.store_layout import ASIDE_PREFIX, COMMIT_LOG, MIXED_FOLDERS, PARTS, ROLE, VOTE, Resync, part_of
+from trmq.common.store_layout import (
+    ASIDE_PREFIX,
+    COMMIT_LOG,
+    MIXED_FOLDERS,
+    OWN_CHECKPOINT,
+    PARTS,
+    ROLE,
+    TABLES_POSITION,
+    VOTE,
+    Resync,
+    part_of,
+)
 from trmq.errors import ConfigError
 from trmq.real_host.space import bytes_on_disk
 
 from .aside import contents
+
+MOVE_FIRST = (VOTE, TABLES_POSITION, OWN_CHECKPOINT)
+"""The files that rely on others of their folder. The power may fail during a resync, and the broker then starts at the boot.
+
+With its vote but without lost.json, it could be elected although its log lacks records. The other two say how far the tables and the
+checksums reach.
+"""
 
 
 @attrs.frozen
@@ -67,14 +85,10 @@ def _moves_before_the_log(store: Path) -> Iterator[str]:
 
 
 def _entries(store: Path, folder: str) -> list[str]:
-    """The paths in a folder of the store, in the order in which they would move: the vote first, and each spare file before its file."""
-    paths = sorted((f"{folder}/{entry.name}" for entry in (store / folder).iterdir()), reverse=True)
-    # The power fails during the resync, and the broker starts at the boot. With its vote but without lost.json, it could be elected
-    # although its log lacks records.
-    if VOTE in paths:
-        paths.remove(VOTE)
-        paths.insert(0, VOTE)
-    return paths
+    """The paths in a folder of the store, in the order in which they would move: `MOVE_FIRST`, then each spare file before its file."""
+    paths = {f"{folder}/{entry.name}" for entry in (store / folder).iterdir()}
+    first = [path for path in MOVE_FIRST if path in paths]
+    return first + sorted(paths.difference(first), reverse=True)
 
 
 def on_disk(path: Path) -> int:

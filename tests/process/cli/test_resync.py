@@ -81,7 +81,7 @@ def test_an_interrupted_resync_leaves_no_vote_without_its_warnings_and_no_bak_al
     for name in ("lost.json", "vote.json", "users.json", "users.json.bak", "written-by-a-later-release"):
         (store / "trmq" / name).write_text("{}")
     moves = plan_resync(store, "commitlog", datetime(2026, 1, 1)).moves
-    assert moves[0] == "trmq/vote.json"
+    assert moves[:2] == ("trmq/vote.json", "trmq/checkpoint")
     assert moves.index("trmq/users.json.bak") < moves.index("trmq/users.json")
 
 

@@ -25,6 +25,7 @@ async def test_a_broker_has_no_store_and_no_round_before_it_runs() -> None:
     assert broker.latest_store.value is None
     assert broker.latest_round.value is None
     assert broker.failover is None
+    assert (broker.handlers, broker.accepts_sends) == ({}, False)
     await broker.drain()
 
 

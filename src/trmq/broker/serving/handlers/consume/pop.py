@@ -93,6 +93,7 @@ async def _start_after(wait: Callable[[], Awaitable[None]], poll: Poll, conn: Co
     await wait()
     poll.header.poll_time -= int((trio.current_time() - came) * 1000)
     while True:
+        await trio.lowlevel.checkpoint_if_cancelled()  # as in `loaded`: the connection may have closed during a wait
         try:
             return await loaded(poll.round.broker.host.disk, partial(poll.start, conn))
         except WouldBlock as blocked:
