@@ -162,6 +162,7 @@ class Reports:
         self.latest[master, slave] = offset
 
     def forgotten_by(self, master: str) -> None:
+        """Forget the furthest reports to this master, so that `holders` counts none of them. `latest`, which `in_sync` reads, stays."""
         self.furthest = {pair: offset for pair, offset in self.furthest.items() if pair[0] != master}
 
     def holders(self, master: str, end: int) -> int:
@@ -169,7 +170,7 @@ class Reports:
         return 1 + sum(offset >= end for (to, _), offset in self.furthest.items() if to == master)
 
     def in_sync(self, master: str, slaves: Iterable[str], end: int, gap: int) -> int:
-        """Counts the master, and the given slaves that are less than `gap` bytes behind `end`."""
+        """Counts the master, and the given slaves that are less than `gap` bytes behind `end`. One without a report never counts."""
         return 1 + sum(end - self.latest.get((master, slave), -gap) < gap for slave in slaves)
 
 
@@ -440,7 +441,9 @@ def unwaited_is_answered_at_once(history: History) -> Witnesses:
 )
 def everyone_is_answered(history: History) -> Witnesses:
     end = history.last_time(SendReceived, SendAnswered, NodeStopped, FinalRead, LogSnapshot)
-    open_asks: dict[tuple[str, str], tuple[SendReceived, float]] = {}
+    # Two things are checked: each send is answered in time, and a record with a `LATE` answer stays in its master's log.
+    # `LATE` is FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT or SLAVE_NOT_AVAILABLE.
+    open_asks: dict[tuple[str, str], tuple[SendReceived, float]] = {}  # (message, master) → the send, and its limit in seconds
     late: dict[str, list[SendAnswered]] = {}  # master → its `LATE` answers, whose records it must still have
     faults = Faults.of(history)
     serving: dict[str, BrokerStarted] = {}

@@ -68,6 +68,7 @@ class PasswordCheck:
         `accepted_by` is from the former check of the same login. That broker's group is asked first."""
         verdicts = set()
         for members in self._groups(accepted_by):
+            # The master comes first, if it has answered: `Picture.answering` has that order.
             for report in members:
                 verdict = await self._ask(report, user, is_proved=report.info.address == accepted_by)
                 if verdict is Verdict.ACCEPTED:
@@ -123,7 +124,10 @@ class PasswordCheck:
         return Verdict.ACCEPTED if _checked_request(current) == code else Verdict.UNCHECKED
 
     async def _ask_with_probe(self, address: str, user: Credentials, *, is_proved: bool) -> Verdict:
-        """Try the password, and then a wrong one. With `is_proved`, this broker has refused a wrong one for the same login."""
+        """Try the password, and then a wrong one: a broker that accepts both checks nothing.
+
+        With `is_proved`, this broker has accepted the same login at the former check. The wrong password is then not tried again.
+        """
         code = RequestCode.GET_BROKER_CONFIG
         if not await self._accepts(address, code, user):
             return Verdict.REFUSED

@@ -24,6 +24,7 @@ class Timeline:
         self._now = 0
 
     def take(self, now: int, groups: Sequence[Group], name_servers: Mapping[str, bool]) -> None:
+        """Compare a sample with the one before, and add the events. `now` is its wall time in ms."""
         self._now = now
         if not self.events:
             self._add("started")
@@ -47,10 +48,15 @@ class Timeline:
             self._add(kind, broker=new["broker"], address=new["master"], epoch=new["epoch"])
 
     def _add(self, kind: str, **details: object) -> None:
+        """Put an event first in `events`, with the time of the present sample."""
         self.events.appendleft({"ms": self._now, "kind": kind, **details})
 
 
 def _change(old: Mapping[str, Any] | None, new: Mapping[str, Any]) -> str | None:
+    """The kind of event for one broker between two samples, or None. Of several changes, only the first one below is named.
+
+    `old` is None for a new member. `link` is a slave's connection to its master, and counts only if both samples have one.
+    """
     if old is None or old["alive"] != new["alive"]:
         return "up" if new["alive"] else "down"
     if old["role"] != new["role"]:

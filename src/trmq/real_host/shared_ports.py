@@ -113,9 +113,11 @@ class _Turns:
 
     def __init__(self) -> None:
         self.last = Counter[int]()
+        """By process id: the serial number of the worker's last connection, or 0 before its first."""
         self._count = 0
 
     def take(self, worker: int) -> None:
+        """Note that the worker with this process id has just got a connection."""
         self.last[worker] = self._count = self._count + 1
 
 
@@ -130,6 +132,7 @@ class _Port:
         self.address = address
         self.sockets = sockets
         self.worker_count = worker_count
+        """How many workers this port is meant for: all of them, or 1 if descriptors are short."""
         self.is_closed = False
         self._turns = turns
         self._channels: dict[socket.socket, int] = {}
@@ -198,5 +201,6 @@ class _Port:
 
 
 def _answer(channel: socket.socket, answer: Address | str) -> None:
+    """Answer a worker's request for a port with one line of JSON: the bound address, or the text of the error."""
     with suppress(OSError):  # the worker has died since its request
         channel.sendall(f"{json.dumps(answer)}\n".encode())

@@ -73,6 +73,7 @@ class SyncStateSet(CommitRule):
         self._awaited: dict[int, int] = {}
         """Slave outside the set -> the reported offset that may let it join. Such a report wakes the driver."""
         self._expected: Collection[int] = ()
+        """The members whose heartbeats the controller gets: see `expect`."""
         self._arrived: set[int] = set()
         """The slaves that have caught up with this master once."""
         self._serves_since = math.inf
@@ -180,9 +181,13 @@ class SyncStateSet(CommitRule):
         return slow if 1 + len(others) >= max(2, self._copies, self._config.min_in_sync_replicas) else ()
 
     def _lags(self, slave: int, now: float) -> bool:
-        """Whether the slave is disconnected, or has not reached its goal within haMaxTimeSlaveNotCatchup."""
-        ack = self.replicas.identified.get(slave)
+        """Whether the slave is disconnected, or has not reached its goal within haMaxTimeSlaveNotCatchup.
+
+        A member that has lost committed records lags at once. A live member that has not caught up with a new master gets time first.
+        """
+        ack = self.replicas.identified.get(slave)  # its reported offset: -1 before the first report, None without a connection
         goal, since = self._goals.get(slave, (0, now))
+        # Only under allAckInSyncStateSet has each member reported every committed record.
         if ack is not None and 0 <= ack < self.committed and slave in self.members and self._config.all_ack_in_sync_state_set:
             return True  # it has lost the end of its log
         lag_s = self._config.ha_max_time_slave_not_catchup / 1000
@@ -224,6 +229,7 @@ class SyncStateSet(CommitRule):
         return now > self._lease_until and any(self._lags(slave, now) for slave in self.members - self._alone)
 
     def _refusal(self) -> str | None:
+        """Why a send must be refused now, or None. `TooFewCopies` is a string too: it only selects another response code."""
         least = self._config.min_in_sync_replicas
         if len(self.members) < least:
             return TooFewCopies(f"the SyncStateSet has {len(self.members)} brokers, minInSyncReplicas={least}")

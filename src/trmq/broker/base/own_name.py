@@ -12,6 +12,7 @@ HOST_NAME = re.compile(r"(?![\d.]+$)[\w-]+(\.[\w-]+)*\.?", re.ASCII)
 
 
 def check_own_name(config: BrokerConfig) -> None:
+    """Raise `ConfigError` unless brokerIP1 is an IP address or a host name."""
     if fixed_ip(config.broker_ip1) is None and not HOST_NAME.fullmatch(config.broker_ip1):
         raise ConfigError(
             f"brokerIP1: {config.broker_ip1!r} is not an IP address or a host name: give one, without a port (listenPort and "

@@ -88,8 +88,12 @@ class Metadata:
         supplement: Supplement | None = None,
         optional: bool = False,
     ) -> None:
-        """Set the encoder of a file. With `after_all`, the file is written last, and only if all other tables fitted on the disk. An
-        `optional` one is not written before its first mark."""
+        """Set the encoder of a file. This writes nothing.
+
+        With `after_all`, the file is written last, and only if all other tables fitted on the disk: the role file must not be newer than
+        the tables. A `supplement` is a small file of changes, which can be written in place of the whole table. An `optional` file is not
+        written before its first mark.
+        """
         if optional:
             self._unused.add(path)
         self._encoders[path] = encode
@@ -218,7 +222,7 @@ class Metadata:
 
     async def _replace(self, path: str, encode: Callable[[], Iterable[bytes]]) -> None:
         """Encode a file in steps, flush the log, and then put the new file in place. The former file becomes the `.bak`."""
-        await self._disk.ready()
+        await self._disk.ready()  # until a write would probably not block the event loop
         fresh = Replacement(self._disk, path, backup=True)
         try:
             for piece in gathered(encode()):

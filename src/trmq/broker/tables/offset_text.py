@@ -59,6 +59,10 @@ def _entries(part: dict[str, dict[int, int]]) -> bytes:
 
 
 def entries_of(parts: Iterable[Offsets], quoted_keys: bool) -> Iterator[bytes]:
+    """Encode the offsets as pieces of a JSON object, without its braces. A key with many queues gets a piece of its own.
+
+    Such keys are removed from `parts`.
+    """
     for part in parts:
         large = {key: part.pop(key) for key in list(part) if len(part[key]) > LARGE_QUEUES}
         for some in (part, *({key: queues} for key, queues in large.items())):

@@ -27,6 +27,7 @@ class OffsetWriter:
         self._due = due
 
     async def run(self) -> None:
+        """Mark the offsets for writing if they need it: every flushConsumerOffsetInterval, and soon after `due`. Never returns."""
         regular_at = trio.current_time()
         while True:
             if trio.current_time() >= regular_at:

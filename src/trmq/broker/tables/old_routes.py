@@ -32,6 +32,7 @@ class OldRoutes:
         self._topics_ms: dict[str, int] = {}
 
     def reconfigure(self, config: BrokerConfig) -> None:
+        """Take a new configuration. If it makes a broker read-only that the routes offered for sends, note the time."""
         if config.broker_permission & WRITE or not config.announce_writable:
             self._broker_ms = None
         elif _offers_sends(self._config):
@@ -39,7 +40,7 @@ class OldRoutes:
         self._config = config
 
     def note_topic(self, name: str, former: TopicConfig | None, config: TopicConfig | None) -> None:
-        """None stands for a topic that does not exist."""
+        """Note the time if a topic loses WRITE, unless it gets a `SENDS_STATE`. None stands for a topic that does not exist."""
         if former is None or config is None or config.perm & WRITE or SENDS_STATE in config.attributes:
             self._topics_ms.pop(name, None)
         elif former.perm & WRITE:
@@ -50,6 +51,7 @@ class OldRoutes:
         return topic is not None and not topic.order and self._is_recent(self._broker_ms)
 
     def lead_to_topic(self, name: str) -> bool:
+        """Whether a read-only topic still takes sends, because it has lost WRITE less than `OLD_ROUTE_MS` ago."""
         return self._is_recent(self._topics_ms.get(name))
 
     def _is_recent(self, changed_ms: int | None) -> bool:
@@ -57,4 +59,5 @@ class OldRoutes:
 
 
 def _offers_sends(config: BrokerConfig) -> bool:
+    """Whether the routes show a broker with this configuration as writable."""
     return bool(config.broker_permission & WRITE) and config.announce_writable

@@ -26,6 +26,7 @@ async def save_identity(
 
 
 async def _write(host: Host, metadata: Metadata, text: bytes) -> None:
+    """Write the marked tables, and then the role file. On a full disk, leave the file to `metadata`."""
     # The tables go first. A promoted slave has raised the state version in them, by which name servers know the newer master. If a crash
     # kept only the role, the next start would see no promotion, and two masters would have the same state version.
     await metadata.write_or_wait()

@@ -34,6 +34,7 @@ class SlaveCommits:
         self.last_merged = master
 
     def _merge_key(self, table: Offsets, key: str, queues: dict[int, int], first: bool) -> dict[int, int]:
+        """Merge the master's `queues` of one `topic@group` into `table`, by the rules of `merge`. Returns the commits still owed."""
         before = table.get(key, {})
         if queues and queues == before and key not in self._owed:
             return {}
@@ -62,6 +63,7 @@ class SlaveCommits:
             self._forget(key, queue_id)
 
     def _forget(self, key: str, queue_id: int) -> None:
+        """Owe this commit to the master no longer."""
         del self._owed[key][queue_id]
         if not self._owed[key]:
             del self._owed[key]

@@ -49,6 +49,7 @@ class _RouteQuery:
         self.answered = trio.Event()
         self.route: TopicRoute | None = None
         self.error: TrmqError = ConnectionLost(CLIENT_CLOSED, definite=True)
+        """The waiters get this first value if the query is cancelled, because the client closes."""
 
 
 class RouteTable:

@@ -85,6 +85,7 @@ class BrokerGroup:
 
     @property
     def internals(self) -> Internals:
+        """The part of the admin client that only trmq's own tools use, such as raw requests."""
         return Internals(self.admin)
 
     @property
@@ -245,7 +246,7 @@ class BrokerGroup:
         self.topics[config.topic_name] = config
 
     async def permit(self, topic: str, bits: int) -> None:
-        """Add READ or WRITE to a topic. WRITE also ends a pause."""
+        """Add READ or WRITE to a topic. WRITE also removes its `SENDS_STATE`, so that it is neither paused nor prepared any more."""
         config = self.topics[topic]
         ended = [SENDS_STATE] if bits & WRITE and SENDS_STATE in config.attributes else []
         if ended or config.perm & bits != bits:
@@ -353,6 +354,7 @@ async def has_withdrawn_topics(admin: Admin, address: str, config: Mapping[str, 
     if ANNOUNCE in config or not _permission(config) & WRITE:
         return False
     table = await Internals(admin).tables(address).topics()
+    # A topic is withdrawn if withdrawing it again would change nothing.
     return any(one == _withdrawn(one) for one in table.topic_config_table.values())
 
 

@@ -73,7 +73,7 @@ class NodeProcess:
     """`unsent` has grown."""
 
     def tell(self, line: str) -> None:
-        """Queue a line for the node's standard input."""
+        """Queue a line for the node's standard input. `trmq serve --groups` thus tells its brokers of a topic that one has created."""
         self.unsent += f"{line}\n".encode()
         self.told.set()
 

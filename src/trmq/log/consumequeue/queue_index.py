@@ -97,6 +97,7 @@ class QueueIndex:
         batch (one record with several messages) repeats its unit. Raises `CorruptIndex` for a gap or a contradiction.
         """
         # The record does not continue the queue. It may be dispatched a second time, or its topic may have been deleted and created again.
+        # A record that begins before `end_phy` continues the queue in one case: it is the last record, an inner batch with one more unit.
         if queue_offset != self.max_offset or (phy < self.end_phy and (tags != INNER_TAGS or phy + size != self.end_phy)):
             built = self._built(queue_offset, phy)
             if built is not None:
@@ -114,6 +115,7 @@ class QueueIndex:
 
     def extend(self, queue_offset: int, phy: int, end: int, units: bytes) -> None:
         """Add the units of consecutive messages whose records lie in [phy, end) of the log, by the rules of `append`."""
+        # The units ascend. So if the first one continues the queue and is not hidden by a purge, all can be added at once.
         if queue_offset != self.max_offset or phy < self.end_phy or phy < self.hidden_below:
             for number, (at, size, tags) in enumerate(UNIT.iter_unpack(units)):
                 self.append(queue_offset + number, at, size, tags)
@@ -251,7 +253,9 @@ class QueueIndex:
     def _write_until(self, end: int) -> None:
         """Write the tail up to queue offset `end`, after the dummies and the truncation of the file if these are due."""
         at = self._base
+        # This comes first, because a write that fails may leave units in the files.
         self._tried_end = max(self._tried_end, end)
+        # Dummies fill a file up to the queue's first unit, and are written with it. After `begin_at`, they alone keep the numbering.
         if self._fill_from is not None and (at < end or self._fill_alone):
             file = self._open_to_write(self._fill_from)
             file.write_at(self._fill_from % self._per_file * UNIT_SIZE, DUMMY * (at - self._fill_from))

@@ -33,12 +33,14 @@ class Origins:
         """Each with the time at which that ends."""
 
     def opened(self, conn: Connection) -> None:
+        """Enter a connection under its two names: its origin, and its IP address."""
         self.closed(conn)  # a header of the PROXY protocol opens a connection again, with another address
         self._names[conn] = conn.born_host.hex(), _all_from(conn)
         for name in self._names[conn]:
             self._open.setdefault(name, {})[conn] = None
 
     def closed(self, conn: Connection) -> None:
+        """Forget a connection, if it is known."""
         for name in self._names.pop(conn, ()):
             del self._open[name][conn]
             if not self._open[name]:
@@ -46,7 +48,7 @@ class Origins:
         self.overtaken.pop(conn, None)
 
     def overtake(self, origins: Collection[str], by: Connection, now: float, producers: Producers = ()) -> list[Connection]:
-        """Returns the open connections that may have these names."""
+        """Mark the open connections that may have these names as overtaken, and return them. `by` has brought the repeat."""
         is_behind_nat = any(one.startswith(RETURNED_AS) and one != RETURNED_AS + by.born_host.hex() for one in origins)
         names = [_all_from(by)] if is_behind_nat else filter(str.isalnum, origins)
         found = [conn for name in names for conn in takewhile(lambda one: one is not by, self._open.get(name, ()))]
@@ -55,6 +57,7 @@ class Origins:
         return found
 
     def expire(self, conn: Connection, now: float) -> None:
+        """Let an overtaken connection count as a normal one again, if its `OVERTAKEN_S` are over."""
         if now > self.overtaken[conn]:
             del self.overtaken[conn]
 

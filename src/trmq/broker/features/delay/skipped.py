@@ -37,6 +37,7 @@ class Skipped:
         del self._since[queue_id, offset]
 
     def replace(self, places: Iterable[Place]) -> None:
+        """Make these places the only skipped ones. They count as loaded now."""
         self._since = dict.fromkeys(places, trio.current_time())
 
     def end_at(self, queue_id: int, end: int) -> None:

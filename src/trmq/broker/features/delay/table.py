@@ -20,9 +20,11 @@ class DelayEntry(Entry, tag="delay", frozen=True):
 
     @classmethod
     def read(cls, table: DelayTable, name: str, part: None) -> Self:
+        """Make the entry from the present progress of all delay levels."""
         return cls(name, table.service.require().text().decode())
 
     def apply(self, table: DelayTable) -> None:
+        """Replace the progress of all delay levels with this entry's."""
         table.service.require().replace(self.text.encode())
 
 
@@ -48,10 +50,12 @@ class DelayTable(Table):
         return self.service.require().encode()
 
     def entries(self) -> Iterator[tuple[Key, Iterable[Any]]]:
+        """Yield the table's only entry, unless all levels are still at offset 0."""
         if any(level.offset for level in self.service.require().levels):
             yield PROGRESS, WHOLE
 
     def take_lowered(self) -> Iterator[tuple[Key, Iterable[Any]]]:
+        """Yield the table's only entry for each level whose offset was lowered since the last call."""
         for level in self.service.require().levels:
             if level.lowered:
                 level.lowered = False
@@ -61,7 +65,9 @@ class DelayTable(Table):
         yield PROGRESS, WHOLE
 
     def prepare_save(self) -> bool:
+        """Always ask for the file to be written."""
         return True
 
     def watch(self, watcher: Watcher | None) -> None:
+        """Tell `watcher` whenever the delivery moves on. None ends that."""
         self.service.require().worker.on_moved = watcher and partial(watcher, PROGRESS, WHOLE, True)

@@ -18,6 +18,7 @@ class Loans(LeaseTable):
         self._by_group: dict[str, int] = {}
 
     def leased_by(self, group: str) -> int:
+        """The number of leases that this group has, in all lite topics."""
         return self._by_group.get(group, 0)
 
     def add(self, progress: Progress) -> None:
@@ -49,5 +50,6 @@ class Loans(LeaseTable):
                 yield
 
     def _count(self, place: Place, more: int) -> None:
+        """Add `more`, which may be negative, to the count of the place's group. A count of 0 is removed."""
         if count := self._by_group.pop(place.group, 0) + more:
             self._by_group[place.group] = count

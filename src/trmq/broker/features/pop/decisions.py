@@ -63,6 +63,7 @@ class Decisions(dict[object, Decision]):
         self._weight = 0
 
     def add(self, shape: object, decision: Decision) -> None:
+        """Remember the decision for this shape, unless the remembered ones weigh `WEIGHT_MAX` already."""
         if self._weight < WEIGHT_MAX:
             self._weight += DECISION_WEIGHT + len(decision.cursors)
             self[shape] = decision

@@ -20,6 +20,7 @@ class AgeLimit(NamedTuple):
 
     @classmethod
     def of(cls, now_ms: int, kept_ms: int, points: Iterable[tuple[int, int]]) -> AgeLimit:
+        """Make the limit for a topic that keeps its messages for `kept_ms`. Each point is a log offset and an age in ms."""
         old = [0]
         young = [NOTHING]
         for phy, age_ms in points:

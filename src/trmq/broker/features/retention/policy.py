@@ -37,30 +37,38 @@ class BrokerRetention(RetentionPolicy):
         return self.elected is not None
 
     async def before_round(self) -> None:
+        """Let an elected broker tend its reserve of disk space. If descriptors are short, lend the reserved ones to the cleaner."""
         if self.elected is not None:
             await self.elected.before_round()
         self._reserve.lend_for_cleaning()
 
     def on_pressure(self) -> None:
+        """Tell each feature that the disk is filling."""
         for feature in self._features:
             feature.disk_is_filling()
 
     async def held_from(self) -> int:
+        """The lowest log offset that the retention of a single topic needs."""
         return await self._topics.held_from()
 
     def may_hold_more(self) -> bool:
+        """Whether the last answer of `held_from` may be too high by now."""
         return self._topics.may_hold_more()
 
     async def kept_from(self, wanted: int) -> int:
+        """The lowest log offset that a feature must keep even on a full disk. The cleaner wants to remove the log below `wanted`."""
         return min([await feature.kept_from(wanted) for feature in self._features])
 
     async def may_force(self) -> bool:
+        """Whether a segment may be removed only because the disk is full. Only a broker under elections can say no."""
         return self.elected is None or await self.elected.may_force()
 
     async def may_remove(self, end: int) -> bool:
+        """Whether the oldest segment, which ends at `end`, may go. False keeps it even on a full disk."""
         return await self._log_start.may_remove(end)
 
     async def on_removed(self, start: int, unexpired: int) -> None:
+        """Tell `LogStart` that the cleaner has removed the log below `start`."""
         await self._log_start.removed(start, unexpired)
 
     async def after_round(self) -> None:

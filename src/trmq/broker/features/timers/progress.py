@@ -41,6 +41,8 @@ class Progress(msgspec.Struct):
     """After a correction of the clock, `Worker` has looked through the timers below this offset for those that name a date."""
 
     def add(self, new: Done) -> None:
+        """Note that the entries of `new` are done. Drop the ranges that it or the floor covers, and keep the latest `DONE_MAX`."""
+
         def is_covered(old: Done) -> bool:
             return new.start <= max(old.start, self.floor) and old.end <= new.end and old.last <= new.last
 

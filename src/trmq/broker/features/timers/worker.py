@@ -409,6 +409,7 @@ class Worker:
 
     async def _commit(self, appends: list[Callable[[], None]]) -> None:
         """Call `appends` and commit, shielded from cancellation. Then wait for a synchronous flush, and for a key index that lags."""
+        # The log must not grow during a transfer of the master's role, or a topic's deletion. `paused` then waits for the end of that.
         # Wait outside the shield, because the pause may end only together with this master's role.
         while self._store.paused is not None:
             await self._store.paused()
@@ -417,7 +418,7 @@ class Worker:
             await write_all([partial(self._append, one) for one in appends], self._outlet.commit)
         if self._store.config.sync_flush:
             await self._service.flushed.reach(self._store.max_phy)
-        if self._store.keys_behind:
+        if self._store.keys_behind:  # a burst of timers must not outrun the key index
             await self._service.keys_indexed()
 
     def _append(self, append: Callable[[], None]) -> None:
@@ -429,6 +430,7 @@ class Worker:
             self._lose(str(error))
 
     def _put_progress(self) -> None:
+        """Append a record of the present `Progress`, from which the next master goes on. The caller commits it."""
         progress = self._pending.progress
         progress.floor = self._pending.floor()
         progress.eras = self._pending.eras.starts()

@@ -22,6 +22,7 @@ class Orphan(NamedTuple):
     noted_ms: int
 
     def away_ms(self, config: BrokerConfig, waited_s: float) -> int:
+        """How long the producers count as away, after the half message has waited `waited_s`. It is 0 if no absence was noted."""
         return self.noted_ms + round(waited_s * 1000) - config.transaction_check_interval if self.noted_ms else 0
 
 
@@ -43,6 +44,7 @@ class RestingOrphans:
     until: float = inf
 
     def add(self, orphan: Orphan, wait: tuple[int, float], circumstances: object, now: float, interval_s: float) -> None:
+        """Let one more orphan rest. The first one sets the time of the next common look, and the end of the rest."""
         if not self.waits:
             self.circumstances = circumstances
             self.look_at = now + interval_s

@@ -1,6 +1,6 @@
 """Rebuilds the `Ledger` of transactions from the log, when a broker becomes the master.
 
-`recover` reads the half queue and the op queue from two saved offsets on, which `Position` keeps. A half message that no op record names
+`recover` reads the half queue and the op queue from the offsets on that `Position` gives. A half message that no op record names
 may have ended all the same, because a crash can lose the op record. So `Results` looks for its *result*: the message that a commit, a check
 or a discard has stored. All this relies on the queues: a new master has dispatched its whole log.
 """
@@ -88,6 +88,7 @@ class Position:
         self._commit(offset, await loaded(self._store.disk, partial(self.first_op, offset)))
 
     def _commit(self, offset: int, first_op: int) -> None:
+        """Store both offsets. They describe this broker's own log, so a slave does not hand them back to its master."""
         self._offsets.commit(TRANSACTION_GROUP, OP_HALF_TOPIC, 0, first_op, hand_back=False)
         self._offsets.commit(TRANSACTION_GROUP, HALF_TOPIC, 0, offset, hand_back=False)
 

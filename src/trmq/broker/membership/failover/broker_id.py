@@ -56,6 +56,10 @@ async def claim_id(disk: Disk, config: BrokerConfig, controller: ControllerClien
 
 
 def _read(disk: Disk, path: str, config: BrokerConfig) -> tuple[int, str] | None:
+    """Read the broker id and its code from a file. None if that is missing or empty.
+
+    Raises `StoreMismatch` if the file has no valid id of this broker group.
+    """
     content = read_file(disk, path)
     if not content:
         return None

@@ -29,6 +29,7 @@ LISTED_S = 180.0
 
 
 async def retire_former_name(config: BrokerConfig, registration: Registration, remoting: RemotingClient) -> None:
+    """Retire the store's former brokerName at each name server, once that lists it no more. Gives up after `LISTED_S`."""
     done = set[str]()
     if registration.former_name in ("", config.broker_name):
         return
@@ -43,6 +44,7 @@ async def retire_former_name(config: BrokerConfig, registration: Registration, r
 
 
 async def _retire_if_down(config: BrokerConfig, remoting: RemotingClient, address: str, name: str) -> bool:
+    """Retire the broker group `name` at one name server, unless that still lists it. Returns whether it is retired there now."""
     ask = partial(remoting.request, address, timeout=ASK_S)
     answer = await ask(RequestCode.GET_BROKER_CLUSTER_INFO)
     if answer.code != ResponseCode.SUCCESS or name in decode_body(answer.body, ClusterInfo).broker_addr_table:

@@ -31,6 +31,7 @@ class ManualRoles:
         """The configuration has it already."""
 
     async def fit_tables(self) -> None:
+        """Before a round, apply the log's changes to the tables. A former master applies only deletions, and a lone broker nothing."""
         broker = self._broker
         opened = self._opened
         reader = self._reader
@@ -61,8 +62,10 @@ class ManualRoles:
         pass
 
     async def save(self) -> None:
+        """Save up to where the tables have the log's changes. A lone broker saves nothing."""
         if not self._is_alone():
             await self._reader.save()
 
     def _is_alone(self) -> bool:
+        """Whether this is a master that knows of no slave."""
         return not self._broker.is_slave and not self._opened.group_file.known.slaves

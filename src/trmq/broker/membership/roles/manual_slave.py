@@ -17,6 +17,7 @@ class ManualSlave(SlaveRole):
     """The last master, and the number of divergences. While both stay the same, a new link continues the log that the snapshots cover."""
 
     async def _find(self) -> MasterAddress:
+        """Find the master. Then save where its log ends, and that this slave has not copied its tables yet."""
         former_end = self._source.known_end
         former_history = self._history
         master = await super()._find()
@@ -31,6 +32,7 @@ class ManualSlave(SlaveRole):
         return master
 
     def _master_end_heard(self, end: int, *, is_leaving: bool) -> None:
+        """Note in the group file where the master's log ends, and whether the master has handed over."""
         super()._master_end_heard(end, is_leaving=is_leaving)
         self._opened.group_file.note_master_end(self._source.known_end, handed_over=is_leaving)
 

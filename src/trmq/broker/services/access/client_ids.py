@@ -27,10 +27,15 @@ class ClientIds:
         self._counts = Counter[str]()
 
     def owner(self, client_id: str, now: float) -> str | None:
+        """The user for whom this client id is reserved now, or None."""
         found = self._reserved.get(_key(client_id))
         return found.user if found is not None and now < found.until else None
 
     def reserve(self, client_id: str, user: str, now: float) -> None:
+        """Reserve the id for this user for `RESERVED_S`, unless the user has `IDS_OF_USER_MAX` others.
+
+        A former reservation of the id ends in any case. Some expired ones are removed too.
+        """
         key = _key(client_id)
         expired = [old for old, one in islice(self._reserved.items(), REMOVED_AT_ONCE) if one.until <= now]
         for old in (*expired, key):

@@ -30,13 +30,16 @@ def user_mark(guard: Guard, command: Command) -> str:
 
 
 def may_be_request(send: Command) -> bool:
-    """A quick test for each send. The properties have the name "i" in the short form of the header."""
+    """Whether the send may have REPLY_TO_CLIENT: a quick test for each send. The short header calls the properties "i"."""
     fields = send.ext
     return REPLY_TO_CLIENT in fields.get("i", "") or REPLY_TO_CLIENT in fields.get("properties", "")
 
 
 def mark_request(guard: Guard, clients: Clients[Connection], send: Command) -> None:
-    """Change the send's properties. A request that is forwarded, retried or moved by another user keeps its mark, or stays without one."""
+    """Append the mark of the signing user to the send's REPLY_TO_CLIENT.
+
+    A request that is forwarded, retried or moved by another user keeps its mark, or stays without one.
+    """
     for field in "i", "properties":
         properties = send.ext.get(field, "")
         address = property_of(properties, REPLY_TO_CLIENT)
@@ -51,6 +54,7 @@ def mark_request(guard: Guard, clients: Clients[Connection], send: Command) -> N
 
 
 def _is_copy(properties: str) -> bool:
+    """Whether the properties show that the message has been stored before."""
     return any(name in properties and property_of(properties, name) for name in OF_A_COPY)
 
 
@@ -61,4 +65,5 @@ def requester_of(guard: Guard, address: str) -> tuple[str, str]:
 
 
 def _knows_users_of_clients(guard: Guard) -> bool:
+    """Whether heartbeats must be signed, so that the broker knows the user of each client."""
     return guard.authenticates and RequestCode.HEART_BEAT not in guard.unsigned_codes

@@ -29,6 +29,7 @@ BLOCK_BYTES = 32
 
 @lru_cache(maxsize=8)  # a process may run several brokers
 def _key(credentials: Credentials) -> bytes:
+    """Derive the cipher's key from the brokers' inner credentials."""
     salt = f"trmq users: {credentials.access_key}".encode()
     return Scrypt(salt, length=64, n=1 << 14, r=8, p=1).derive(credentials.secret_key.encode())
 
@@ -40,6 +41,7 @@ class Seal:
         self._cipher = AESSIV(_key(credentials))
 
     def close(self, password: bytes, rights: object) -> bytes:
+        """Encrypt the password, so that `open` returns it only with the same key and the same `rights`."""
         return self._cipher.encrypt(password + b"\x80" + bytes(-(len(password) + 1) % BLOCK_BYTES), [msgspec.json.encode(rights)])
 
     def open(self, sealed: bytes, rights: object) -> bytes | None:

@@ -24,6 +24,7 @@ class Conflicts:
         self._refused: dict[tuple[str, str], None] = {}
 
     def found(self, group: str, topics: str, client_id: str) -> None:
+        """Count and log that a heartbeat has shown different subscriptions in this group."""
         self._note(group)
         logger.warning("%s; the heartbeat of client %r showed it", different_subscriptions(group, topics), client_id)
 
@@ -43,6 +44,7 @@ class Conflicts:
         return reason
 
     def _note(self, group: str) -> None:
+        """Count a conflict, and put its group first among the latest ones."""
         self._count += 1
         self._latest = dict.fromkeys([group, *self._latest][:NAMED_MAX])
 

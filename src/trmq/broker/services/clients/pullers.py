@@ -23,6 +23,7 @@ class Pullers(Generic[C]):
         self._table: OrderedDict[tuple[str, str, int], weakref.ref[C]] = OrderedDict()
 
     def get(self, group: str, topic: str, queue_id: int) -> C | None:
+        """The connection that has last pulled this queue for the group. None if it is unknown or gone."""
         found = self._table.get((group, topic, queue_id))
         return None if found is None else found()
 

@@ -18,6 +18,7 @@ class GroupRefusals:
         self._last: OrderedDict[str, tuple[float, str]] = OrderedDict()
 
     def note(self, group: str, reason: str, now: float) -> None:
+        """Keep this as the group's last refusal. Beyond `GROUPS_MAX` groups, drop the oldest. Ignore an empty or too long name."""
         if 0 < len(group) <= GROUP_LENGTH_MAX:
             self._last.pop(group, None)
             self._last[group] = now, reason

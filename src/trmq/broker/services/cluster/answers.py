@@ -20,6 +20,7 @@ UNCOMMITTED = "the replicas did not confirm the message within slaveTimeout: it 
 
 
 def committed_frames(rule: CommitRule, batch: PendingBatch, flushed: int, held: int) -> list[bytes]:
+    """Encode the answers to a batch of sends, by the table above. The log is committed up to `held`, and flushed up to `flushed`."""
     if batch.answers[-1].end <= min(held, rule.copied):
         return batch.frames(flushed, held)
     frames = []

@@ -23,6 +23,7 @@ TIME_DIGITS_MAX = 14
 
 
 async def note_missed_change(client: RemotingClient, config: BrokerConfig, changed_ms: int) -> None:
+    """Leave the time of a user's change at the name servers. One that does not answer is skipped."""
     await _ask_name_servers(client, config, RequestCode.PUT_KV_CONFIG, value=str(changed_ms))
 
 
@@ -39,7 +40,7 @@ async def refuse_old_rights(client: RemotingClient, config: BrokerConfig, last_s
 
 
 async def _ask_name_servers(client: RemotingClient, config: BrokerConfig, code: int, **more: str) -> list[str]:
-    """The values in the answers."""
+    """Send a request about this group's note to all name servers at once. Returns the values of those that answer."""
     fields = {"namespace": NAMESPACE, "key": config.broker_name, **more}
     values = []
 

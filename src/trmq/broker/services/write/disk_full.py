@@ -31,6 +31,7 @@ class DiskFullReporter:
         return store.refuse_writes or self.last
 
     def refused(self, error: Exception) -> None:
+        """Note why a request was refused, and warn at most every `AGAIN_S`. A lack of descriptors does not set `refusal`."""
         self.last = str(error)
         if not isinstance(error, TooManyFiles):
             self.refusal.set()

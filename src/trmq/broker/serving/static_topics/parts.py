@@ -38,6 +38,7 @@ def proof(command: Command, trail: str | None, parts: Sequence[Part]) -> dict[st
 
 
 def naming(topic: str, part: Part) -> dict[str, str]:
+    """The header fields that name the physical queue of this part."""
     return {"topic": topic, "queueId": str(part.queue_id), "lo": "false"}
 
 

@@ -15,7 +15,7 @@ from trmq.wire.command import Command, encode_response
 
 
 def problem(config: BrokerConfig, group_file: GroupFile) -> str:
-    """ "" if the log lacks nothing, or if the broker is never elected."""
+    """Tell the operator what the log lacks, and what to do. It is "" if the log lacks nothing, or if the broker is never elected."""
     if not (lack := group_file.lack) or config.async_learner:
         return ""
     if not config.is_slave:
@@ -27,12 +27,13 @@ def problem(config: BrokerConfig, group_file: GroupFile) -> str:
 
 
 def report(config: BrokerConfig, group_file: GroupFile) -> dict[str, str]:
-    """For GET_BROKER_RUNTIME_INFO."""
+    """The keys of GET_BROKER_RUNTIME_INFO that say what the log lacks. Empty if it lacks nothing."""
     start = group_file.lacks_from
     return {} if start is None else {"trmqLacksFrom": str(start), "trmqLacks": problem(config, group_file)}
 
 
 def refuse(group_file: GroupFile, command: Command) -> Answer:
+    """The error answer of a broker whose log lacks older records. A pull gets SYSTEM_BUSY, and a one-way request nothing."""
     is_pull = command.code in (RequestCode.PULL_MESSAGE, RequestCode.LITE_PULL_MESSAGE)
     code = ResponseCode.SYSTEM_BUSY if is_pull else ResponseCode.SERVICE_NOT_AVAILABLE
     return None if command.is_oneway else encode_response(command, code, remark=f"service not available now: {group_file.lack}")

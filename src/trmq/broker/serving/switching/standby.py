@@ -37,13 +37,17 @@ def with_log_state(store: Store, forced_tails: ForcedTails, failover: Failover, 
 
 
 def _complete_until_ms(store: Store, failover: Failover) -> int:
+    """The corrected store time at the log offset of the newest of `failover.marks`, or 0 if it is unknown."""
     if (mark := failover.marks.newest()) is None or not (stored_ms := store.time_at(mark.phy)):
         return 0
     return store.corrected(mark.phy, stored_ms)
 
 
 def _behind_s(store: Store, rule: CommitRule, broker_id: int) -> float:
-    """A standby that this master has never heard lacks at least the master's own epoch."""
+    """The age in seconds of the oldest committed record that this standby lacks, or 0.
+
+    A standby that this master has never heard lacks at least the master's own epoch.
+    """
     end = max(rule.replicas.last_ack(broker_id, rule.start), store.min_phy)
     if end >= rule.committed or not (stored_ms := store.stored_from_ms(end)):
         return 0.0

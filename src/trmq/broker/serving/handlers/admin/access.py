@@ -76,6 +76,7 @@ def copy_user(round_: Round, conn: Connection, command: Command) -> HandlerSteps
     """Add a user of another broker group, with its policies, its sealed passwords and its send limit. `trmq cluster add` uses this.
 
     The body is one user's part of another group's answer to TRMQ_GET_USERS. A user that this group has stays as it is.
+    `server.requests` reserves this request for Super users, so a copied Super user needs no further check.
     """
     broker = round_.broker
     name = command.header(OneUser).username
@@ -85,7 +86,7 @@ def copy_user(round_: Round, conn: Connection, command: Command) -> HandlerSteps
     rate = (given.send_rates or {}).get(name, 0)
     if user is None or user.name != name or (rate and rate not in RATES):
         raise invalid("the body lacks the user of the header, or has a wrong limit for it: use `trmq cluster add`")
-    if _changeable(broker, conn, command, name) is None:
+    if _changeable(broker, conn, command, name) is None:  # the request is allowed, and the user does not exist yet
         if not (passwords := broker.users.passwords_of(user)):
             remedy = "give both groups the same value, or create the users with `trmq user apply`"
             raise invalid(f"it was sealed with other innerClientAuthenticationCredentials: {remedy}")
@@ -206,7 +207,7 @@ def _passwords_after(broker: BrokerProcess, name: str, change: UserInfo) -> tupl
     """Return the passwords that the user has after this change, the newest first.
 
     `password` replaces all passwords. `trmq_added_password` adds a new one, and the present one stays valid as the old password.
-    `trmq_old_password=False` removes the old password.
+    `trmq_old_password=False` removes the old password, but only in a change that has neither of these two.
     """
     if (password := _password(change.password)) is not None:
         return (password,)
@@ -327,6 +328,10 @@ def get_user(round_: Round, conn: Connection, command: Command) -> Answer:
 
 
 def list_users(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
+    """Answer with the settings of the users whose names contain `filter`.
+
+    With `MARK_CONFIGURED`, the answer also says which of them the broker's configuration sets.
+    """
     broker = round_.broker
     part = command.header(ListUsers).filter or ""
     marked = broker.users.configured if MARK_CONFIGURED in command.ext else ()
@@ -338,7 +343,7 @@ def list_users(round_: Round, conn: Connection, command: Command) -> HandlerStep
 
 
 def get_acl(round_: Round, conn: Connection, command: Command) -> Answer:
-    """Answer with a user's policies. The body is empty if the user has no entries."""
+    """Answer with a user's policies. The body is empty if the user has no entries. An unknown user is an error."""
     if (user := round_.broker.users.get(_name_of(command.header(OneAcl).subject))) is None:
         raise invalid("The subject is not exist.")
     info = _acl_info(user.name, user.entries)
@@ -346,6 +351,7 @@ def get_acl(round_: Round, conn: Connection, command: Command) -> Answer:
 
 
 def list_acls(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
+    """Answer with the users' policies. A subject must contain `subject_filter`, and an entry's resource `resource_filter`."""
     header = command.header(ListAcls)
 
     def shown(user: User) -> AclInfo | None:

@@ -330,6 +330,7 @@ def topics_of_group(round_: Round, conn: Connection, command: Command) -> Handle
 
 
 def subscription_of_group(round_: Round, conn: Connection, command: Command) -> Answer:
+    """Answer with a connected group's subscription to one topic. The answer has no subscription if the broker knows none."""
     header = command.header(QuerySubscriptionByConsumer)
     known = round_.broker.clients.consumers.get(header.group)
     found = None if known is None else known.subscriptions.get(header.topic or "")

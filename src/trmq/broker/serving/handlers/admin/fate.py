@@ -66,6 +66,7 @@ NO_INDEX = "The broker has no key index, so it cannot find retries, dead letters
 
 
 def message_fate(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
+    """Answer with what has become of one message in each consumer group, as far as the caller's rights allow."""
     broker = round_.broker
     opened = round_.opened
     header = command.header(GetMessageFate)

@@ -156,6 +156,7 @@ def _is_standard_json(text: bytes) -> bool:
 
 
 def delete_group(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
+    """Delete one group, with the retry topics of its pops. With `clean_offset`, delete its offsets too."""
     header = command.header(DeleteSubscriptionGroup)
     return (yield from _delete(round_, command, [header.group_name], clean_offsets=bool(header.clean_offset)))
 

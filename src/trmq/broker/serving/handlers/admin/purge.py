@@ -31,6 +31,7 @@ TOO_FEW_COPIES = (
 
 
 def purge_topic(round_: Round, conn: Connection, command: Command) -> Answer:
+    """Hide all messages that a topic has now. A system, compaction, lite or static topic is refused."""
     broker = round_.broker
     topic = command.header(PurgeTopic).topic
     if (config := broker.topics.get(topic)) is None:

@@ -64,6 +64,7 @@ def consumer_connections(round_: Round, conn: Connection, command: Command) -> H
 
 
 def producer_connections(round_: Round, conn: Connection, command: Command) -> Answer:
+    """List the connected members of a producer group. A group without members is an error."""
     group = command.header(GetProducerConnectionList).producer_group
     members = round_.broker.clients.producers.get(group)
     if not members:

@@ -1,4 +1,7 @@
-"""The requests about the tail files of a forced switch. A tail has messages of all topics and the sealed users."""
+"""The requests about the tail files of a forced switch. A tail has messages of all topics and the sealed users.
+
+A tail file keeps records that a broker had to cut off its log after such a switch. An operator resends them, or gives them up.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +17,12 @@ from trmq.wire.tails import ForcedTailList, ReadTail, SettleTail
 
 
 def list_tails(round_: Round, conn: Connection, command: Command) -> Answer:
+    """Answer with this broker's tail files that are neither resent nor given up yet."""
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(ForcedTailList(list(round_.broker.forced_tails.tails.values()))))
 
 
 def read_tail(round_: Round, conn: Connection, command: Command) -> Answer:
+    """Answer with one piece of a tail file, from the byte `position` on. A position outside the file is refused."""
     header = command.header(ReadTail)
 
     async def work() -> bytes:
@@ -27,6 +32,7 @@ def read_tail(round_: Round, conn: Connection, command: Command) -> Answer:
 
 
 def settle_tail(round_: Round, conn: Connection, command: Command) -> Answer:
+    """Mark a tail file as resent or as given up, so that it is listed no more. This only renames the file, and resends nothing."""
     header = command.header(SettleTail)
     return after(
         partial(round_.broker.forced_tails.settle, header.name, given_up=header.given_up), encode_response(command, ResponseCode.SUCCESS)

@@ -184,6 +184,7 @@ def reserved(topics: TopicTable, topic: str) -> bool:
 
 
 def delete_topic(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
+    """Delete one topic, with its queues, its consumers' offsets, and the retry topics that pop consumers made for it."""
     return (yield from _delete_with_retries(round_, command, [command.header(DeleteTopic).topic]))
 
 
@@ -295,6 +296,7 @@ def topic_stats(round_: Round, conn: Connection, command: Command) -> HandlerSte
 
 
 def system_topics(round_: Round, conn: Connection, command: Command) -> Answer:
+    """Answer with the sorted names of this broker's system topics."""
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(TopicList(topic_list=sorted(round_.broker.topics.system))))
 
 

@@ -45,6 +45,10 @@ SHARE_MAX = 4_096
 
 
 def query_assignment(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
+    """Answer with the queues of a topic that this consumer shall read, and whether it pulls or pops them.
+
+    If the broker cannot tell, the answer has no list, and the consumer keeps its queues.
+    """
     broker = round_.broker
     asked = yield from decode_in_steps(command.body, QueryAssignmentRequestBody)
     if max(map(len, (asked.topic, asked.consumer_group, asked.client_id, asked.strategy_name, asked.message_model))) > NAME_CHARS_MAX:

@@ -379,6 +379,7 @@ def _confirmed(round_: Round, command: Command, header: UpdateConsumerOffset, re
 @or_logical(max_offset)
 @waits_for_the_disk
 def get_max_offset(round_: Round, conn: Connection, command: Command) -> Answer:
+    """Answer with a queue's end: the offset behind its last message. It is 0 if the queue does not exist."""
     opened = round_.opened
     if "Topic" in command.ext and "topic" not in command.ext:  # an old Go client uses these field names
         ext = {"topic": command.ext["Topic"], "queueId": command.ext.get("QueueId", "")}
@@ -391,6 +392,7 @@ def get_max_offset(round_: Round, conn: Connection, command: Command) -> Answer:
 @or_logical(min_offset)
 @waits_for_the_disk
 def get_min_offset(round_: Round, conn: Connection, command: Command) -> Answer:
+    """Answer with the first offset that a queue still has. It is 0 for a compaction queue, and if the queue does not exist."""
     header = command.header(GetMinOffset)
     return _offset(command, round_.opened.compaction.min_offset(header.topic, header.queue_id))
 

@@ -618,6 +618,7 @@ def _line_up(round_: Round, conn: Connection, command: Command, header: PullMess
 
 
 def _new_hold(round_: Round, conn: Connection, command: Command, header: PullMessage, wait_ms: int) -> Hold[Connection]:
+    """Make the entry for a pull that waits up to `wait_ms`. A long filter makes it weigh more."""
     broker = round_.broker
     deadline = trio.current_time() + wait_ms / 1000
     header = replace(header, last_read=None, proxy_froward_client_id=None)

@@ -111,6 +111,7 @@ def _warn(conn: Connection, outcome: str, cause: str) -> None:
 
 
 def _take_back_large(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
+    """Let other connections run first, and then serve the send-back of a large message."""
     yield
     answer = _take_back(round_, conn, command, at_once=False)
     assert answer is not False
