@@ -94,7 +94,11 @@ class TailTruncated(FeatureEvent):
 
 @recorded
 class ServiceResumed(FeatureEvent):
-    """A whole group met one fault that does not end, or a transfer. After `seconds`, a new send had got SEND_OK at a right master."""
+    """A whole group met one fault that does not end, or a transfer. After `seconds`, a new send had got SEND_OK.
+
+    `seconds` is infinite if the scenario has waited in vain. After a transfer, its target must first be the only master. With a single
+    slow slave, the SEND_OK must come within that slave's delay. With slow slaves, `seconds` begins a few seconds after the fault.
+    """
 
     why: str
     seconds: float
@@ -169,15 +173,24 @@ class Survival:
                     self.promised_from = math.inf
 
     def takes_data(self, stop: NodeStopped) -> bool:
-        """Whether this stop may cost a broker records: its disk is lost, or its page cache under ASYNC_FLUSH."""
+        """Whether this stop may cost a broker records: its disk is lost, or its page cache under ASYNC_FLUSH.
+
+        A crash of the operating system ("os") counts as a power cut.
+        """
         return stop.node in self.group.brokers and (stop.how == "disk" or (stop.how in ("os", "power") and not self.group.sync_flush))
 
     def survives(self) -> bool:
-        """Whether the table on this page allows all the faults since the group was last whole."""
+        """Whether the table on this page allows all the faults since the group was last whole.
+
+        No branch deals with a forced switch: the clauses of `sites` judge that.
+        """
+        # The row "damaged tail". It counts brokers, so several damaged tails of one broker are one.
         if self.damaged:
             return len(self.damaged) == 1 and not self.forgot
+        # The rows "power cut under ASYNC_FLUSH" and "lost disk". Only a lost disk under a vote allows other faults beside it.
         if len(self.forgot) == 1:
             return self.faults == 1 or (self.group.mode == "vote" and self.forgot[0].how == "disk")
+        # The first two rows allow any number of faults that take no data. No row allows two that do.
         return not self.forgot
 
 
@@ -386,6 +399,8 @@ def a_majority_has_it(history: History) -> Witnesses:
     ),
 )
 def members_have_everything(history: History) -> Witnesses:
+    # `holders` and `logs` say what the brokers had at the moment of the event. Under SYNC_FLUSH, only durable bytes are recorded there.
+    # A history without a SyncStateSet has nothing to judge, so the loop skips it.
     members: tuple[str, ...] = ()
     acks: list[SendAcknowledged] = []
     for event, model in with_survival(history) if any(history.all(SyncStateSetChanged)) else ():
@@ -397,6 +412,7 @@ def members_have_everything(history: History) -> Witnesses:
         elif isinstance(event, SyncStateSetChanged):
             members = event.members
             for member, log in zip(members, event.logs, strict=True):
+                # The first promised send that this member's log lacks, or None.
                 lacks = next((ack for ack in acks if ack.began > model.promised_from and not holds(log, ack)), None)
                 yield (event, member, lacks), lacks is None or member in excused
 
@@ -558,6 +574,8 @@ def only_uncommitted_tails_are_truncated(history: History) -> Witnesses:
     mutants=("a_silent_slave_stays_in_the_set", "a_master_without_slaves_stays"),
 )
 def one_lasting_fault_stops_no_sends(history: History) -> Witnesses:
+    # Only the time is judged here. The scenario sets up each case of the clause, and decides which SEND_OK counts: see `ServiceResumed`
+    # and tests/property/decisions/failover_drills.py.
     for resumed in history.all(ServiceResumed):
         yield resumed, resumed.seconds <= HEALS_S
 

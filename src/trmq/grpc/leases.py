@@ -96,6 +96,7 @@ class PushReceive(msgspec.Struct, eq=False):
     """Its broker has answered that it cannot keep leases, so this endpoint renews them."""
 
     def mark_arrived(self) -> None:
+        """The callback of the response's watch (`when_in_time`): the client has answered the ping before the call's deadline."""
         self.arrived = True
 
     def client_has_messages(self, now: float) -> bool:
@@ -279,7 +280,12 @@ class Leases:
         return lease.receipt
 
     def give_back(self, lease: Lease) -> Flow[None]:
-        """Make a message visible at once, without counting this delivery. If that fails, it comes again when its lease ends."""
+        """Make a message visible at once, without counting this delivery. If that fails, it comes again when its lease ends.
+
+        This is for a pop whose messages the client will not get: its call has ended meanwhile, for example, or it has lost its right.
+        Such a lease was never in `tracked`. The messages of a lost response are not given back here: see `begin` and `keeper`.
+        """
+        # The invisible time is 0, with `suspend`.
         return ignoring_errors(self.change(InternalCaller(), 0, True, lease))
 
     def dead_letter(self, caller: Caller, message_id: str, lease: Lease, *, asked_with: str = "") -> Flow[None]:
@@ -315,11 +321,13 @@ class Leases:
     def _is_stored(self, caller: Caller, message_id: str, lease: Lease) -> Flow[bool]:
         """Whether the log offset in the receipt is that of this message. The broker copies whatever record it finds at that offset."""
         handle, phy_offset, _ = lease.receipt
+        # The handle's flag says whether the message was popped from the topic itself or from a retry topic.
         topic = real_topic(lease.topic, lease.group, handle.flag)
         try:
             body = (
                 yield from self._request(caller, lease, RequestCode.VIEW_MESSAGE_BY_ID, ViewMessage(offset=phy_offset, topic=topic))
             ).body
+            # `[0]` is the list of the intact records. It is empty if the bytes are no record. The broker's name is not needed, hence "".
             for one in decode_intact(body, "", Received)[0]:
                 # After a failover that lost the end of the log, another message may have this offset.
                 if (one.queue.topic, one.message_id) == (topic, message_id):
@@ -330,8 +338,9 @@ class Leases:
                     units = fastjson.loads(body or b"{}").get("queueData") or ()
                     return any(unit.get("physicOffset") == phy_offset for unit in units)
         except RemoteRefused as error:
-            # The endpoint has a Normal user that may not send these requests. The check is not needed then: for such a user, the broker
-            # itself copies only a real record of a topic that the user may read.
+            # An endpoint beside an application signs with that application's Normal user (see `own_user`), which may not send these
+            # requests. The check is not needed then: for such a user, the broker itself copies only a real record of a topic that the
+            # user may read.
             if lacks_right(error):
                 return True
             # A broker answers SYSTEM_ERROR if no record begins at the offset.

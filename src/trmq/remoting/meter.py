@@ -43,7 +43,10 @@ class Histogram:
         self.sum += value * count
 
     def absorb(self, finer: Histogram, scale: float = 1) -> Histogram:
-        """Add the counts of `finer` to this histogram, and return it. The bounds of `finer`, times `scale`, must include these bounds."""
+        """Add the counts of `finer` to this histogram, and return it. The bounds of `finer`, times `scale`, must include these bounds.
+
+        The metrics use this to publish a histogram with other buckets. `scale` converts the unit: it is 1000 from ms to microseconds.
+        """
         for bound, count in zip((*finer.bounds, float("inf")), finer.counts, strict=True):
             self.counts[bisect_left(self.bounds, bound * scale)] += count
         self.sum += finer.sum * scale
@@ -61,9 +64,12 @@ class RequestMeter(dict[tuple[int, int], Histogram]):
     def __init__(self, now: Callable[[], float]) -> None:
         self.now = now
         self.successes: dict[int, Histogram] = {}
-        """The histograms with response code 0, by request code. Requests that are answered at once add to them directly."""
+        """The histograms with response code 0, by request code. Requests that are answered at once add to them directly, without
+        building a pair of codes."""
 
     def __missing__(self, codes: tuple[int, int]) -> Histogram:
+        # Unknown codes share their histograms, or a client could create any number of them. Such a code never becomes a key, so each of
+        # its requests comes here, and must find the shared histogram.
         request = codes[0] if codes[0] in _KNOWN else NO_CODE
         response = codes[1]
         times = self.setdefault((request, response), Histogram(BOUNDS_MS))

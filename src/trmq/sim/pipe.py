@@ -19,8 +19,8 @@ WINDOW = 64 * 1024
 class Tap(Protocol):
     """Observes every connection of a network.
 
-    `read` gets b"" at the end of a stream. `ended` means that the pipe takes no more data. `by` is the host that closed it, or "" after
-    a reset.
+    `read` gets the bytes that the receiver has just taken, and b"" at the end of a stream. `ended` means that the pipe takes no more data.
+    `by` is the host that closed it, or "" after a reset.
     """
 
     def opened(self, there: Pipe, back: Pipe) -> None: ...
@@ -189,8 +189,10 @@ class Pipe:
         pieces = []
         room = size_max
         if links.split and self.rng.random() < 0.5:
+            # Reads below 64 bytes are favoured. A size from the whole of a large buffer would seldom cut a short frame.
             room = self.rng.randrange(1, room + 1) if room < 64 or self.rng.random() < 0.5 else self.rng.randrange(1, 64)
         if self.drop_after is not None:
+            # Stop exactly at that byte. The socket resets the connection when `drop_after` is 0.
             room = min(room, self.drop_after)
         while room and queue and queue[0][0] <= now:
             arrival, piece = queue.popleft()

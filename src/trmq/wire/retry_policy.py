@@ -27,6 +27,7 @@ REASON_MAX = 500
 UNUSED = FIRST_RETRY_LEVEL - 1
 """The number of entries at the start of `next` that come before the first retry's."""
 EXPONENT_MAX = 32
+"""Bounds the power in `Exponential.delay_ms`. A huge count of retries would else make a huge integer."""
 GRPC_DELAY_MS_MAX = 12 * 3_600_000
 """The longest delay that `grpc_delay_ms` takes from a policy."""
 Long = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
@@ -60,7 +61,7 @@ class _Policy(msgspec.Struct, rename="camel"):
 
 
 def check_policy(policy: Mapping[str, Any]) -> str | None:
-    """Why `policy` is not valid, or None if it is."""
+    """Why `policy` is not valid, or None if it is. The broker and the tools check a group's policy with this before it is stored."""
     try:
         msgspec.convert(policy, _Policy)
     except msgspec.ValidationError as error:
@@ -94,7 +95,10 @@ def listed_policy(delays_ms: Sequence[int]) -> dict[str, Any]:
 
 
 def level_for(delay_ms: int, levels_ms: Sequence[int] = DELAY_LEVELS_MS) -> int:
-    """The shortest delay level that is not shorter than `delay_ms`, or else the longest."""
+    """The shortest delay level that is not shorter than `delay_ms`, or else the longest.
+
+    This rounds a policy's delay for a retry that waits in a delay level. Levels count from 1, and `levels_ms` need not be in order.
+    """
     levels = sorted((ms, level) for level, ms in enumerate(levels_ms, 1))
     return next((level for ms, level in levels if ms >= delay_ms), levels[-1][1])
 

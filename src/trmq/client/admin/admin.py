@@ -98,6 +98,7 @@ class Admin:
         self.name_servers = instance.name_servers
         self._instance = instance
         self._groups = BrokerGroups(instance)
+        # Asks the broker groups of a topic what has happened to a message, and which messages wait.
         self.inquiries = Inquiries(self._groups, self.route, self._broker_groups)
         self._lacking: dict[str, list[str]] = {}
         """Topic -> the broker groups that its last `topic_stats` lacked. This keeps the warning from being repeated."""

@@ -20,15 +20,19 @@ class Positions:
         self.topic = topic
         self.offsets: dict[MessageQueue, int] = {}
         self.chosen: dict[MessageQueue, int] = {}
-        """Offsets that the program gave to `seek`. An entry goes when a broker has shown to which log the offset belongs."""
+        """Offsets that the program gave to `seek`. An entry goes when a broker has shown to which log the offset belongs.
+
+        An entry counts only while it equals the position, so it need not go when messages are read."""
         self.chosen_ms: dict[MessageQueue, int] = {}
-        """The wall-clock time of each queue's last `seek`."""
+        """The wall-clock time of each queue's last `seek`. A pull at a `chosen` offset tells the broker how long ago that was. So the
+        broker sees whether the topic was created again since."""
         self.seeks = 0
         """Counts the seeks. By it, `getmany` sees that another task has chosen a position during a fetch."""
         self.trails: defaultdict[MessageQueue, Trail] = defaultdict(Trail)
         """The messages that were returned before each position. With them, a broker checks that the position belongs to its log."""
         self._instance = instance
         self.home = instance.home
+        """Gives the broker group that serves a queue. Only in a static topic does that differ from the queue's broker name."""
         self._route: TopicRoute | None = None
         self._new: list[MessageQueue] = []
         self._gone: set[MessageQueue] = set()
@@ -50,7 +54,10 @@ class Positions:
         self._gone = {queue for queue in self.offsets if queue not in readable and queue.broker_name in names}
 
     def added(self) -> list[MessageQueue]:
-        """The new queues whose broker answers."""
+        """The queues that the topic has gained, and whose broker answers. They have no position until the reader calls `add`.
+
+        The other `new` queues are left for a later call, so that `getmany` does not wait for a lost broker to learn where they begin.
+        """
         self._compare()
         return [queue for queue in self._new if self.answers(self.home(queue))]
 
@@ -81,6 +88,8 @@ class Positions:
     def advance(self, batch: Batch) -> None:
         """Move past the messages of a batch that is being returned."""
         self.offsets |= batch.moved
+        # `batch.trails` has a new trail where a broker's answer without messages has moved a position, or has confirmed a chosen one.
+        # That trail shows to which log the position belongs, so the position is no longer a chosen one.
         self.trails |= batch.trails
         for queue in batch.trails:
             self.chosen.pop(queue, None)

@@ -110,7 +110,7 @@ def describe_slave(ha: HARuntimeInfo, index: int) -> dict[str, Any]:
     """A slave as its master sees it; `ack_offset` is the next byte it wants."""
     slave = ha.ha_connection_info[index]
     return {
-        "address": slave.addr.removeprefix("/"),
+        "address": slave.addr.removeprefix("/"),  # Java writes a socket's address with a slash in front
         "ack_offset": slave.slave_ack_offset,
         "lag_bytes": slave.diff,
         "bytes_per_s": slave.transferred_byte_in_second,
@@ -149,7 +149,10 @@ def refuses(report: BrokerReport) -> str:
 
 
 def _other_problem(report: BrokerReport) -> str:
-    """The first of: a slave's problem with replication, the failure to get the replication status, and what the broker lacks. Or ""."""
+    """The first of: a slave's problem with replication, the failure to get the replication status, and records that its log lacks. Or "".
+
+    `trmqLacks` is the broker's own sentence about those records. At a master, `haProblem` is its last refusal of a slave.
+    """
     return ("" if is_master(report) else report.runtime.get("haProblem")) or report.ha_error or report.runtime.get("trmqLacks", "")
 
 
@@ -159,7 +162,10 @@ def is_master(report: BrokerReport) -> bool:
 
 
 def max_offset(report: BrokerReport) -> int | None:
-    """The end offset of the broker's log, or None if it is unknown."""
+    """The end offset of the broker's log, or None if it is unknown.
+
+    A master's replication status has it. For any other broker, the runtime info comes first, and then the status of its link to the master.
+    """
     if report.ha is not None and report.ha.master:
         return report.ha.master_commit_log_max_offset
     text = report.runtime.get("commitLogMaxOffset", "")

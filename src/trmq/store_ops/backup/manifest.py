@@ -39,6 +39,7 @@ class Manifest(msgspec.Struct, frozen=True, rename="camel"):
 
     @property
     def used(self) -> int:
+        """The bytes of all files, without the holes of sparse files. A restore shows its progress against this total."""
         return sum(file.used for file in self.files.values())
 
 

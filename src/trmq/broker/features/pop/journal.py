@@ -102,10 +102,16 @@ _decode = msgspec.json.Decoder(list[Span]).decode
 
 
 def record_at(store: Store, topic: str, queue_id: int, offset: int) -> bytes | None:
-    """The record at this queue offset. None if it has expired. Raises `NotInMemory`, `CorruptRecord`, or one of `UNUSABLE`."""
+    """The record at this queue offset. None if it has expired. Raises `NotInMemory`, `CorruptRecord`, or one of `UNUSABLE`.
+
+    The journal has only the offsets of popped messages. This reads such a message from its own queue, for example to deliver it again. The
+    offset must be below the queue's end.
+    """
+    # At most one message and one byte. A pull returns its first message even if that is larger.
     pull = store.pull(topic, queue_id, offset, 1, 1)
     if pull.next_offset <= offset:
         raise Unreadable(f"queue {queue_id} of {topic} lacks unit {offset}: run `trmq store check`")
+    # If the record is gone, the pull has found nothing, or has gone on to a later record.
     return b"".join(pull.slices) if pull.count and pull.next_offset == offset + 1 else None
 
 
@@ -146,7 +152,7 @@ class Journal:
         self.end = 0
         """The queue offset after the last appended record."""
         self.gaps = 0
-        """How many records were found missing since the last snapshot began."""
+        """How many records were found missing since the last snapshot began. The next snapshot makes up for them."""
         self.deferred: list[Span] = []
         """The spans that go in front of those of the next record."""
         self.blocked: Callable[[], Awaitable[None]] | None = None
@@ -216,6 +222,7 @@ class Journal:
 
     def _append_each_deferred(self) -> None:
         """Append each deferred span as a record of its own. A span that is still too large counts as a gap."""
+        # `append` must find the list empty, or it would put all spans in front again. After an error, the unwritten ones return to it.
         rest = self.deferred
         self.deferred = []
         try:
@@ -307,8 +314,11 @@ class Replay:
     def _opens_resends(self, one: Span, phy: int) -> bool:
         """Whether this span starts a group in the queue of its resent dead letters. It counts although it is before that queue's messages.
 
-        The group's start is written before the first of them. If the master is killed before it has saved its offsets, only this span says
-        that the group reads that queue.
+        An operator may *resend* a group's dead letters. If the group only pops, the copies go to its retry topic for pops. The broker
+        writes the group's start in that queue before it stores the first copy. If the master is killed before it has saved its offsets,
+        only this span says that the group reads that queue.
+
+        The span is not needed if the group has an offset there. It is void if the topic was deleted after it.
         """
         is_first = one.anew and one.start == 0 and one.place.topic.startswith(RETRY_PREFIX)
         return is_first and self._offsets.query(*one.place) is None and not self._deleted.covers(one.place.topic, phy)

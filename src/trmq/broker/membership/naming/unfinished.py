@@ -1,4 +1,10 @@
-"""Finds out whether a master has unfinished messages: waiting ones, or those that a group has not read. `roster` publishes that."""
+"""Finds out whether a master has unfinished messages: waiting ones, or those that a group has not read.
+
+`roster` publishes that at the name servers. So it is known even while the broker group is down.
+
+A queue is *closed* if it has files, but the store has not opened them. `Store.find_queue` opens it, which may read the disk. `opened` is
+the `OpenStore`, and `opened_max` limits the closed queues that one search opens.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +35,8 @@ MANY_QUEUES = 256
 async def find_unfinished(opened: OpenStore, opened_max: int | None) -> bool | None:
     """Whether there are unfinished messages. None if the search cannot tell.
 
-    It opens at most `opened_max` closed queues. If that is None, only the open queues count.
+    It opens at most `opened_max` closed queues. If that is None, it opens none, and only the open queues count. `roster` passes None
+    after a search has found all queues finished, because only a queue in use can change.
     """
     with suppress(LogError):  # the readers of a damaged queue report it
         is_loaded = await _is_loaded(opened)
@@ -40,6 +47,7 @@ async def find_unfinished(opened: OpenStore, opened_max: int | None) -> bool | N
 
 
 async def _end_of(store: Store, topic: str, queue_id: int) -> int:
+    """The queue offset after the queue's last message. 0 if there is no such queue."""
     queue = await loaded(store.disk, partial(store.find_queue, topic, queue_id))
     return 0 if queue is None else queue.index.max_offset
 
@@ -54,10 +62,13 @@ async def _is_loaded(opened: OpenStore) -> bool:
 
 async def _has_waiting(opened: OpenStore) -> bool:
     """Whether there are delayed messages, pending timers or open transactions."""
+    # A level's `offset` is that of its next message to deliver.
     for level in list(opened.delay.levels):
         if await _end_of(opened.store, SCHEDULE_TOPIC, level.queue_id) > level.offset:
             return True
     timers = () if opened.timers.pending is None else opened.timers.pending.parts()
+    # A `census.Part` describes the waiting records of one block of a queue, and `size` is their number. With `recalls`, they are records
+    # that cancel timers. Each of those is taken to cancel one pending timer: the records are not read to check that.
     return sum(-part.size if part.recalls else part.size for part in timers) > 0 or any(opened.transactions.parts())
 
 
@@ -65,12 +76,15 @@ async def _has_unread(opened: OpenStore, opened_max: int | None) -> bool | None:
     """Whether some queue has an unread message. None if the answer needs more than `opened_max` closed queues."""
     broker = opened.broker
     indexes = opened.store.indexes
-    unopened = 0
+    unopened = 0  # the queues that were closed when the search came to them, including those that it has then opened
     is_large = len(indexes) > MANY_QUEUES
+    # A new master first serves its slaves and its first sends. But a broker that is closing its store does not wait: its last search has
+    # a time limit.
     if is_large and not broker.rounds.closes_store:
         await trio.sleep_until(broker.rounds.serves_since + HEAD_START_S)
     readers = dict[str, list[str]]()
     pace = Pace()
+    # `finished` runs the steps of `known_topics` to their end. `consumed_topics` then gives the topics in which the group can have a lag.
     async for group, known in paced((await finished(known_topics(broker.offsets, broker.topics))).items(), pace):
         for topic in consumed_topics(broker, group, known):
             readers.setdefault(topic, []).append(group)
@@ -78,6 +92,7 @@ async def _has_unread(opened: OpenStore, opened_max: int | None) -> bool | None:
     async for topic in paced(list(broker.topics.table), pace):
         if (config := broker.topics.table.get(topic)) is None or is_system_topic(topic) or topic.endswith(REPLY_TOPIC_SUFFIX):
             continue
+        # This saves opening the queues of a topic that is read to its end.
         if is_large and _is_at_ends(broker.offsets, topic, ends.get(topic, {}), readers.get(topic, ())):
             continue
         async for queue_id in paced(range(width(config)), pace):

@@ -43,7 +43,9 @@ def as_slave(request: Request) -> Handler:
     if request.code == RequestCode.END_TRANSACTION:
         return _refuse_end
     if request.code.name.startswith("AUTH_"):
+        # `copies_table` would let other connections run first, as before a handler that copies a large table. This one only forwards.
         return in_steps(access.pass_on, copies_table=False)
+    # "Pub" is the action of access control that a producer needs.
     return _refuse_write if request.action == "Pub" else _refuse_change
 
 
@@ -82,6 +84,7 @@ def _refuse_end(round_: Round, conn: Connection, command: Command) -> Answer:
 
 
 def _refuse_change(round_: Round, conn: Connection, command: Command) -> Answer:
+    """A slave's usual refusal: of an admin's change, for example, and of the requests of pops while it does not stand in."""
     remark = f"the broker at {round_.broker.public_address} is a slave: ask the master of {round_.broker.config.broker_name}"
     return _refused(round_.broker, command, ResponseCode.NO_PERMISSION, remark)
 
@@ -90,7 +93,7 @@ def _refuse_replaced(round_: Round, conn: Connection, command: Command) -> Answe
     """Refuse a request, and name the new master. A send-back whose client ignores refusals is passed to that master."""
     broker = round_.broker
     name = broker.config.broker_name
-    there = round_.replication.newer
+    there = round_.replication.newer  # the address of the master that has replaced this one
     if is_blind_send_back(command):
         return sendback.pass_on(round_, conn, command, there)
     remark = f"service not available now: this broker was replaced, the master of {name} is at {there}"

@@ -101,7 +101,9 @@ from .repeats import BatchSearch, repeated
 from .static_send import send_logical
 
 NOT_COMMON = frozenset({UNIQ_KEY, KEYS, TAGS})
-"""Like the rare ones, these properties of a batch are not copied to its messages. Java gives the batch a UNIQ_KEY too."""
+"""These properties of a batch are not copied to its messages, which have their own. Java gives the batch a UNIQ_KEY too.
+
+Nor are the *rare* ones (`PutHooks.rare`): those that the broker must check, change or remove, such as a delay or a priority."""
 SEND_BATCH_MESSAGE = int(RequestCode.SEND_BATCH_MESSAGE)
 
 # The number of messages of a batch, and of bytes of their properties, that one step prepares.
@@ -420,10 +422,13 @@ def _forged_inner_batch() -> RemoteProtocolError:
 
 
 def _is_lite(broker: BrokerProcess, topic: str, properties: Mapping[str, str]) -> bool:
-    """Whether the message goes to a lite topic. Raises `RemoteProtocolError` if it asks for a light message queue instead.
+    """Whether the message goes to a lite topic. A retried or dead message keeps its properties, but is in no lite topic.
 
-    A retried or dead message keeps its properties, but is in no lite topic.
+    With enableLmq, raises `RemoteProtocolError` if the message asks for a *light message queue* instead. That is a further queue, named in
+    LITE_QUEUE, in which Apache's broker lists the message. trmq has those only as lite topics.
     """
+    # Without enableLmq, Apache's broker ignores the property too. With it, the sender expects a delivery that would not happen.
+    # The broker itself sets LITE_QUEUE on each message of a lite topic, so a copy of such a message may have both properties.
     if LITE_QUEUE in properties and LITE_TOPIC not in properties and broker.config.enable_lmq:
         complaint = f"light message queues ({LITE_QUEUE}) are not supported: use a lite topic ({LITE_TOPIC})"
         raise RemoteProtocolError(complaint, ResponseCode.MESSAGE_ILLEGAL)
@@ -626,6 +631,7 @@ def _common_properties(opened: OpenStore, header: SendMessage) -> tuple[bytes, b
     rare = opened.put_hooks.rare
     kept = {name: value for name, value in decode_properties(text).items() if name not in NOT_COMMON and name not in rare}
     # Apache's proxy adds PRODUCER_GROUP, and gives a batch the properties of its first message. The other messages must not get those.
+    # WAIT goes with them, so the answer to such a batch always waits.
     if PRODUCER_GROUP in kept:
         kept = {}
     return encode_properties(kept) + opened.broker.properties_suffix, kept.get(WAIT) != "false"
@@ -651,14 +657,19 @@ def dead_letter(
 ) -> tuple[str, int]:
     """The queue for a message sent to a retry topic: unchanged, or the dead-letter queue after too many retries.
 
-    A group that holds queue locks consumes in order; its failed messages go straight to the dead-letter topic.
+    For a dead letter, it also creates the dead-letter topic if that is missing, and removes DELAY from `properties`.
+
+    A group that holds queue locks consumes in order. A later retry would break that order, so its failed messages go straight to the
+    dead-letter topic.
     Source: `SendMessageProcessor#handleRetryAndDLQ`.
     """
     broker = round_.broker
     group = topic[len(RETRY_PREFIX) :]
     if broker.groups.find(group) is None:
         raise RemoteProtocolError(f"subscription group not exist, {group}", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
+    # The limit in the request wins over that of the group, unless the client's version is old.
     times_max = round_.opened.pops.retries.retries_max(group, header.max_reconsume_times, command.version)
+    # The count already includes the retry that this send asks for.
     has_retries_left = (header.reconsume_times or 0) <= times_max
     if has_retries_left and not round_.locks.any_held(group, broker.clock_ms()):
         return topic, queue_id
