@@ -91,7 +91,9 @@ class BrokerProcess:
         self.local_port = LocalPort(lambda: self.public_address) if config.grpc_server_port >= 0 or config.definitions_file else None
         """For the clients in this process: the gRPC proxy, and the one that applies definitionsFile."""
         self.budget: Budget[Connection] | None = None
-        """The limits for connections and buffers, if they are shared with other servers in this process."""
+        """The limits for connections and buffers, if they are shared with other servers in this process. None: it has its own.
+
+        `trmq serve` sets this and `group_count` before it runs the broker."""
         self.configured = Loaded(config, dict.fromkeys(attributes(BrokerConfig), "default") | dict(origins or {}), ())
         """The configuration from file, environment and flags, without the updates by admin commands."""
         self.updates = UpdateTable(self.configured, load_json_text(host.disk, updates.PATH), self.now_ms, self._updates_changed)
@@ -102,7 +104,9 @@ class BrokerProcess:
         self.address: Address = (config.bind_address, config.listen_port)
         """Where the broker listens; with port 0 the real one is known once it runs."""
         self.own_ip = fixed_ip(config.broker_ip1) or self.host.local_ip()
-        """The IP address of brokerIP1; see `addresses`."""
+        """The IP address of brokerIP1. If that is a name, this is the machine's address until `find_own_ip` has resolved it.
+
+        That happens before each opening of the store, and `follow_names` keeps it current."""
         self.rounds = Transitions()
         self.reserve = Reserve(self.host, self.rounds)
         self.lost_tail = LostTail(host.disk)
