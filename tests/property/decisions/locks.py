@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import trio
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
 from property.decisions.broker_pair import CHANGES, SLAVE_IDS, STORES, BrokerPair
 from property.machine import SEEDS
+from trmq.broker.tables import locks
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.client import LockBatchRequestBody, LockBatchResponseBody, WireQueue
 from trmq.wire.codes import RequestCode
@@ -20,6 +23,8 @@ QUEUE_IDS = (0, 1, 2)
 MANY_QUEUE_IDS = range(1010)
 QUEUES = st.lists(st.sampled_from(QUEUE_IDS), min_size=1, unique=True)
 RENEWAL_S = 20
+FEW_LOCKS = 12
+"""A limit of the table that is just above what the members can hold without the large topic. It must refuse none of their locks."""
 LONG_LOG_BYTES = 150_000
 """As in a real log, the offsets are then larger than the times in ms. So code that confuses the two fails."""
 PAUSES_S = st.sampled_from([0, 0.5, 9, RENEWAL_S, LEASE_S - 6, LOCK_S - 1, LOCK_S + 1])
@@ -34,9 +39,15 @@ class Locks(BrokerPair):
     }
     CLAUSES = ("P-LCK-1", "P-LCK-3", "P-LCK-5", "P-LCK-6")
 
-    @initialize(seed=SEEDS, has_slave=st.sampled_from([True, True, True, False]), store=STORES)
-    def start(self, seed, has_slave, store):
+    @initialize(
+        seed=SEEDS,
+        has_slave=st.sampled_from([True, True, True, False]),
+        store=STORES,
+        locks_max=st.sampled_from([locks.LOCKS_MAX, FEW_LOCKS]),
+    )
+    def start(self, seed, has_slave, store, locks_max):
         self.open(seed, has_slave=has_slave, **store)
+        self._trio.stack.enter_context(patch.object(locks, "LOCKS_MAX", locks_max))
         self.queue_ids = QUEUE_IDS
         self.run(self.catch_up)
         self.lock("ann", "g", [0, 1], pause_s=0)
@@ -56,9 +67,14 @@ class Locks(BrokerPair):
         for _ in range(times):
             self.lock(member, "g", queues, every_s)
 
-    @rule(member=MEMBERS, meanwhile=st.sampled_from(["others come and go", "the log expires"]), how=CHANGES)
-    def renew_for_more_than_a_lease(self, member, meanwhile, how):
-        """The record of the first grant becomes too old for the next master, or is deleted."""
+    @rule(
+        member=MEMBERS,
+        meanwhile=st.sampled_from(["others come and go", "the log expires"]),
+        every_s=st.sampled_from([LEASE_S - 5, RENEWAL_S]),
+        how=CHANGES,
+    )
+    def renew_for_more_than_a_lease(self, member, meanwhile, every_s, how):
+        """The record of the first grant becomes too old for the next master, or is deleted. A busy member renews late."""
         while self.broker.store.max_phy < LONG_LOG_BYTES:
             self.fill_a_file()
         for number in range(int(LOCK_S // RENEWAL_S) + 2):
@@ -66,10 +82,10 @@ class Locks(BrokerPair):
                 self.run(self.expire_the_log)
             else:
                 self.lock("cat", f"other-{number}", [0], pause_s=0)
-            self.lock(member, "g", QUEUE_IDS, RENEWAL_S)
+            self.lock(member, "g", QUEUE_IDS, every_s)
         self.change_the_master(how, "dan", pause_s=0)
 
-    @precondition(lambda self: self.queue_ids == QUEUE_IDS)
+    @precondition(lambda self: self.queue_ids == QUEUE_IDS and locks.LOCKS_MAX > FEW_LOCKS)
     @rule(member=MEMBERS, rival=MEMBERS, pause_s=PAUSES_S)
     def lock_a_large_topic(self, member, rival, pause_s):
         """The locks need several records. The broker then looks for expired ones, which it does only in a large table."""
@@ -86,6 +102,13 @@ class Locks(BrokerPair):
             await (await self.connect()).ask(RequestCode.UNLOCK_BATCH_MQ, None, _request(member, group, queues))
 
         self.run(unlock)
+
+    @rule(member=MEMBERS, queues=QUEUES, how=CHANGES)
+    def release_before_a_change(self, member, queues, how):
+        """The next master must know of the release, as it knows of the grant."""
+        self.lock(member, "g", QUEUE_IDS, pause_s=0)
+        self.unlock(member, "g", queues)
+        self.change_the_master(how, "dan", pause_s=0)
 
     @precondition(lambda self: self.slave)
     @rule(member=MEMBERS, queues=QUEUES)
