@@ -32,6 +32,8 @@ DELAYS_S = st.sampled_from([0.3, 1.7, 2.4, 4.0, 4.1, 9.2, 16.3, 30.0])
 FATES = st.sampled_from(["stays", "stays", "names a date", "is recalled", "is recalled and sent again", "has a twin"])
 """A twin has the same key and time, and another body."""
 PAUSES_S = st.sampled_from([0, 0.05, 0.9, 2.5, 6])
+FIRST_TIMERS = st.permutations([(16.0, "is recalled"), (0.3, "stays"), (9.2, "stays"), (16.0, "names a date")])
+"""Each kind can be the first record of the timer queue."""
 NEXT_SLOT_S = 1.1
 """A recall also cancels a new message with its key that is due in the same second."""
 LATE_S, HELD_UP_S = 3, 200
@@ -48,8 +50,13 @@ class Timers(BrokerPair):
     }
     CLAUSES = ("P-TMR-1", "P-TMR-2", "P-TMR-3", "P-TMR-4", "P-TMR-5")
 
-    @initialize(seed=SEEDS, has_slave=st.sampled_from([True, True, False]), skew_ms=st.sampled_from([-HOUR_MS, HOUR_MS, -7000]))
-    def start(self, seed, has_slave, skew_ms):
+    @initialize(
+        seed=SEEDS,
+        has_slave=st.sampled_from([True, True, False]),
+        skew_ms=st.sampled_from([-HOUR_MS, HOUR_MS, -7000]),
+        first_timers=FIRST_TIMERS,
+    )
+    def start(self, seed, has_slave, skew_ms, first_timers):
         """`skew_ms` is the error of a wrong clock."""
         self.open(seed, has_slave=has_slave, mapped_file_size_commit_log=FILE_BYTES, flush_interval_commit_log=60_000)
         self.skew_ms, self.wrong, self.time_is_sure, self.all_were_wrong = skew_ms, set(), True, False
@@ -58,7 +65,7 @@ class Timers(BrokerPair):
         self.run(self.begin_term)
         self.run(self.client.send, "T", b"")
         self.run(self.secure)
-        self.send([(0.3, "stays"), (9.2, "stays"), (16.0, "is recalled"), (16.0, "names a date")], 0.9)
+        self.send(first_timers, 0.9)
 
     # --- the application
 
