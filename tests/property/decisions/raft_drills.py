@@ -101,10 +101,14 @@ def _prefer(storm):
 
 
 def _leave_one_fit(storm):
-    _, (*_, heir), _ = _roles(storm)
+    """The fit member gets the role. It keeps it, although the unfit former leader is preferred."""
+    leader, (*_, heir), _ = _roles(storm)
     for name, member in storm.up.items():
         member.raft.election.fitness = Fitness(unfit_to_lead=name != heir)
+        member.raft.election.preferred = leader
     _await_leader(storm, "the leader is unfit", [heir])
+    if storm.leaders == [heir]:
+        _strike_followers(storm, "are cut off")
 
 
 def _return_with_older_records(storm):
@@ -115,6 +119,19 @@ def _return_with_older_records(storm):
     _lose_the_leader(storm, "is killed")
     storm.start(leader)
     _await_leader(storm, "a member has older records", [leader])
+
+
+def _leave_one_with_older_records(storm):
+    """The leader dies, and the logs of all followers but one begin later. Under any of them, consumers would skip records."""
+    leader, (*others, heir), minority = _roles(storm)
+    for name in others:
+        storm.raft(name).election.fitness = Fitness(log_start=1)
+    for name in leader, *others[: minority - 1]:
+        storm.crash(name)
+    storm.report_lost(leader)
+    storm.run(REPLACED_S, lambda: storm.leaders)
+    assert set(storm.leaders) <= {heir}, f"{storm.leaders} leads, although {heir} has older records"
+    _await_leader(storm, "a member has older records", [heir])
 
 
 def _strike_followers(storm, how):
@@ -142,6 +159,7 @@ DRILLS = (
     _transfer,
     _prefer,
     _return_with_older_records,
+    _leave_one_with_older_records,
     *(partial(_strike_followers, how=how) for how in ("restart", "are cut off", "lose the leader")),
 )
 
