@@ -6,7 +6,7 @@ Flushes and checkpoints run in the background, so they overlap with the operatio
 
 from __future__ import annotations
 
-from errno import EIO, ENOSPC
+from errno import EIO, ENOSPC, EXDEV
 
 import attrs
 from hypothesis import strategies as st
@@ -32,6 +32,7 @@ TRUNCATIONS = [("truncate", count) for count in (0, 1, 2, 4, 9)]
 OTHERS = [
     *(("hold_dispatch",), ("release_dispatch",), ("slow_syncs", 0.02), ("pull_new",), ("pull_all",), ("view",), ("query",), ("sleep", 6)),
     *(("idle",), ("clean",), ("save_config",), ("refuse",), ("no_space", 1), ("no_space", 3), ("no_sync",), ("stall",)),
+    ("fail", ("rename", EXDEV, "abort")),  # the folder `trmq` is on another file system
 ]
 LAGGING = [
     [("send", 3, 40, False), ("checkpoint",)],
