@@ -69,7 +69,10 @@ class ConsumerCache(Machine):
         for _ in range(most):
             if self.cache.has_next:
                 self.cache.busy = self.orderly
-                self.hand_out(self.cache.pending.popleft())
+                message = self.cache.pending.popleft()
+                overtaken = [one for one in self.cache.pending if one.offset < message.offset]
+                assert not overtaken, f"{message} comes before {overtaken}, which may have its sharding key"
+                self.hand_out(message)
 
     @precondition(lambda self: self.in_hand)
     @rule(which=st.integers(0, 3), times=st.sampled_from([1, 1, 2]))
