@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 from contextlib import closing, suppress
 from itertools import count
+from unittest.mock import patch
 
 import trio
 from hypothesis import strategies as st
@@ -74,6 +75,7 @@ class Transactions(BrokerPair):
         self.run(self.begin_term)
         self.run(self.client.send, "T", b"", queue_id=QUEUE_ID)
         self.begin_some(3, "plain")
+        self.begin_some(1, "delayed")
 
     # --- the producer
 
@@ -121,6 +123,12 @@ class Transactions(BrokerPair):
             self.delete_the_old_files()
         self.leave_or_return(pause_s=3)
 
+    @rule(seconds=st.sampled_from([2.5, 7]))
+    def read_too_slowly(self, seconds):
+        """The producer's connection has no room for a check."""
+        with patch("trmq.broker.features.transactions.service.UNSENT_BYTES_MAX", -1):
+            self.run(trio.sleep, seconds)
+
     # --- the operator
 
     @precondition(lambda self: self.config["transaction_check_max"] != ENDLESS)
@@ -138,9 +146,17 @@ class Transactions(BrokerPair):
     # --- faults
 
     @precondition(lambda self: self.at_work)
-    @rule(outcomes=st.lists(OUTCOMES, min_size=1, max_size=3), seconds=st.sampled_from([0.1, 3]), pause_s=PAUSES_S)
-    def fill_the_disk(self, outcomes, seconds, pause_s):
-        """The log refuses the ends of transactions, and the copies of checks."""
+    @rule(
+        commits_before=st.sampled_from([1, 2, 0]),
+        outcomes=st.lists(OUTCOMES, min_size=1, max_size=3),
+        seconds=st.sampled_from([0.1, 3]),
+        pause_s=PAUSES_S,
+    )
+    def fill_the_disk(self, commits_before, outcomes, seconds, pause_s):
+        """The log refuses the ends of transactions, and the copies of checks. The commits that it has taken just before must stay."""
+        if commits_before:
+            self.run(self.finish, [(COMMIT, "is told")] * commits_before, skips=0)
+            self.begin_some(len(outcomes), "plain")
 
         async def fill():
             disk = self.host(self.master).disk
@@ -180,13 +196,13 @@ class Transactions(BrokerPair):
 
         self.run(lose)
 
-    @precondition(lambda self: self.at_work and not self.slave and self.config["message_index_enable"])
-    @rule(pause_s=PAUSES_S)
-    def part_a_commit_from_its_op_record(self, pause_s):
+    @precondition(lambda self: not self.slave)
+    @rule(kind=st.sampled_from(["plain", *KINDS]), pause_s=PAUSES_S)
+    def part_a_commit_from_its_op_record(self, kind, pause_s):
         """The power fails. Of the unflushed writes, the disk keeps all but the last op record."""
 
         async def part():
-            await self.finish([(COMMIT, "is told")], skips=0)
+            await self.finish([(COMMIT, "is told")], skips=len(self.at_work) - 1)
             store = self.broker.store
             ops = store.queue(OP_HALF_TOPIC, 0)
             last_op = unit_at(ops, ops.max_offset - 1).phy if ops and ops.max_offset > ops.min_offset else -1
@@ -201,6 +217,7 @@ class Transactions(BrokerPair):
             await self.begin_term()
             await trio.sleep(pause_s)
 
+        self.begin_some(1, kind)
         self.run(part)
 
     async def recover(self):
