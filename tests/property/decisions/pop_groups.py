@@ -73,7 +73,8 @@ class PopGroup:
 
     def _receive(self, popped, lent_at, invisible_s):
         id = _id_of(popped)
-        times = max(popped.message.reconsume_times, self.deliveries[id])
+        times = popped.message.reconsume_times
+        assert times >= self.deliveries[id], f"{id} has come {self.deliveries[id]} times before, but its retry count is {times}"
         self.deliveries[id] = times + 1
         self.note(JobReceived, id, popped.handle.queue_id, times, self.machine.calm, popped.handle.revive_qid >= OF_A_SLAVE)
         self.machine.events.append(JobKept(lent_at, self.label, id, invisible_s))

@@ -209,9 +209,18 @@ class Pops(BrokerPair):
 
         self.run(lose)
 
-    @rule(work=WORK, seconds=st.sampled_from([1, SNAPSHOT_S + 2]), how=st.sampled_from([None, "kill", "switch"]))
-    def fill_the_disk(self, work, seconds, how):
-        """Both groups work while the log takes no record. Then the master has time to record their acks."""
+    @rule(work=WORK, seconds=st.sampled_from([1, SNAPSHOT_S + 2]), how=st.sampled_from([None, "kill", "switch"]), gives_up=st.booleans())
+    def fill_the_disk(self, work, seconds, how, gives_up):
+        """Both groups work while the log takes no record. Then the master has time to record their acks.
+
+        If a consumer `gives_up`, the last attempts of some messages end meanwhile, so the disk refuses their dead letters.
+        """
+        plain = self.groups[PLAIN]
+        before = plain.deliveries.copy()
+        if gives_up and self.retries_max <= 2:
+            for pause_s in [1.1] * self.retries_max + [0.5]:
+                self.take(PLAIN, ["keep"] * 8, invisible_s=1, loses_an_answer=False, pause_s=pause_s)
+        exhausted = {id for id in plain.deliveries - before if plain.deliveries[id] > self.retries_max}
 
         async def fill():
             disk = self.host(self.master).disk
@@ -221,6 +230,9 @@ class Pops(BrokerPair):
             await self.work_for(seconds, work)
             disk.stop_failing()
             await trio.sleep(RESTATED_S)
+            await self.read_dead_letters()
+            # The next master would write them too, so the end of the run seldom shows that this one has not.
+            assert exhausted <= plain.done | plain.dead, f"not all of {exhausted} are dead letters"
             for group in self.groups.values():
                 for id in group.unsure_acks:
                     group.note(JobAcked, id)
@@ -245,6 +257,7 @@ class Pops(BrokerPair):
                     nursery.start_soon(other.send, "Other", b"")
                     await trio.sleep(0.1)
                     disk.hold = None
+                    nursery.start_soon(trio.sleep, 3.0)  # if another write is the held one, that send is refused at once
                     await self.work_for(0, work)
             await trio.sleep(0.1)
             self.calm += 1
