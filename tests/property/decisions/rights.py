@@ -9,6 +9,7 @@ from contextlib import suppress
 from itertools import count
 
 import trio
+import trio.testing
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
@@ -60,6 +61,8 @@ STRIKES = ["add a Deny", "disable the user", "delete the user", "change the pass
 """Each takes the right with one request, whatever has given it."""
 FORGERIES = ["unsigned", "a wrong password", "an unknown user", "another body", "another topic", "a copy"]
 GUESSES = 30
+HASTY_GUESSES, SILENCE_S = 120, 0.05
+"""More new connections than an address may fail at once, and how long such a guesser waits for an answer."""
 CHECK_MS = 200
 USERS = st.sampled_from(["shop", "shop", "mail"])
 
@@ -80,6 +83,7 @@ class Rights(BrokerPair):
         self.open(seed, has_slave=has_slave, **store, **SECURED, transaction_time_out=CHECK_MS, transaction_check_interval=CHECK_MS)
         self.ids = count()
         self.is_allowed = {}
+        self.has_met_a_hasty_guesser = False
         self.producers = {}
         self.readers = {}
         self.operator = self.run(signing, self.lab, ROOT, self.master)
@@ -133,6 +137,30 @@ class Rights(BrokerPair):
             for number in range(GUESSES):
                 await client.ask(RequestCode.SEND_MESSAGE_V2, as_apache(_send_fields("other"), who=Credentials(name, f"guess {number}")))
             self.events.append(Guessed(GUESSES, trio.current_time() - began))
+
+        self.run(guess)
+
+    @precondition(lambda self: not self.has_met_a_hasty_guesser)
+    @rule()
+    def guess_without_waiting(self):
+        """Each guess has a new connection, and silence counts as a refusal. That must not tell the right password from the others."""
+        self.has_met_a_hasty_guesser = True
+
+        async def is_accepted(who):
+            client = await self.connect("guesser")
+            answer = None
+            with trio.move_on_after(SILENCE_S):
+                answer = await client.ask(RequestCode.SEND_MESSAGE_V2, as_apache(_send_fields("other"), who=who))
+            client.conn.close_soon("the guesser leaves")
+            return answer is not None and answer.code != DENIED
+
+        async def guess():
+            async with trio.open_nursery() as nursery:
+                for number in range(HASTY_GUESSES):
+                    nursery.start_soon(is_accepted, Credentials("root", f"guess {number}"))
+                await trio.testing.wait_all_tasks_blocked()
+                is_found = await is_accepted(ROOT)
+            assert not is_found, "a guesser that does not wait for refusals learns the password at once"
 
         self.run(guess)
 
