@@ -95,6 +95,17 @@ class ProxySession(Machine):
         heard = tuple(one.opaque for one in self.look())
         self.events.append(proxy.QuestionSettled(QUESTION, self.broker is not None and asker is self.inbox, heard))
 
+    @precondition(lambda self: self.broker in ("master", "trmq's slave") and self.link.broker_reads and not self.has_handed_over)
+    @rule()
+    def keep_popping(self):
+        """The proxy may answer the first pop itself, while it finds out whose broker this is. The next one must reach the broker."""
+        for _ in range(2):
+            for _ in range(ROUNDS_MAX):
+                if self.inbox:
+                    self.answer(list(self.inbox), 0)
+            self.write(["pop"], 0)
+        assert any(one.code == RequestCode.POP_MESSAGE for one in self.inbox), f"no pop reaches {self.broker}"
+
     # --- the broker
 
     @precondition(lambda self: self.broker and self.inbox)
