@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 from itertools import count
 
 import trio
 from hypothesis import strategies as st
-from hypothesis.stateful import initialize, rule
+from hypothesis.stateful import initialize, precondition, rule
 
 import trmq
 from property.machine import SEEDS, SimulatedMachine
@@ -102,6 +103,21 @@ class RepeatingProducer(SimulatedMachine):
             await trio.sleep(LATE_S + 0.1)
 
         self.run(overtake)
+
+    @precondition(lambda self: not self.has_armed_resets)
+    @rule()
+    def refuse_one_try(self):
+        """The master's disk is full for one write. A send that names no queue has further tries, so it does not fail."""
+
+        async def refuse():
+            await self.mq.admin.create_topic("Other", queues=1)
+            await self.producer.send("Other", "first")
+            disk = self.group.world.host(f"broker-{await self.group.master()}").disk
+            disk.fail("write", errno.ENOSPC, path="commitlog/*")
+            await self.producer.send("Other", "second")
+            await self.group.settled()
+
+        self.run(refuse)
 
     async def recover(self):
         bodies = []
