@@ -1,7 +1,7 @@
 """`Windows`: limits the sends in flight to each broker. The other sends wait in line.
 
 A program may start a hundred thousand sends at once. Without a limit, most of them would time out behind the others. So a send waits here
-first, in order, and its timeout starts with its turn.
+first, in order, and its timeout starts with its turn. The tasks of sends that get their turns together may go on in any order.
 
 Each broker has its own `Window`. A send that may go to several brokers waits for all of them at once, so a silent broker does not block it.
 """
