@@ -526,8 +526,8 @@ def test_acks_behind_a_snapshot_without_spans_survive_a_kill():
     state = Pops()
     state.start(seed=811, has_slave=False, store={"flush_disk_type": "SYNC_FLUSH"}, retries_max=2, pop_fields={})
     state.send(queue_ids=[0, 1, 1, 0, 0])
-    state.fill_the_disk(work=["ack", "ack", "keep", "keep"], seconds=1, how=None)
-    state.fill_the_disk(work=["ack", "ack"], seconds=12, how="kill")
+    state.fill_the_disk(work=["ack", "ack", "keep", "keep"], seconds=1, how=None, gives_up=False)
+    state.fill_the_disk(work=["ack", "ack"], seconds=12, how="kill", gives_up=False)
     state.lose_a_tail(how="kill", kept=None, work=["ack", "ack", "ack", "ack"], tail_s=2, returns=True)
     state.teardown()
 
