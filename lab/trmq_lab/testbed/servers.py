@@ -8,14 +8,11 @@ from typing import Any, Self
 
 import trio
 
-from trmq.broker.round import Role
 from trmq.broker.service import Broker
-from trmq.broker.state.open_store import OpenStore
-from trmq.broker.state.round import Round
+from trmq.broker.state.round import Role
 from trmq.config import BrokerConfig
 from trmq.controller.state import BrokerGroup
 from trmq.host import Address
-from trmq.remoting import RemotingClient
 from trmq.replica.epochs import EpochList
 from trmq.replica.standing.assignment import PATH as EPOCHS
 from trmq.sim.disk import Call
@@ -62,11 +59,9 @@ class WatchedBroker(Broker):
     on_round: Callable[[], None]
     before_master: Callable[[], None]
 
-    def _begin_round(self, opened: OpenStore, nursery: trio.Nursery, remoting: RemotingClient) -> Round:
-        round_ = super()._begin_round(opened, nursery, remoting)
+    def begin_round(self) -> None:
         if not self.is_slave:
             self.before_master()
-        return round_
 
     def _round_started(self, role: Role) -> None:
         super()._round_started(role)

@@ -44,37 +44,12 @@ from .serving.switching.hand_over import successor_registered
 from .serving.switching.role_change import apply_change
 from .serving.upkeep.leftovers import Leftovers
 from .serving.upkeep.sweep import Sweep, may_sweep
-from .state.open_store import OpenStore
-from .state.round import RoleHandlers, Round
+from .state.open_store import LoadedStore, OpenStore
+from .state.round import Role, Round
 from .tables.log.change_reader import ChangeReader
 from .tables.log.changes import log_topic
 
 logger = logging.getLogger("trmq.broker")
-
-
-class Role(Protocol):
-    """What a broker does as a master or as a slave. An object lives for one round, and its methods are called in this order."""
-
-    def handlers(self) -> RoleHandlers:
-        """The handler of each request. A role whose handlers change during its round passes the new ones to `use_handlers`."""
-
-    async def prepare(self) -> None:
-        """Make the role durable."""
-
-    async def start(self, nursery: trio.Nursery) -> None:
-        """Start the tasks that must run before clients connect."""
-
-    async def run(self) -> None:
-        """Do the role's own work, such as following the master. It runs while the broker listens."""
-
-    async def hand_over(self) -> None:
-        """Pass on what other brokers need. The round is about to end, but its connections are still open."""
-
-    async def release(self) -> None:
-        """Give the store back for the next role. The round has ended."""
-
-    async def finish(self) -> None:
-        """Do the last writes before the store is closed. It is called instead of `release`."""
 
 
 class Roles(Protocol):
@@ -111,9 +86,9 @@ class Rounds:
 
     def __init__(
         self,
-        opened: OpenStore,
+        opened: LoadedStore,
         latest_round: Latest[Round],
-        begin: Callable[[OpenStore, trio.Nursery, RemotingClient], Round],
+        begin: Callable[[LoadedStore, trio.Nursery, RemotingClient, Callable[[Round], Role]], Round],
         started: Callable[[Role], None],
     ) -> None:
         self._broker = opened.broker
@@ -125,7 +100,7 @@ class Rounds:
         """The role that has not been released yet. If the store closes, it gets `finish`."""
 
     async def run(self) -> None:
-        """Serve in rounds until the store is to be closed, and then do the last writes. The tables must be loaded."""
+        """Serve in rounds until the store is to be closed, and then do the last writes."""
         broker = self._broker
         try:
             with broker.rounds.grace as grace:
@@ -161,12 +136,13 @@ class Rounds:
             )
             self._ports = Ports(self._opened, self._latest_round, nursery)
             self._roles = _new_roles(self._opened, self._latest_round, nursery, remoting)
-            while not broker.rounds.closes_store:
-                await broker.housekeeping.drop_holds()
-                change = await self._carry_out_requests(first=first)
-                if not broker.rounds.closes_store:
-                    await self._round(remoting, change)
-                first = False
+            async with _running(self._opened.batcher.run):
+                while not broker.rounds.closes_store:
+                    await broker.housekeeping.drop_holds()
+                    change = await self._carry_out_requests(first=first)
+                    if not broker.rounds.closes_store:
+                        await self._round(remoting, change)
+                    first = False
             if broker.rounds.failure is None:
                 await self._roles.save()
         # The disk has failed while the round was ending, so `_leave` has not raised the error.
@@ -208,11 +184,10 @@ class Rounds:
         broker = self._broker
         opened = self._opened
         async with _running() as nursery:
-            round_ = self._begin(opened, nursery, remoting)
-            role = self._role = self._roles.role(round_)
-            round_.use_handlers(role.handlers())
+            round_ = self._begin(opened, nursery, remoting, self._roles.role)
+            role = self._role = round_.role
             await role.prepare()
-            services = round_.acks, opened.batcher, broker.holds, broker.notices, broker.housekeeping
+            services = round_.acks, broker.holds, broker.notices, broker.housekeeping
             window = await window_tasks(opened.duplicates, master=not broker.is_slave)
             for task in (*(service.run for service in services), broker.housekeeping.watch, *window):
                 nursery.start_soon(task)

@@ -6,7 +6,7 @@ A failed write, sync or read ends `run` with `DiskFailed`. The broker never retr
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 
 import trio
@@ -16,7 +16,7 @@ from trmq.errors import ConfigError, StoreMismatch, Unreadable
 from trmq.host import Address, Host
 from trmq.log import Store, StoreService, open_store
 from trmq.log.durability.durability import ReopenNeeded
-from trmq.remoting import RemotingClient
+from trmq.remoting import Budget, Connection, RemotingClient
 from trmq.replica.standing.assignment import Failover
 from trmq.replica.standing.group_file import GroupFile
 from trmq.replica.standing.identity import load_identity
@@ -34,13 +34,13 @@ from .membership.failover.vote import broker_ids, configured_group, forget_vote
 from .membership.naming.addresses import find_own_ip
 from .membership.roles.loading import load_tables
 from .released import ReleasedBroker
-from .round import Role, Rounds
+from .round import Rounds
 from .services.cluster.cluster_lookup import refuse_duplicate_broker
 from .serving.switching.hand_over import drain
 from .serving.switching.role_change import NO_ROOM, request_change
-from .state.open_store import OpenStore
+from .state.open_store import LoadedStore, OpenStore
 from .state.process import BrokerProcess
-from .state.round import Round
+from .state.round import Role, Round
 
 logger = logging.getLogger("trmq.broker")
 
@@ -51,8 +51,17 @@ class Broker(BrokerProcess, ReleasedBroker):
     Code beside a broker, such as its metrics or a test, reaches the open store and the round from here.
     """
 
-    def __init__(self, host: Host, config: BrokerConfig, origins: Mapping[str, str] | None = None, *, zone: str = "") -> None:
-        super().__init__(host, config, origins, zone=zone)
+    def __init__(
+        self,
+        host: Host,
+        config: BrokerConfig,
+        origins: Mapping[str, str] | None = None,
+        *,
+        zone: str = "",
+        budget: Budget[Connection] | None = None,
+        group_count: int = 0,
+    ) -> None:
+        super().__init__(host, config, origins, zone=zone, budget=budget, group_count=group_count)
         self.latest_store = Latest[OpenStore]()
         self.latest_round = Latest[Round]()
         self.role: Role | None = None
@@ -154,9 +163,11 @@ class Broker(BrokerProcess, ReleasedBroker):
         finally:
             self.stop()
 
-    def _begin_round(self, opened: OpenStore, nursery: trio.Nursery, remoting: RemotingClient) -> Round:
+    def _begin_round(
+        self, opened: LoadedStore, nursery: trio.Nursery, remoting: RemotingClient, new_role: Callable[[Round], Role]
+    ) -> Round:
         """Make the next round, and put it in the place of the former one."""
-        round_ = Round(opened, nursery, remoting, former=self.latest_round.value)
+        round_ = Round(opened, nursery, remoting, new_role, former=self.latest_round.value)
         self.latest_round.value = round_
         self.begin_round()
         return round_
@@ -201,13 +212,13 @@ class Broker(BrokerProcess, ReleasedBroker):
                 await prepare_store(opened)
                 if not self.is_slave and (refusal := opened.replica.refusal_to_lead):
                     raise StoreMismatch(refusal)
-                if not await load_tables(opened):
+                if (loaded := await load_tables(opened)) is None:
                     service.durability.stays_unclean = opened.last_stop != "clean"  # the next start must still learn of a crash
                     return
                 progress.tell("starting: %d topics and %d groups are loaded", len(self.topics.table), len(self.groups.table))
                 async with trio.open_nursery() as nursery:
                     await nursery.start(opened.clock_keeper.follow)
-                    await Rounds(opened, self.latest_round, self._begin_round, self._round_started).run()
+                    await Rounds(loaded, self.latest_round, self._begin_round, self._round_started).run()
                     nursery.cancel_scope.cancel()
         except* ReopenNeeded as group:
             logger.warning("the store is opened again: %s", first_cause(group))

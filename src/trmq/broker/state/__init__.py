@@ -4,9 +4,9 @@
     OpenStore       until the store is closed         the log, group commit, the features, retention, the state of elections
     Round           while the broker has one role     replication, pending answers, queue locks, the handlers
 
-Each object has all its attributes after its constructor. A function takes the longest-lived one that suffices, under the name `broker`,
-`opened` or `round_`. A part that outlives what it uses reaches that through a `Latest`. There are two exceptions:
+Each class begins with the list of its members. A member is valid from the end of the constructor for the object's whole lifetime, unless
+its type says otherwise (`validity`). A function takes the longest-lived object that suffices, under the name `broker`, `opened` or
+`round_`. A part that outlives what it uses reaches that through a `Latest`.
 
-* A new `Round` gets its handlers, its links and a master's `changes` from its role, before a port serves it.
-* A new store or round registers itself at the process: its clock and flush (`store_opened`), `latest_changes`, and the tables' `on_made`.
+A new store or round registers itself at the process: its clock and flush (`store_opened`), `latest_changes`, and the tables' `on_made`.
 """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NewType
 
 import attrs
 import msgspec
@@ -39,6 +39,7 @@ from trmq.message import MSG_REGION, TIMERS, TRACE_ON, TRAN_MSG
 from trmq.replica.standing.assignment import Failover
 from trmq.replica.standing.group_file import GroupFile
 from trmq.replica.standing.identity import Identity
+from trmq.replica.standing.lost_tail import LostTail
 from trmq.replica.standing.replica_state import Loss, ReplicaState, loss_at_start
 from trmq.wire.codes import VERSION, ResponseCode
 from trmq.wire.command import encode_response
@@ -56,22 +57,69 @@ class OpenStore:
     A broker opens its store a second time only to repair it, and then makes a new object.
     """
 
+    broker: BrokerProcess
+    store_service: StoreService
+    store: Store
+    last_stop: str
+    """How the store was last left, as `RecoveryReport.how` names it: for example "new" or "clean". After a round it is "clean"."""
+    phy_at_start: int
+    """The log's end when the store was opened. A truncation may lower it."""
+
+    # --- the broker's place in its group
+    group_file: GroupFile
+    identity: Identity
+    """The content of role.json. `note_role` replaces it."""
+    lost_tail: LostTail
+    """That of `broker`. `replica` reads it here, with the two files above."""
+    replica: ReplicaState
+    """Whether the log may lead, serve or be truncated."""
+    failover: Failover | None
+    """None unless an election chooses the master."""
+    fitness: FitnessCheck
+
+    # --- writing
+    message_id_prefix: str
+    """Hex of the store host: an offset message id without its offset."""
+    duplicates: Duplicates | None
+    """None unless duplicateWindowKeys is set."""
+    put_hooks: PutHooks
+    appender: Appender
+    batcher: WriteBatcher
+    """Group commit."""
+    latest_acks: Latest[AckService]
+    """Those of the newest round. They answer the sends that `batcher` has written."""
+    not_sendable: frozenset[str]
+
+    # --- the features. A master's role starts their tasks.
+    services: BrokerServices
+    """What the features use."""
+    features: Features
+    clock_keeper: ClockKeeper
+    transactions: Transactions
+    delay: DelayService
+    timers: TimerService
+    pops: Pops
+    lite: LiteTopics
+    compaction: Compaction
+    system_queues: dict[str, Callable[[int, int], None]]
+    """System topic -> its reader's `arrived`."""
+
+    # --- which messages are kept
+    log_start: LogStart
+    retention: TopicRetention
+    retention_policy: BrokerRetention
+
     def __init__(self, broker: BrokerProcess, service: StoreService, group_file: GroupFile, identity: Identity) -> None:
         """Make the parts for a store that was just opened. Its tables are not loaded yet. Raises `StoreMismatch` for a damaged file."""
         self.broker = broker
         self.store_service = service
-        self.store: Store = service.store
+        self.store = service.store
         self.group_file = group_file
         self.identity = identity
-        """The content of role.json. `note_role` replaces it."""
         self.lost_tail = broker.lost_tail
-        """`replica` reads it here, with the other two files."""
-        self.last_stop: str = service.report.how
-        """How the store was last left, as `RecoveryReport.how` names it: for example "new" or "clean". After a round it is "clean"."""
+        self.last_stop = service.report.how
         self.phy_at_start = self.store.max_phy
-        """The log's end when the store was opened. A truncation may lower it."""
         self.message_id_prefix = self.store.config.store_host.hex().upper()
-        """Hex of the store host: an offset message id without its offset."""
         self.store.now_ms = service.clock.now_ms
         broker.store_opened(service)
         broker.lost_tail.damaged_at = None
@@ -80,22 +128,16 @@ class OpenStore:
         self.fitness = FitnessCheck(broker.host, self.store, broker.metadata, broker.registration, broker.rounds)
         self.put_hooks = PutHooks()
         self.appender = Appender(service, self.put_hooks, broker.topics, broker.stats)
-        self.latest_acks = Latest[AckService]()
-        """Those of the newest round. They answer the sends that `batcher` has written."""
+        self.latest_acks = Latest()
         self.batcher = WriteBatcher(self._commit, self._committed, self.refuse)
-        """Group commit. Each round runs its task, and only a round's handlers give it batches to answer."""
         self.services = self._new_services()
-        """What the features use."""
         self.features = Features(self.services)
         self._add_features(self.features)
-        self.system_queues: dict[str, Callable[[int, int], None]] = {one.topic: one.arrived for one in self.features if one.topic}
-        """System topic -> its reader's `arrived`."""
+        self.system_queues = {one.topic: one.arrived for one in self.features if one.topic}
         self.not_sendable = NOT_SENDABLE_TOPICS.union(self.system_queues)
         self._make_retention(service.cleaner)
         self.replica = ReplicaState(self.store, self)
-        """Whether the log may lead, serve or be truncated."""
         self.failover = self._new_failover() if broker.config.elects else None
-        """None unless an election chooses the master."""
         self.store.on_arrival = self._arrived
         broker.groups.on_made = self._group_made
         broker.topics.on_made = self._topic_made
@@ -136,13 +178,13 @@ class OpenStore:
         So the delay of a transactional message begins at its commit, and a delay level wins over a timer.
         """
         # The address is read at each use, because its port may be known only when the broker listens.
-        self.clock_keeper: ClockKeeper = features.add(partial(ClockKeeper, lambda: self.broker.public_address, self._clock_changed))
-        self.transactions: Transactions = features.add(Transactions)
-        self.delay: DelayService = features.add(DelayService)
-        self.timers: TimerService = features.add(TimerService)
-        self.pops: Pops = features.add(Pops)
-        self.lite: LiteTopics = features.add(LiteTopics)
-        self.compaction: Compaction = features.add(Compaction)
+        self.clock_keeper = features.add(partial(ClockKeeper, lambda: self.broker.public_address, self._clock_changed))
+        self.transactions = features.add(Transactions)
+        self.delay = features.add(DelayService)
+        self.timers = features.add(TimerService)
+        self.pops = features.add(Pops)
+        self.lite = features.add(LiteTopics)
+        self.compaction = features.add(Compaction)
 
     def _make_retention(self, cleaner: Cleaner) -> None:
         """Make the parts that decide which messages are kept, and give the store's `cleaner` its policy."""
@@ -300,3 +342,7 @@ class OpenStore:
         """Commit the changes of the tables. Then wait, for a limited time, until disk and slaves have the table of deletions."""
         await self.broker.latest_changes.commit()
         await self.broker.latest_changes.shared(deletion.PATH)
+
+
+LoadedStore = NewType("LoadedStore", OpenStore)
+"""An open store from which `load_tables` has filled the broker's tables. Only such a store can have a `Round`."""

@@ -19,8 +19,10 @@ from trmq.broker.base.version import next_version
 from trmq.broker.features.dedup.origins import Origins
 from trmq.broker.features.delay.table import DelayTable
 from trmq.broker.features.pop import modes
+from trmq.broker.features.pop.modes import ModeTable
 from trmq.broker.services.access import users
 from trmq.broker.services.access.guard import Guard
+from trmq.broker.services.access.users import UserTable
 from trmq.broker.services.changes.base import Changes
 from trmq.broker.services.clients.holders import Holders
 from trmq.broker.services.clients.holds import HoldDriver, SuspendedPulls
@@ -36,6 +38,7 @@ from trmq.broker.services.write.disk_full import DiskFullReporter
 from trmq.broker.services.write.send_limits import SendLimits
 from trmq.broker.tables import deletion, divergences, groups, mappings, topics
 from trmq.broker.tables.deletion import DeletedTopics
+from trmq.broker.tables.divergences import Divergences
 from trmq.broker.tables.forced_tails import ForcedTails
 from trmq.broker.tables.groups import GroupTable
 from trmq.broker.tables.metadata import Metadata
@@ -46,6 +49,7 @@ from trmq.broker.tables.topics import REGISTERED_KEYS, TopicTable
 from trmq.broker.tables.updates import UpdateTable
 from trmq.config import BrokerConfig, Loaded, updates
 from trmq.config.load import attributes
+from trmq.config.updates import Update
 from trmq.errors import ConfigError
 from trmq.host import Address, Host
 from trmq.log import StoreService
@@ -61,23 +65,110 @@ from trmq.wire.bodies.route import DataVersion
 from trmq.wire.command import send_ok_for
 from trmq.wire.unique_key import UniqueKeys
 
+from .validity import EmptyUntilLoaded, GuessedUntilServing
+
 ROLE_FROM_UPDATE = "A role change set one of the two: set both in the configuration, or run `trmq store forget STORE role`"
 
 
 class BrokerProcess:
-    """The parts of one broker that live from its start to its stop. Each can be read at any time, also while no store is open.
+    """The parts of one broker that live from its start to its stop, also while no store is open.
 
-    The tables (`_make_tables`) are empty at first, except for `updates`. `load_tables` fills them from each store, before its first
-    round. So code that has a `Round` finds them loaded. They are written only while a store is open.
-
-    A lambda here reads a value that changes at run time: a key of the configuration, or the address, whose port may be known only when the
-    broker listens.
+    A lambda here reads a value that changes at run time: a key of the configuration, or the address.
     """
 
-    def __init__(self, host: Host, config: BrokerConfig, origins: Mapping[str, str] | None = None, *, zone: str = "") -> None:
+    # --- the machine and the address
+    host: Host
+    zone: str
+    """The value of ROCKETMQ_ZONE."""
+    address: GuessedUntilServing[Address]
+    """Where the broker listens."""
+    own_ip: GuessedUntilServing[str]
+    """The IP address of brokerIP1. If that is a name, `find_own_ip` looks it up, and `follow_names` keeps the result current."""
+    local_port: LocalPort | None
+    """For the clients in this process: the gRPC proxy, and the one that applies definitionsFile. None if there is neither."""
+    budget: Budget[Connection] | None
+    """The limits for connections and buffers, if they are shared with other servers in this process. None: the ports have their own."""
+    group_count: int
+    """In the first group of `trmq serve --groups N`: N. Otherwise 0."""
+
+    # --- the configuration
+    configured: Loaded[BrokerConfig]
+    """The configuration from file, environment and flags, without the updates by admin commands."""
+    updates: UpdateTable
+    config: BrokerConfig
+    """The configuration in effect: `configured` with `updates`. The next four members are derived from it; see `use_config`."""
+    is_slave: bool
+    readable: bool
+    """brokerPermission allows pulls and pops."""
+    writable: bool
+    """brokerPermission allows sends. Whether one is taken also depends on the role, the replicas and the disk (`Round.admission`)."""
+    memory_reach: int
+    """The number of bytes at the log's end that are assumed to be in the page cache."""
+    config_version: DataVersion
+
+    # --- the life cycle
+    rounds: Transitions
+    reserve: Reserve
+    lost_tail: LostTail
+    forced_tails: EmptyUntilLoaded[ForcedTails]
+
+    # --- the tables. They are written only while a store is open.
+    metadata: Metadata
+    tables: EmptyUntilLoaded[Tables]
+    users: EmptyUntilLoaded[UserTable]
+    topics: EmptyUntilLoaded[TopicTable]
+    groups: EmptyUntilLoaded[GroupTable]
+    offsets: EmptyUntilLoaded[OffsetTable]
+    delay_table: EmptyUntilLoaded[DelayTable]
+    modes: EmptyUntilLoaded[ModeTable]
+    """Which consumer groups pop instead of pulling."""
+    divergences: EmptyUntilLoaded[Divergences]
+    deleted: EmptyUntilLoaded[DeletedTopics]
+    offset_writer: OffsetWriter
+    latest_changes: Changes
+    """The `changes` of the newest round, for code that outlives a round. Before the first, a change waits only for the disk."""
+    on_topics: Callable[[], None]
+    """Called after each change of the topic table."""
+
+    # --- the services for the clients and for the other servers
+    guard: Guard
+    clients: Clients[Connection]
+    producer_joined: Broadcast
+    notices: RebalanceNotifier
+    holds: HoldDriver[Connection]
+    throttles: Throttles
+    send_limits: SendLimits
+    holders: Holders
+    housekeeping: ClientHousekeeping
+    send_origins: Origins
+    long_work: trio.Lock
+    """Held by jobs that read or write large data in steps."""
+    searches: trio.CapacityLimiter
+    """Limits the queries by key that take more than one step."""
+    routes: Routes
+    stats: BrokerStats
+    registration: Registration
+    disk_full: DiskFullReporter
+
+    # --- what this broker adds to each message and to each answer to a send
+    send_ok: Callable[..., bytes]
+    own_properties: dict[str, str]
+    properties_suffix: bytes
+    """`own_properties`, as the broker appends them to the properties of every message."""
+
+    def __init__(
+        self,
+        host: Host,
+        config: BrokerConfig,
+        origins: Mapping[str, str] | None = None,
+        *,
+        zone: str = "",
+        budget: Budget[Connection] | None = None,
+        group_count: int = 0,
+    ) -> None:
         """Make the parts. Raises `ConfigError` if the settings of the role or of access control are invalid.
 
-        `origins` says where each key of `config` comes from (`Loaded.origins`), as far as that is known. `zone` is ROCKETMQ_ZONE.
+        `origins` says where each key of `config` comes from (`Loaded.origins`), as far as that is known.
         """
         if (problem := config.role_problem or config.access_problem) is not None:
             raise ConfigError(problem)
@@ -86,34 +177,22 @@ class BrokerProcess:
         self._service: StoreService | None = None
         """Of the store that was opened last. None before the first."""
         self.zone = zone
-        self.group_count = 0
-        """In the first group of `trmq serve --groups N`: N. Otherwise 0."""
+        self.budget = budget
+        self.group_count = group_count
         self.local_port = LocalPort(lambda: self.public_address) if config.grpc_server_port >= 0 or config.definitions_file else None
-        """For the clients in this process: the gRPC proxy, and the one that applies definitionsFile."""
-        self.budget: Budget[Connection] | None = None
-        """The limits for connections and buffers, if they are shared with other servers in this process. None: it has its own.
-
-        `trmq serve` sets this and `group_count` before it runs the broker."""
         self.configured = Loaded(config, dict.fromkeys(attributes(BrokerConfig), "default") | dict(origins or {}), ())
-        """The configuration from file, environment and flags, without the updates by admin commands."""
         self.updates = UpdateTable(self.configured, load_json_text(host.disk, updates.PATH), self.now_ms, self._updates_changed)
         if (problem := self.updates.config_at_start.role_problem) is not None:
             raise ConfigError(f"{problem}. {ROLE_FROM_UPDATE}")
-        self.config = config = self.updates.config_at_start.resolved(host.name, host.local_ip())
-        """The configuration in effect: `configured` with the updates by admin commands."""
-        self.address: Address = (config.bind_address, config.listen_port)
-        """Where the broker listens; with port 0 the real one is known once it runs."""
+        config = self.updates.config_at_start.resolved(host.name, host.local_ip())
+        self.use_config(config)
+        self.address = (config.bind_address, config.listen_port)
         self.own_ip = fixed_ip(config.broker_ip1) or self.host.local_ip()
-        """The IP address of brokerIP1. If that is a name, this is the machine's address until `find_own_ip` has resolved it.
-
-        That happens before each opening of the store, and `follow_names` keeps it current."""
         self.rounds = Transitions()
         self.reserve = Reserve(self.host, self.rounds)
         self.lost_tail = LostTail(host.disk)
         self.forced_tails = ForcedTails(host.disk)
-        self.on_topics: Callable[[], None] = lambda: None
-        """Called after each change of the topic table."""
-        self.use_config(config)
+        self.on_topics = lambda: None
         self._make_tables(config)
         self._make_services(config)
         self._make_message_fields(config)
@@ -123,24 +202,20 @@ class BrokerProcess:
         self.metadata = Metadata(self.host.disk, self._flush_log)
         self.tables = Tables(self.metadata)
         self.tables.add(self.updates)
-        self.users: users.UserTable = self.tables.add(users.UserTable(config, partial(self.metadata.mark, users.PATH)))
-        self.topics: TopicTable = self.tables.add(TopicTable(config, self.now_ms, self._topics_changed, self.clock_ms))
+        self.users = self.tables.add(UserTable(config, partial(self.metadata.mark, users.PATH)))
+        self.topics = self.tables.add(TopicTable(config, self.now_ms, self._topics_changed, self.clock_ms))
         auto = config.auto_create_subscription_group
         made_max = config.auto_create_subscription_group_max
         changed = partial(self.metadata.mark, groups.PATH)
-        group_table = GroupTable(auto, self.now_ms, changed, made_max=made_max, in_use=self._keeps_group)
-        self.groups: GroupTable = self.tables.add(group_table)
+        self.groups = self.tables.add(GroupTable(auto, self.now_ms, changed, made_max=made_max, in_use=self._keeps_group))
         offsets_due = Signal()
-        self.offsets: OffsetTable = self.tables.add(OffsetTable(self.now_ms, offsets_due.set, elects=config.elects))
+        self.offsets = self.tables.add(OffsetTable(self.now_ms, offsets_due.set, elects=config.elects))
         self.offset_writer = OffsetWriter(self.offsets, self.metadata, self.current_config, offsets_due)
-        self.delay_table: DelayTable = self.tables.add(DelayTable())
-        self.modes: modes.ModeTable = self.tables.add(modes.ModeTable(partial(self.metadata.mark, modes.PATH)))
-        """Which consumer groups pop instead of pulling."""
-        self.divergences: divergences.Divergences = self.tables.add(divergences.Divergences(partial(self.metadata.mark, divergences.PATH)))
+        self.delay_table = self.tables.add(DelayTable())
+        self.modes = self.tables.add(ModeTable(partial(self.metadata.mark, modes.PATH)))
+        self.divergences = self.tables.add(Divergences(partial(self.metadata.mark, divergences.PATH)))
         self.deleted = DeletedTopics(partial(self.metadata.mark, deletion.PATH))
         self.latest_changes = Changes(self.tables, self.deleted, self.metadata)
-        """The `changes` of the newest round, for code that outlives a round. Before the first, a change waits only for the disk."""
-        self.guard = Guard(self.host, config, self.users)
         self.metadata.register(mappings.PATH, self.topics.encode_mappings, optional=True)
         self.metadata.register(deletion.PATH, self.deleted.encode)
         self.metadata.mark(updates.PATH)  # some updates may no longer apply
@@ -148,20 +223,19 @@ class BrokerProcess:
 
     def _make_services(self, config: BrokerConfig) -> None:
         """Make the services for the clients and for the other servers."""
-        self.clients: Clients[Connection] = Clients(config.channel_expired_timeout / 1000)
+        self.guard = Guard(self.host, config, self.users)
+        self.clients = Clients(config.channel_expired_timeout / 1000)
         self.producer_joined = Broadcast()
         self.clients.on_producer = self.producer_joined.notify_all
         self.notices = RebalanceNotifier(self.clients, lambda: self.config.notify_consumer_ids_changed_enable)
-        self.holds: HoldDriver[Connection] = HoldDriver(SuspendedPulls(config.holds_max), Connection.flush_now)
+        self.holds = HoldDriver(SuspendedPulls(config.holds_max), Connection.flush_now)
         self.throttles = Throttles(self.groups, self.holds, self.now_ms)
         self.send_limits = SendLimits(self.topics, self.users, self.guard)
         self.holders = Holders()
         self.housekeeping = ClientHousekeeping(self.clients, self.groups, self.offsets, self.holds.holds, self.notices)
         self.send_origins = Origins()
         self.long_work = trio.Lock()
-        """Held by jobs that read or write large data in steps."""
         self.searches = trio.CapacityLimiter(4)
-        """Limits the queries by key that take more than one step."""
         self.routes = Routes()
         self.stats = BrokerStats(self.host.wall_ms, config.broker_cluster_name, self.clients.consumers)
         self.registration = Registration(self.host, config, self.topics)
@@ -176,7 +250,6 @@ class BrokerProcess:
             CLUSTER: config.broker_cluster_name,
         }
         self.properties_suffix = encode_properties(self.own_properties)
-        """The bytes that the broker appends to the properties of every message."""
         self._unique_keys = UniqueKeys(self.own_ip, self.host.process_id, self.host.random.getrandbits(32))
 
     def store_opened(self, service: StoreService) -> None:
@@ -205,12 +278,12 @@ class BrokerProcess:
             store.config = store_config(config, store.config.store_host)
 
     @property
-    def config_updates(self) -> dict[str, updates.Update]:
+    def config_updates(self) -> dict[str, Update]:
         """The changes by admin commands. A change of role notes itself here."""
         return self.updates.table
 
     @config_updates.setter
-    def config_updates(self, table: dict[str, updates.Update]) -> None:
+    def config_updates(self, table: dict[str, Update]) -> None:
         self.updates.table = table
 
     def use_config(self, config: BrokerConfig) -> None:
@@ -218,11 +291,8 @@ class BrokerProcess:
         self.config = config
         self.is_slave = config.is_slave
         self.readable = bool(config.broker_permission & READ)
-        """brokerPermission allows pulls and pops."""
         self.writable = bool(config.broker_permission & WRITE)
-        """brokerPermission allows sends. Whether one is taken also depends on the role, the replicas and the disk (`Round.admission`)."""
         self.memory_reach = self.host.memory_bytes() * config.access_message_in_memory_max_ratio // 100
-        """The number of bytes at the log's end that are assumed to be in the page cache."""
 
     @property
     def public_address(self) -> str:

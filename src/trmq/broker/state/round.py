@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple, Protocol, TypeAlias
 
 import trio
 
@@ -15,7 +15,7 @@ from trmq.broker.features.dedup.first_copies import FirstCopies
 from trmq.broker.features.dedup.stored_sends import StoredSends
 from trmq.broker.features.feature import RoundServices
 from trmq.broker.services.changes.base import Changes
-from trmq.broker.services.changes.master import MasterChanges, MasterParts
+from trmq.broker.services.changes.master import MasterParts
 from trmq.broker.services.cluster.answers import committed_frames
 from trmq.broker.services.cluster.replication import Replication
 from trmq.broker.services.start_times import StartTimes
@@ -25,7 +25,8 @@ from trmq.broker.tables.locks import QueueLocks
 from trmq.remoting import Answer, Connection, RemotingClient
 from trmq.wire.command import Command
 
-from .open_store import OpenStore
+from .open_store import LoadedStore
+from .process import BrokerProcess
 
 Handler: TypeAlias = Callable[["Round", Connection, Command], Answer]
 
@@ -38,6 +39,39 @@ class RoleHandlers(NamedTuple):
     """Sends and ends of transactions have their usual handlers, and not a refusal. Only then may the kernel store them itself."""
 
 
+class Role(Protocol):
+    """What a broker does as a master or as a slave. An object lives for one round, and its methods are called in this order."""
+
+    @property
+    def changes(self) -> Changes:
+        """What a change of a table waits for in this role."""
+
+    @property
+    def clean_as_slave(self) -> Callable[[], Awaitable[None]] | None:
+        """A slave removes unused topics with this function, because only its master knows which topics are unused. None on a master."""
+
+    def handlers(self) -> RoleHandlers:
+        """The handler of each request. A role whose handlers change during its round passes the new ones to `use_handlers`."""
+
+    async def prepare(self) -> None:
+        """Make the role durable."""
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        """Start the tasks that must run before clients connect."""
+
+    async def run(self) -> None:
+        """Do the role's own work, such as following the master. It runs while the broker listens."""
+
+    async def hand_over(self) -> None:
+        """Pass on what other brokers need. The round is about to end, but its connections are still open."""
+
+    async def release(self) -> None:
+        """Give the store back for the next role. The round has ended."""
+
+    async def finish(self) -> None:
+        """Do the last writes before the store is closed. It is called instead of `release`."""
+
+
 class Round:
     """The time in which a broker serves in one role. Each request handler gets the round in which its request has arrived.
 
@@ -45,10 +79,35 @@ class Round:
     outlive a round, and keep a `Latest[Round]` instead.
     """
 
-    def __init__(self, opened: OpenStore, nursery: trio.Nursery, remoting: RemotingClient, former: Round | None) -> None:
+    broker: BrokerProcess
+    opened: LoadedStore
+    nursery: trio.Nursery
+    """For tasks that end with the round."""
+    remoting: RemotingClient
+    """For requests to name servers and other brokers. Its connections stay open for the next round."""
+    locks: QueueLocks
+    replication: Replication
+    first_copies: FirstCopies
+    start_times: StartTimes
+    acks: AckService
+    admission: Admission
+    stored_sends: StoredSends
+    kernel_writer: KernelWriter | None
+    """None without the compiled kernel."""
+
+    # --- the role, and copies of those of its values that requests read
+    role: Role
+    changes: Changes
+    handlers: dict[int, Handler]
+    """By request code. The role may replace them; see `use_handlers`."""
+    accepts_sends: bool
+
+    def __init__(
+        self, opened: LoadedStore, nursery: trio.Nursery, remoting: RemotingClient, new_role: Callable[[Round], Role], former: Round | None
+    ) -> None:
         """Make the parts for the role that the configuration has now, and tell the longer-lived parts that a round begins.
 
-        `former` is the broker's previous round, if it had one.
+        `new_role` gets this round when it has all members that are listed before `role`. `former` is the broker's previous round, if any.
         """
         broker = opened.broker
         config = broker.config
@@ -57,19 +116,10 @@ class Round:
         self.broker = broker
         self.opened = opened
         self.nursery = nursery
-        """For tasks that end with the round."""
         self.remoting = remoting
-        """For requests to name servers and other brokers. Its connections stay open for the next round."""
-        self.handlers: dict[int, Handler] = {}
-        """By request code. The role gives them before a port serves this round, and may replace them; see `use_handlers`."""
-        self.accepts_sends = False
-        self.changes = Changes(broker.tables, broker.deleted, broker.metadata)
-        """What a change of a table waits for. On a master that is more than its own disk; see `use_changes`."""
-        self.clean_as_slave: Callable[[], Awaitable[None]] | None = None
-        """A slave removes unused topics with this function, because only its master knows which topics are unused. None on a master."""
         # If another broker of the group may grant queue locks, those in memory are dropped: a master reads the valid ones from its log.
         is_in_group = broker.is_slave or config.elects or opened.group_file.known.slaves > 0
-        self.locks: QueueLocks = QueueLocks() if former is None or is_in_group else former.locks
+        self.locks = QueueLocks() if former is None or is_in_group else former.locks
         self.replication = Replication(config, opened.store, broker.holds, self._recount, rule)
         self.first_copies = FirstCopies(opened.store, nursery.start_soon, config.client_send_timeout_s)
         self.start_times = StartTimes(
@@ -101,10 +151,13 @@ class Round:
         )
         self.stored_sends = self._new_stored_sends()
         self.kernel_writer = self._new_kernel_writer() if kernel.compiled else None
-        broker.latest_changes = self.changes
         opened.latest_acks.value = self.acks
         opened.services.round.value = RoundServices(self.start_times, self.kernel_writer)
         opened.fitness.begin_round(nursery, remoting)
+        self.role = new_role(self)
+        self.changes = self.role.changes
+        self.use_handlers(self.role.handlers())
+        broker.latest_changes = self.changes
 
     def _new_stored_sends(self) -> StoredSends:
         broker = self.broker
@@ -141,11 +194,6 @@ class Round:
             metadata=broker.metadata,
             locks=self.locks,
         )
-
-    def use_changes(self, changes: MasterChanges) -> None:
-        """Let the changes of tables wait as this master's mode requires. Its role calls this once, in the step that makes the round."""
-        self.changes = changes
-        self.broker.latest_changes = changes
 
     def use_handlers(self, handlers: RoleHandlers) -> None:
         """Serve the next requests with these handlers, which come from `Role.handlers`.

@@ -118,9 +118,8 @@ async def _serve(
     async with trio.open_nursery() as outer:
         if namesrv_port is not None:
             config = attrs.evolve(config, namesrv_addr=await start_name_server(outer, config, folder, namesrv_port, budget))
-        broker = Broker(RealHost(folder), config, loaded.origins, zone=os.environ.get("ROCKETMQ_ZONE", ""))
-        broker.budget = budget
-        broker.group_count = group_count
+        zone = os.environ.get("ROCKETMQ_ZONE", "")
+        broker = Broker(RealHost(folder), config, loaded.origins, zone=zone, budget=budget, group_count=group_count)
         broker.registration.with_own_name_server = namesrv_port is not None or supervised == WITH_NAMESRV
         if broker.registration.with_own_name_server:  # the certificate need not name loopback
             expect_name(broker.host, parse_address(config.namesrv_addr), broker.config.broker_ip1.strip("[]"))

@@ -62,9 +62,9 @@ CHANGING = [
 
 
 class ElectedMaster(MasterRole):
-    """One round as the master of `failover.serving`. `round.Role` describes the methods."""
+    """One round as the master of `failover.serving`. `state.round.Role` describes the methods."""
 
-    _changes: ElectedChanges
+    changes: ElectedChanges
 
     def __init__(self, round_: Round, failover: Failover, rule: CommitRule, reader: ChangeReader, disk: DiskRoom, sick: SickSlaves) -> None:
         broker = round_.broker
@@ -87,7 +87,7 @@ class ElectedMaster(MasterRole):
     def _working_handlers(self) -> RoleHandlers:
         """The master's handlers. Changes wait for their commit, and a master that lacks older records refuses `NEED_THE_WHOLE_LOG`."""
         by_code = super()._working_handlers().by_code
-        by_code |= {code: partial(_confirmed, by_code[code], self._changes) for code in CHANGING}
+        by_code |= {code: partial(_confirmed, by_code[code], self.changes) for code in CHANGING}
         if self._lacks_old_records:
             by_code |= dict.fromkeys(NEED_THE_WHOLE_LOG, lambda round_, _, command: late_log.refuse(round_.opened.group_file, command))
         return RoleHandlers(by_code, accepts_sends=not self._lacks_old_records)

@@ -25,7 +25,7 @@ from trmq.broker.features.pop.apache_database import expect_pops, take_over_pops
 from trmq.broker.serving.positions.divergence import adopt_earlier_releases_doubt, note_new_master
 from trmq.broker.serving.upkeep.removed_queues import inferred_removals, unlisted_queues
 from trmq.broker.serving.upkeep.topic_removal import end_with_log
-from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.open_store import LoadedStore, OpenStore
 from trmq.broker.state.process import BrokerProcess
 from trmq.broker.tables import offsets, topics
 from trmq.broker.tables.deletion import remove_deleted_queues
@@ -41,10 +41,10 @@ COMPACTION_LOGS = "compaction/compactionLog"
 """Apache's broker keeps its copies of compaction topics in this folder."""
 
 
-async def load_tables(opened: OpenStore) -> bool:
+async def load_tables(opened: OpenStore) -> LoadedStore | None:
     """Load the tables that trmq or Apache left in config/, and make them consistent with the log.
 
-    Returns False if a stop of the broker has interrupted that, before anything was written.
+    Returns the same store, or None if a stop of the broker has interrupted that, before anything was written.
     """
     broker = opened.broker
     had_topics = load_json_text(broker.host.disk, topics.PATH) is not None
@@ -60,7 +60,7 @@ async def load_tables(opened: OpenStore) -> bool:
             broker.deleted.note(name, opened.store.max_phy)
     has_format_1 = had_topics and not from_apache and not opened.identity.offsets_follow_log
     if has_format_1 and not await _note_old_deletions(opened):
-        return False
+        return None
     await _fit_topics(opened, adopt=not had_topics or how not in ("clean", "new"))
     succeeds_apache = broker.topics.copied is not None and not broker.is_slave  # Apache's offsets can be beyond its own queues
     await _lower_offsets(opened, "all" if how == "trmq" and opened.identity.offsets_follow_log and not succeeds_apache else "none")
@@ -70,7 +70,7 @@ async def load_tables(opened: OpenStore) -> bool:
     broker.guard.warn_of_idle_policies()
     if not broker.is_slave:
         _warn_of_unserved(opened)
-    return True
+    return LoadedStore(opened)
 
 
 async def refit_tables(opened: OpenStore) -> None:

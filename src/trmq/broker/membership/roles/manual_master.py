@@ -40,7 +40,7 @@ STALE_S = 180.0
 
 
 class ManualMaster(MasterRole):
-    """One round as the master of a manual group. `round.Role` describes the methods."""
+    """One round as the master of a manual group. `state.round.Role` describes the methods."""
 
     def __init__(self, round_: Round, reader: ChangeReader) -> None:
         self._look = Signal()
@@ -60,7 +60,7 @@ class ManualMaster(MasterRole):
         self._identified |= {slave.address for slave in self.master.sessions.admitted()}
         self._slave_came.set()
         if self._opened.group_file.known.slaves:  # Apache's slaves send no JOIN
-            self._changes.writer.begin()
+            self.changes.writer.begin()
 
     async def prepare(self) -> None:
         self._opened.group_file.note_whole()  # an operator has chosen this log

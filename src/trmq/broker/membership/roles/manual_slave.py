@@ -11,7 +11,7 @@ from .slave_role import SlaveRole
 
 
 class ManualSlave(SlaveRole):
-    """One round. `round.Role` describes the methods."""
+    """One round. `state.round.Role` describes the methods."""
 
     _history: tuple[str, int] | None = None
     """The last master, and the number of divergences. While both stay the same, a new link continues the log that the snapshots cover."""

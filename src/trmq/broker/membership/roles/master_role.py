@@ -30,7 +30,9 @@ HAND_OVER_S = 3.0
 
 
 class MasterRole(ABC):
-    """One round of a broker as the master of its group. `round.Role` describes the methods."""
+    """One round of a broker as the master of its group. `state.round.Role` describes the methods."""
+
+    clean_as_slave = None
 
     def __init__(
         self, round_: Round, reader: ChangeReader, changes: MasterChanges, new_end: Callable[[int], MasterEnd] = MasterEnd
@@ -41,8 +43,7 @@ class MasterRole(ABC):
         self._opened = round_.opened
         self._round = round_
         self._reader = reader
-        self._changes = changes
-        round_.use_changes(changes)
+        self.changes = changes
         self._replication = round_.replication
         self._unsaved = Signal()
         self._refusal: Callable[[Request], Handler] | None = None
@@ -70,9 +71,9 @@ class MasterRole(ABC):
 
     def _changes_dispatched(self, queue_id: int, max_offset: int) -> None:
         """A master's tables have its changes already, so it only moves the reader's position."""
-        self._changes.arrived(queue_id, max_offset)
+        self.changes.arrived(queue_id, max_offset)
         if queue_id != LOCK_QUEUE:
-            self._reader.move_to(self._changes.applied_below(self._opened.store.confirm))
+            self._reader.move_to(self.changes.applied_below(self._opened.store.confirm))
 
     def _members_changed(self) -> None:
         """A slave has come or gone: compare the clocks soon, and note the slaves in the group file."""
@@ -105,7 +106,7 @@ class MasterRole(ABC):
         self.master.sessions.allow({} if config.namesrv_addresses else None)  # until the name servers have been asked
         nursery.start_soon(self._keep_group_file)
         may_serve = opened.replica.may(Permission.SERVE_AS_MASTER)
-        await self._changes.start(nursery, is_in_group=config.elects or opened.group_file.known.slaves > 0, may_write=may_serve)
+        await self.changes.start(nursery, is_in_group=config.elects or opened.group_file.known.slaves > 0, may_write=may_serve)
         broker.updates.publish()
         if may_serve:
             for feature in opened.features:
@@ -140,12 +141,12 @@ class MasterRole(ABC):
         await opened.features.stopped()
         deadline = trio.current_time() + HAND_OVER_S
         with trio.move_on_at(deadline), suppress(DiskFull):
-            await self._changes.write()
+            await self.changes.write()
             await opened.commit()  # the system may still hold up the write of the last sends
         self._replication.leaving = True
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._log_copied, deadline)
-            nursery.start_soon(self._changes.progress_at_slaves, HAND_OVER_S)
+            nursery.start_soon(self.changes.progress_at_slaves, HAND_OVER_S)
         await self._log_copied(deadline)  # a send that was under way may have been stored and answered meanwhile
 
     async def _log_copied(self, deadline: float) -> None:

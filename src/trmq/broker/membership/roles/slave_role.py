@@ -18,6 +18,7 @@ from trmq.broker.membership.copies.table_follower import APACHE_PERIOD_S, RETRY_
 from trmq.broker.membership.copies.table_source import TableSource
 from trmq.broker.membership.copies.topic_copy import TopicCopy
 from trmq.broker.membership.joining.joining import Joining
+from trmq.broker.services.changes.base import Changes
 from trmq.broker.serving.positions.divergence import follow_divergences
 from trmq.broker.serving.server.refusals import as_slave
 from trmq.broker.serving.server.requests import handlers
@@ -45,7 +46,7 @@ TABLE_BYTES_MAX = 1 << 30
 
 
 class SlaveRole:
-    """One round of a broker as a slave. `round.Role` describes the methods."""
+    """One round of a broker as a slave. `state.round.Role` describes the methods."""
 
     def __init__(self, round_: Round, reader: ChangeReader) -> None:
         broker = round_.broker
@@ -85,6 +86,8 @@ class SlaveRole:
             self._table_copied,
         )
         deletions.on_deleted = self.tables.deleted
+        self.changes = Changes(broker.tables, broker.deleted, broker.metadata)
+        self.clean_as_slave = self.tables.clean_unused
         self._hung_up = Signal()
         """The connection to the master's client port has closed."""
         self._noting = trio.Lock()
@@ -123,7 +126,6 @@ class SlaveRole:
         broker.metadata.register(offsets.PATH, self._progress.encode_offsets)
         broker.offsets.supplement.log_end = self._progress.log_end
         round_.replication.slave = self.slave
-        round_.clean_as_slave = self.tables.clean_unused
         round_.opened.system_queues[self._reader.topic] = lambda queue_id, max_offset: self.tables.arrival.set()
 
     def handlers(self) -> RoleHandlers:

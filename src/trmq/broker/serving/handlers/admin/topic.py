@@ -303,8 +303,8 @@ def system_topics(round_: Round, conn: Connection, command: Command) -> Answer:
 def clean_unused_topic(round_: Round, conn: Connection, command: Command) -> Answer:
     """Remove the queues of topics that no longer exist."""
     broker = round_.broker
-    if round_.clean_as_slave is not None:
-        return after(round_.clean_as_slave, encode_response(command, ResponseCode.SUCCESS))
+    if (clean := round_.role.clean_as_slave) is not None:
+        return after(clean, encode_response(command, ResponseCode.SUCCESS))
     found = sorted(round_.opened.store.indexes.topics())
     names = [topic for topic in found if topic not in broker.topics and not reserved(broker.topics, topic)]
     return after(partial(delete_topics, round_, names, unused=True), encode_response(command, ResponseCode.SUCCESS))
