@@ -93,6 +93,11 @@ def test_flag_over_environment_over_file_over_default() -> None:
     )
 
 
+def test_a_brokers_key_is_refused_as_a_flag_of_the_name_server() -> None:
+    with pytest.raises(ConfigError, match="brokerName is a key of another kind of server"):
+        load_namesrv(flags={"brokerName": "a"})
+
+
 def test_the_name_servers_environment_is_its_own() -> None:
     environment = {"TRMQ_NAMESRV_LISTEN_PORT": "5", "TRMQ_LISTEN_PORT": "6", "TRMQ_NAMESRV_ADDR": "a:1"}
     assert load_namesrv(environment=environment).config.listen_port == 5

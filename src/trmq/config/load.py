@@ -251,6 +251,8 @@ def _from_settings(kind: type[C], settings: list[Setting]) -> Loaded[C]:
                 if key in keys.UNSUPPORTED:
                     warnings += _check_unsupported(setting)
                 unneeded[setting.key] = None
+            elif key in _ANY_SERVER:
+                raise ConfigError(f"{setting.origin}: {setting.key} is a key of another kind of server: give it to that one")
             elif not setting.commented:
                 raise ConfigError(f"{setting.origin}: {unknown(kind, setting.key)}")
         except ConfigError as error:
