@@ -158,7 +158,7 @@ class Controller(Service):
     @property
     def elections(self) -> dict[bool, int]:
         """How many elections this controller has led, by whether they gave a master."""
-        return self._watch.elections
+        return {True: self._watch.elections_with_master, False: self._watch.elections_without_master}
 
     def alive(self, group: BrokerGroup) -> int:
         """The number of the group's brokers whose heartbeats arrive here."""

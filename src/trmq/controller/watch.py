@@ -41,8 +41,9 @@ class MasterWatch:
     def __init__(self, host: Host, nursery: trio.Nursery, node: Node, rules: Rules, *, notify: bool) -> None:
         self.wake = Signal()
         """Set this to have the groups checked before `due`."""
-        self.elections = {False: 0, True: 0}
-        """How many elections this controller has led, by whether they gave a master."""
+        self.elections_with_master = 0
+        """How many of the elections that this controller has led gave a master."""
+        self.elections_without_master = 0
         self._nursery = nursery
         self._node = node
         self._rules = rules
@@ -111,10 +112,11 @@ class MasterWatch:
             if group.set_epoch != before.set_epoch:
                 log.info("%s has the SyncStateSet %s", group.name, list(group.in_sync))
             return
-        self.elections[group.master is not None] += 1
         if group.master is None:
+            self.elections_without_master += 1
             log.warning("%s has no master: start one of its brokers %s", group.name, list(group.in_sync or group.members))
         else:
+            self.elections_with_master += 1
             level = logging.WARNING if before.master_epoch else logging.INFO
             log.log(level, "%s has the master %d at %s in epoch %d", group.name, group.master, group.master_address, group.master_epoch)
             now = self.now()

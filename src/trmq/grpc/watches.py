@@ -59,18 +59,20 @@ class Watches:
         """Call the functions of the watches before that ping, unless their deadlines have passed."""
         pinged = self.pinged
         self.pinged = []
-        for deadline, then in pinged:
-            if now < deadline:
-                then()
+        _call_unexpired(pinged, now)
 
     def assume_read(self, now: float) -> None:
         """Treat all responses that have left as read by now, without a ping's answer. Call `clear` next."""
-        for deadline, then in (*self.pinged, *self.unpinged):
-            if now < deadline:
-                then()
+        _call_unexpired([*self.pinged, *self.unpinged], now)
 
     def clear(self) -> None:
         """Drop all watches, without calling their functions."""
         self.unsent.clear()
         self.unpinged.clear()
         self.pinged.clear()
+
+
+def _call_unexpired(watches: list[Watch], now: float) -> None:
+    for deadline, then in watches:
+        if now < deadline:
+            then()

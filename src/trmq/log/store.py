@@ -35,6 +35,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
+from trmq.common import store_layout
 from trmq.common.inner_batch import inner_count
 from trmq.common.record import CRC_MASK, FIXED_SIZE, HEAD_V4, MAGIC_V1, V1_TOPIC_BYTES_MAX, encode_record, record_size
 from trmq.errors import DiskFull, LogError
@@ -58,7 +59,7 @@ from trmq.log.reader import StoreReader
 from trmq.log.write_group import WriteGroup
 from trmq.message import HOST_V4_SIZE, HOST_V6_SIZE, TRANSACTION_MASK, decode_properties
 
-QUEUE_FOLDER = "consumequeue"
+QUEUE_FOLDER = store_layout.QUEUES
 _crc32 = zlib.crc32
 _pack_head = HEAD_V4.pack
 _pack_unit = UNIT.pack

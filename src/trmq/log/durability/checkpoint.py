@@ -33,19 +33,20 @@ import zlib
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
+from trmq.common import store_layout
 from trmq.errors import Unreadable
 from trmq.host import Disk, File, WouldBlock
 from trmq.log.base.config_file import drop_torn
 
-APACHE_PATH = "checkpoint"
+APACHE_PATH = store_layout.CHECKPOINT
 APACHE_SIZE = 4096
-ABORT_PATH = "abort"
+ABORT_PATH = store_layout.ABORT
 """This file exists while the store is open, and so also after a crash."""
 SPARE_PATH = "trmq/abort"
 """The name of `abort` while the store is closed. A start renames it and so needs no free space."""
-LOCK_PATH = "lock"
+LOCK_PATH = store_layout.LOCK
 """The file whose lock keeps a second broker out of the store."""
-OWN_PATH = "trmq/checkpoint"
+OWN_PATH = store_layout.OWN_CHECKPOINT
 _APACHE = struct.Struct(">qqqqq")
 _MAGIC = b"trmqckp2"
 _SLOT = struct.Struct(">8sQIIQQQQQQQIIII")
