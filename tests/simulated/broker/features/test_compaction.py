@@ -164,9 +164,9 @@ async def test_a_slave_that_begins_at_the_last_file_gets_a_snapshot(autojump_clo
 async def test_a_new_slave_keeps_chunks_whose_seal_has_not_come_yet(autojump_clock, monkeypatch):
     seal, go_on = writer.SnapshotWriter._seal, trio.Event()
 
-    async def late(self: writer.SnapshotWriter, end: int) -> None:
+    async def late(self: writer.SnapshotWriter, end: int):
         await go_on.wait()
-        await seal(self, end)
+        return await seal(self, end)
 
     monkeypatch.setattr(writer.SnapshotWriter, "_seal", late)
     async with pair(slaves=0, broker_role="ASYNC_MASTER", **SMALL) as made:

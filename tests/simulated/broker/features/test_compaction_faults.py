@@ -12,7 +12,6 @@ from simulated.broker.features.compacting import SEGMENT, SMALL, create, expire,
 from simulated.broker.harness import BrokerRig, Client, running
 from simulated.broker.pair import pair
 from simulated.broker.stopping import does_not_serve
-from support.defects import known_defect
 from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.features.compaction import service, writer
 from trmq.broker.features.compaction.snapshots import OFFSET_AT, SEALS, Snapshots
@@ -371,7 +370,6 @@ async def test_a_message_that_fits_no_snapshot_is_refused_and_the_largest_accept
 
 
 @pytest.mark.slow
-@known_defect("a disk that stays full has snapshots copied again and again")
 async def test_a_snapshot_is_not_copied_if_that_frees_nothing(autojump_clock, monkeypatch):
     async with running(**SMALL) as lab:
         client, store = await lab.client(), lab.broker.store
@@ -381,5 +379,28 @@ async def test_a_snapshot_is_not_copied_if_that_frees_nothing(autojump_clock, mo
         await trio.sleep(100)
         end = store.max_phy
         await trio.sleep(100)
-        written = store.max_phy - end
-    assert written < SIZE
+        assert store.max_phy - end < SIZE
+        assert await values(await lab.client()) == dict.fromkeys("012345", bytes(SIZE))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_made_again", [False, True])
+async def test_a_full_disk_has_a_snapshot_copied_when_other_messages_lie_behind_it(autojump_clock, monkeypatch, is_made_again):
+    """A topic that is made again must not be taken to be as large as the deleted one."""
+    async with running(**SMALL) as lab:
+        client, store = await lab.client(), lab.broker.store
+        await create(client)
+        await set_all(client, bytes(SIZE), 20 if is_made_again else 1)
+        monkeypatch.setattr(type(lab.disk), "usage", lambda disk, folder: 0.88)
+        await trio.sleep(300)
+        client = await lab.client()  # the first was idle for too long
+        if is_made_again:
+            assert (await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "S"})).code == ResponseCode.SUCCESS
+            await create(client)
+            await set_all(client, bytes(SIZE), 1)
+        end = store.max_phy
+        while store.max_phy < end + 3 * SEGMENT:
+            await client.send("T", bytes(SIZE))
+        await trio.sleep(300)
+        assert store.min_phy > end
+        assert await values(await lab.client()) == {"0": bytes(SIZE)}

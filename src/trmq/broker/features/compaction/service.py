@@ -13,7 +13,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from math import inf
+from math import ceil, inf
 
 import msgspec
 import trio
@@ -28,6 +28,7 @@ from trmq.host import NotInMemory, WouldBlock
 from trmq.log import Pull
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
+from trmq.log.base.retention import Pressure
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.consumequeue.time_search import Boundary
 from trmq.message import COMPACTED_TOPIC
@@ -66,6 +67,8 @@ class Compaction(Feature):
         """`run` renews the snapshots of the queues that need the log below this offset. 0 if nothing is asked."""
         self._held_since: tuple[int, float] | None = None  # a needed log offset, and since when (Trio time) retention waits for it
         self._quiet_until = -inf
+        self._log_bytes: dict[Seal, int] = {}
+        """How much of the log a snapshot takes, for those that this broker has written."""
 
     def arrived(self, queue_id: int, max_offset: int) -> None:
         self.used = True
@@ -197,10 +200,22 @@ class Compaction(Feature):
             needed = min(needed, await self._need(self.snapshots.unsealed_from))
         needed = min([needed, *(await self._needs()).values()])
         if needed < wanted:
-            self.renew_below(wanted)
+            # A disk may stay full, for example with another program's files. Retention then also wants the files of fresh snapshots, and
+            # the master would copy those for ever.
+            if self.broker.store_service.cleaner.level is not Pressure.FORCE or self._copies_free_a_file():
+                self.renew_below(wanted)
             self._note_held(needed)
         # A failover may still remove a snapshot that the queues show. So all the log must stay.
         return 0 if self.used and self.broker.unsure() else needed
+
+    def _copies_free_a_file(self) -> bool:
+        """Whether the log would have fewer files if it had only new snapshots, each as large as its last one."""
+        store = self._store
+        size = store.log.segment_size
+        copied_bytes = sum(self._log_bytes.get(seal, 0) for seal in self.snapshots.seals())
+        files_now = ceil((store.max_phy - store.min_phy) / size)
+        files_then = ceil((store.max_phy % size + copied_bytes) / size)
+        return files_then < files_now
 
     def _names(self) -> set[str]:
         """The topics that are configured for compaction, and those that have a snapshot."""
@@ -264,6 +279,7 @@ class Compaction(Feature):
                 while self._wanted and await self._seals_count():
                     wanted = self._wanted
                     self._wanted = 0
+                    self._log_bytes = {seal: self._log_bytes.get(seal, 0) for seal in self.snapshots.seals()}  # drops the replaced ones
                     if not all([await self._write(*key) for key, needed in (await self._needs()).items() if needed < wanted]):
                         await trio.sleep(RETRY_S)
             finally:
@@ -289,7 +305,8 @@ class Compaction(Feature):
             wanted = is_compacted(self._topics.get(topic)) or topic in self.snapshots.topics()  # the topic may be a new one by now
             if wanted and (queue := self._store.find_queue(topic, queue_id)) is not None:
                 writer = SnapshotWriter(self.broker, self.snapshots, queue, self._dispatched)
-                await writer.write(None if former is None else former.seal)
+                seal = await writer.write(None if former is None else former.seal)
+                self._log_bytes[seal] = writer.log_bytes
                 await self.read_seals()  # else one pull may have to read the seals of all queues in one step
         except OffsetOutOfRange:
             pass

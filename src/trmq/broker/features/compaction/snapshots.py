@@ -138,10 +138,14 @@ class Snapshots:
         """Whether a seal was appended that is not read yet."""
         return self._seals is not None and max(self._next, self._seals.index.min_offset) < self._seals.next_offset
 
-    def topics(self) -> set[str]:
-        """The topics that have a snapshot. Forgets the snapshots that are gone."""
+    def seals(self) -> list[Seal]:
+        """The seal of each queue's newest snapshot. Forgets the snapshots that are gone."""
         self._newest = {key: snapshot for key, snapshot in self._newest.items() if self._exists(snapshot.seal)}
-        return {topic for topic, _ in self._newest}
+        return [snapshot.seal for snapshot in self._newest.values()]
+
+    def topics(self) -> set[str]:
+        """The topics that have a snapshot."""
+        return {seal.topic for seal in self.seals()}
 
     def _exists(self, seal: Seal) -> bool:
         """Whether the log still has the snapshot's first chunk, and its topic was not deleted since."""

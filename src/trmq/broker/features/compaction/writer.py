@@ -99,9 +99,11 @@ class SnapshotWriter:
         """The first chunk that was appended."""
         self._chunks = self._needed = 0
         """The number of appended chunks, and the bytes that all chunks need in the log."""
+        self.log_bytes = 0
+        """By how much this writer has lengthened the log. That includes the ends of segments which were too short for a chunk."""
 
-    async def write(self, former: Seal | None) -> None:
-        """Append the chunks and the seal of a snapshot that replaces `former`.
+    async def write(self, former: Seal | None) -> Seal:
+        """Append the chunks and the seal of a snapshot that replaces `former`. Returns that seal.
 
         Raises `DiskFull`, `CorruptRecord`, `MessageIllegal`, one of `UNUSABLE`, or `OffsetOutOfRange` if the topic is deleted.
         """
@@ -115,7 +117,7 @@ class SnapshotWriter:
         await self._each_chunk(former, self._measure)
         self._check_room()
         await self._each_chunk(former, self._append_chunk)
-        await self._seal(end)
+        return await self._seal(end)
 
     async def _find_newest(self, offset: int, end: int) -> int:
         """Note the newest offset of each key from `offset` to `end`. Returns the snapshot's end, which `KEYS_MAX` may make earlier."""
@@ -197,10 +199,11 @@ class SnapshotWriter:
         while put.phy_offset + put.size - self._store.dispatched > BYTES_AHEAD:
             await self._dispatched.wait()
 
-    async def _seal(self, end: int) -> None:
+    async def _seal(self, end: int) -> Seal:
         phy, first = (self._store.max_phy, 0) if self._first is None else (self._first.phy_offset, self._first.queue_offset)
         seal = Seal(self._queue.topic, self._queue.queue_id, end, phy, first, first + self._chunks)
         await self._append(SEALS, msgspec.json.encode(seal), {})
+        return seal
 
     async def _append(self, queue_id: int, body: bytes, properties: dict[str, str]) -> Put:
         """Append and commit one record of `COMPACTED_TOPIC`.
@@ -210,8 +213,11 @@ class SnapshotWriter:
 
         def append() -> Put:
             self._check_topic()
+            began = self._store.log.next_phy
             with beyond_the_disk_limit(self._store):
-                return self._broker.put(PutRequest(COMPACTED_TOPIC, queue_id, body, properties, again=True))
+                put = self._broker.put(PutRequest(COMPACTED_TOPIC, queue_id, body, properties, again=True))
+            self.log_bytes += put.phy_offset + put.size - began
+            return put
 
         await trio.lowlevel.checkpoint()
         return (await write_all([append], self._broker.commit))[0]
