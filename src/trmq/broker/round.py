@@ -1,7 +1,7 @@
 """Rounds: a broker serves in one role per round. A role change ends one round and begins the next, while the store stays open.
 
-    open store ─┬─ store service, table writers, statistics, connections to name servers
-                └─ round ─┬─ group commit, pending answers, held pulls, notices
+    open store ─┬─ store service, group commit, table writers, statistics, connections to name servers
+                └─ round ─┬─ pending answers, held pulls, notices
                           ├─ the role's tasks, registration
                           └─ ports ─ connections ─ jobs
 
