@@ -56,7 +56,7 @@ class RoundServices(NamedTuple):
 
 @attrs.frozen(kw_only=True, eq=False, repr=False)
 class BrokerServices:
-    """What a feature may use of the broker. All of it is valid as long as the store is open, except for what `round` holds."""
+    """What a feature may use of the broker. `OpenStore` and `BrokerProcess` say when each of these parts is valid."""
 
     current_config: Callable[[], BrokerConfig]
     now_ms: Callable[[], int]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, NewType
+from typing import TYPE_CHECKING, Final, NewType
 
 import attrs
 import msgspec
@@ -46,20 +46,22 @@ from trmq.wire.command import encode_response
 from trmq.wire.names import NOT_SENDABLE_TOPICS
 
 from .process import BrokerProcess
+from .validity import GuessedUntilServing, OnceStoreIsLoaded, WhileMasterServes, WhileRoundServes, WhileStoreRunsRounds
 
 if TYPE_CHECKING:
     from trmq._kernel import Stamp
 
 
 class OpenStore:
-    """One open store, with the features that keep their state in it. Each part is valid until the store is closed, also between rounds.
+    """One open store, with the features that keep their state in it. It outlives the rounds.
 
     A broker opens its store a second time only to repair it, and then makes a new object.
     """
 
     broker: BrokerProcess
-    store_service: StoreService
-    store: Store
+    store_service: WhileStoreRunsRounds[StoreService]
+    store: OnceStoreIsLoaded[Store]
+    """Its queues hide deleted messages by the table of deletions. Its `config.store_host` is guessed like `message_id_prefix`."""
     last_stop: str
     """How the store was last left, as `RecoveryReport.how` names it: for example "new" or "clean". After a round it is "clean"."""
     phy_at_start: int
@@ -71,43 +73,44 @@ class OpenStore:
     """The content of role.json. `note_role` replaces it."""
     lost_tail: LostTail
     """That of `broker`. `replica` reads it here, with the two files above."""
-    replica: ReplicaState
+    replica: WhileStoreRunsRounds[ReplicaState]
     """Whether the log may lead, serve or be truncated."""
-    failover: Failover | None
-    """None unless an election chooses the master."""
-    fitness: FitnessCheck
+    failover: Final[WhileStoreRunsRounds[Failover] | None]
+    """None unless an election chooses the master. No election begins before the first round has opened its ports."""
+    fitness: WhileRoundServes[FitnessCheck]
 
     # --- writing
-    message_id_prefix: str
+    message_id_prefix: GuessedUntilServing[str]
     """Hex of the store host: an offset message id without its offset."""
-    duplicates: Duplicates | None
+    duplicates: Final[WhileRoundServes[Duplicates] | None]
     """None unless duplicateWindowKeys is set."""
-    put_hooks: PutHooks
-    appender: Appender
-    batcher: WriteBatcher
-    """Group commit."""
-    latest_acks: Latest[AckService]
+    put_hooks: WhileMasterServes[PutHooks]
+    appender: WhileMasterServes[Appender]
+    batcher: WhileRoundServes[WriteBatcher]
+    """Group commit. Its `commit`, which answers no request, also works between two rounds."""
+    latest_acks: WhileRoundServes[Latest[AckService]]
     """Those of the newest round. They answer the sends that `batcher` has written."""
     not_sendable: frozenset[str]
 
     # --- the features. A master's role starts their tasks.
-    services: BrokerServices
+    services: WhileMasterServes[BrokerServices]
     """What the features use."""
-    features: Features
-    clock_keeper: ClockKeeper
-    transactions: Transactions
-    delay: DelayService
-    timers: TimerService
-    pops: Pops
-    lite: LiteTopics
-    compaction: Compaction
-    system_queues: dict[str, Callable[[int, int], None]]
-    """System topic -> its reader's `arrived`."""
+    features: WhileMasterServes[Features]
+    clock_keeper: WhileRoundServes[ClockKeeper]
+    transactions: WhileMasterServes[Transactions]
+    delay: WhileMasterServes[DelayService]
+    timers: WhileMasterServes[TimerService]
+    pops: WhileMasterServes[Pops]
+    """It also knows the leases while a slave stands in for its master."""
+    lite: WhileMasterServes[LiteTopics]
+    compaction: WhileRoundServes[Compaction]
+    system_queues: WhileRoundServes[dict[str, Callable[[int, int], None]]]
+    """System topic -> its reader's `arrived`. Each role enters the topic of the changes."""
 
     # --- which messages are kept
-    log_start: LogStart
-    retention: TopicRetention
-    retention_policy: BrokerRetention
+    log_start: WhileStoreRunsRounds[LogStart]
+    retention: WhileStoreRunsRounds[TopicRetention]
+    retention_policy: WhileStoreRunsRounds[BrokerRetention]
 
     def __init__(self, broker: BrokerProcess, service: StoreService, group_file: GroupFile, identity: Identity) -> None:
         """Make the parts for a store that was just opened. Its tables are not loaded yet. Raises `StoreMismatch` for a damaged file."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import attrs
 import trio
@@ -65,7 +65,7 @@ from trmq.wire.bodies.route import DataVersion
 from trmq.wire.command import send_ok_for
 from trmq.wire.unique_key import UniqueKeys
 
-from .validity import EmptyUntilLoaded, GuessedUntilServing
+from .validity import GuessedUntilServing, OnceStoreIsLoaded, WhileMasterServes, WhileRoundServes, WhileStoreRunsRounds
 
 ROLE_FROM_UPDATE = "A role change set one of the two: set both in the configuration, or run `trmq store forget STORE role`"
 
@@ -84,9 +84,9 @@ class BrokerProcess:
     """Where the broker listens."""
     own_ip: GuessedUntilServing[str]
     """The IP address of brokerIP1. If that is a name, `find_own_ip` looks it up, and `follow_names` keeps the result current."""
-    local_port: LocalPort | None
+    local_port: Final[WhileRoundServes[LocalPort] | None]
     """For the clients in this process: the gRPC proxy, and the one that applies definitionsFile. None if there is neither."""
-    budget: Budget[Connection] | None
+    budget: Final[Budget[Connection] | None]
     """The limits for connections and buffers, if they are shared with other servers in this process. None: the ports have their own."""
     group_count: int
     """In the first group of `trmq serve --groups N`: N. Otherwise 0."""
@@ -97,7 +97,8 @@ class BrokerProcess:
     updates: UpdateTable
     config: BrokerConfig
     """The configuration in effect: `configured` with `updates`. The next four members are derived from it; see `use_config`."""
-    is_slave: bool
+    is_slave: OnceStoreIsLoaded[bool]
+    """Under elections, `prepare_store` replaces the configured role, here and in `config`."""
     readable: bool
     """brokerPermission allows pulls and pops."""
     writable: bool
@@ -110,44 +111,46 @@ class BrokerProcess:
     rounds: Transitions
     reserve: Reserve
     lost_tail: LostTail
-    forced_tails: EmptyUntilLoaded[ForcedTails]
+    forced_tails: OnceStoreIsLoaded[ForcedTails]
 
     # --- the tables. They are written only while a store is open.
-    metadata: Metadata
-    tables: EmptyUntilLoaded[Tables]
-    users: EmptyUntilLoaded[UserTable]
-    topics: EmptyUntilLoaded[TopicTable]
-    groups: EmptyUntilLoaded[GroupTable]
-    offsets: EmptyUntilLoaded[OffsetTable]
-    delay_table: EmptyUntilLoaded[DelayTable]
-    modes: EmptyUntilLoaded[ModeTable]
+    metadata: WhileStoreRunsRounds[Metadata]
+    tables: OnceStoreIsLoaded[Tables]
+    users: OnceStoreIsLoaded[UserTable]
+    topics: OnceStoreIsLoaded[TopicTable]
+    groups: OnceStoreIsLoaded[GroupTable]
+    offsets: OnceStoreIsLoaded[OffsetTable]
+    delay_table: OnceStoreIsLoaded[DelayTable]
+    modes: OnceStoreIsLoaded[ModeTable]
     """Which consumer groups pop instead of pulling."""
-    divergences: EmptyUntilLoaded[Divergences]
-    deleted: EmptyUntilLoaded[DeletedTopics]
-    offset_writer: OffsetWriter
-    latest_changes: Changes
+    divergences: OnceStoreIsLoaded[Divergences]
+    deleted: OnceStoreIsLoaded[DeletedTopics]
+    offset_writer: WhileStoreRunsRounds[OffsetWriter]
+    latest_changes: WhileRoundServes[Changes]
     """The `changes` of the newest round, for code that outlives a round. Before the first, a change waits only for the disk."""
     on_topics: Callable[[], None]
     """Called after each change of the topic table."""
 
     # --- the services for the clients and for the other servers
-    guard: Guard
+    guard: OnceStoreIsLoaded[Guard]
     clients: Clients[Connection]
     producer_joined: Broadcast
-    notices: RebalanceNotifier
-    holds: HoldDriver[Connection]
-    throttles: Throttles
-    send_limits: SendLimits
-    holders: Holders
-    housekeeping: ClientHousekeeping
+    notices: WhileRoundServes[RebalanceNotifier]
+    holds: WhileRoundServes[HoldDriver[Connection]]
+    throttles: WhileRoundServes[Throttles]
+    send_limits: OnceStoreIsLoaded[SendLimits]
+    holders: WhileMasterServes[Holders]
+    housekeeping: WhileRoundServes[ClientHousekeeping]
     send_origins: Origins
     long_work: trio.Lock
     """Held by jobs that read or write large data in steps."""
     searches: trio.CapacityLimiter
     """Limits the queries by key that take more than one step."""
     routes: Routes
-    stats: BrokerStats
-    registration: Registration
+    stats: WhileStoreRunsRounds[BrokerStats]
+    """It counts at any time. Its rates need the task that takes the samples."""
+    registration: WhileRoundServes[Registration]
+    """Its `broker_addr` is empty until its task has begun, which needs a name server in the configuration."""
     disk_full: DiskFullReporter
 
     # --- what this broker adds to each message and to each answer to a send
@@ -236,7 +239,7 @@ class BrokerProcess:
         self.send_origins = Origins()
         self.long_work = trio.Lock()
         self.searches = trio.CapacityLimiter(4)
-        self.routes = Routes()
+        self.routes = Routes(has_standbys=bool(config.standby_peers))
         self.stats = BrokerStats(self.host.wall_ms, config.broker_cluster_name, self.clients.consumers)
         self.registration = Registration(self.host, config, self.topics)
         self.disk_full = DiskFullReporter()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 import trio
 
@@ -27,6 +27,7 @@ from trmq.wire.command import Command
 
 from .open_store import LoadedStore
 from .process import BrokerProcess
+from .validity import WhileMasterServes, WhileRoundServes
 
 Handler: TypeAlias = Callable[["Round", Connection, Command], Answer]
 
@@ -85,20 +86,20 @@ class Round:
     """For tasks that end with the round."""
     remoting: RemotingClient
     """For requests to name servers and other brokers. Its connections stay open for the next round."""
-    locks: QueueLocks
-    replication: Replication
+    locks: WhileRoundServes[QueueLocks]
+    replication: WhileRoundServes[Replication]
     first_copies: FirstCopies
-    start_times: StartTimes
-    acks: AckService
-    admission: Admission
-    stored_sends: StoredSends
-    kernel_writer: KernelWriter | None
+    start_times: WhileRoundServes[StartTimes]
+    acks: WhileRoundServes[AckService]
+    admission: WhileMasterServes[Admission]
+    stored_sends: WhileMasterServes[StoredSends]
+    kernel_writer: Final[WhileMasterServes[KernelWriter] | None]
     """None without the compiled kernel."""
 
     # --- the role, and copies of those of its values that requests read
     role: Role
-    changes: Changes
-    handlers: dict[int, Handler]
+    changes: WhileRoundServes[Changes]
+    handlers: WhileRoundServes[dict[int, Handler]]
     """By request code. The role may replace them; see `use_handlers`."""
     accepts_sends: bool
 

@@ -1,4 +1,8 @@
-"""Types for the members of `BrokerProcess` that get their content after its constructor. Each can be read earlier without an error."""
+"""Types for the members of `BrokerProcess`, `OpenStore` and `Round` that are not valid for their owner's whole lifetime.
+
+Each names a span that is safe to rely on. Outside it the member exists, but a use may raise, stall or give a wrong value. The code that
+starts and ends a broker uses some members outside their span, and must know which of their methods allow that.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +10,20 @@ from typing import Annotated, TypeAlias, TypeVar
 
 T = TypeVar("T")
 
-EmptyUntilLoaded: TypeAlias = Annotated[T, "has the content of its files once there is a `LoadedStore`, and so in each `Round`"]
-"""A table. The files can be read only while the store is locked, and are read again after a repair. The object stays the same."""
+OnceStoreIsLoaded: TypeAlias = Annotated[T, "is valid once the `OpenStore` is a `LoadedStore`, and so in each `Round`"]
+"""A table, or a part that reads one. The files are read only while the store is locked, and again after a repair, into the same object."""
 
 GuessedUntilServing: TypeAlias = Annotated[T, "is a first guess until the first `Round` has opened its ports"]
 """A part of the broker's address. A host name must be looked up first, and the system chooses the port if listenPort is 0."""
+
+WhileStoreRunsRounds: TypeAlias = Annotated[T, "is valid from the first `Round` of an `OpenStore` to the end of its last, also between two"]
+"""`Rounds.run` starts its task, or connects it to the elections."""
+
+WhileRoundServes: TypeAlias = Annotated[T, "is valid while a `Round` has its ports open, in either role"]
+"""Each round starts its task or fills it, after the round's constructor."""
+
+WhileMasterServes: TypeAlias = Annotated[T, "is valid while a master's `Round` has its ports open and `accepts_sends`"]
+"""It stores messages, or has state that only a working master keeps. That ends as soon as the master is replaced or hands over.
+
+A feature that still reads its state from the log says so, or makes its caller wait.
+"""

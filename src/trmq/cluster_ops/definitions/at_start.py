@@ -41,9 +41,10 @@ class Starting(Protocol):
     config: BrokerConfig
     host: Host
     is_slave: bool
-    local_port: LocalPort | None
     rounds: Transitions
 
+    @property
+    def local_port(self) -> LocalPort | None: ...
     @property
     def failover(self) -> Failover | None: ...
     @property

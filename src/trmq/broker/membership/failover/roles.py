@@ -75,7 +75,6 @@ class ElectedRoles:
             registration.on_generation = failover.wake.set
             failover.routed_generation = registration.routed_generation
             failover.site_watchers.append(registration.follow_marks)
-            broker.routes.has_standbys = bool(broker.config.standby_peers)
 
     def _marks(self) -> Marks:
         """The generation that this broker registers at the name servers, and whether it is a standby.

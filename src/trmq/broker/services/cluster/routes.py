@@ -64,9 +64,9 @@ class _Kept(NamedTuple):
 class Routes:
     """The cached routes by topic, and the state of the checks that a master makes for static topics."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_standbys: bool = False) -> None:
         self._kept: dict[str, _Kept] = {}
-        self.has_standbys = False
+        self.has_standbys = has_standbys
         self._preferred = ""
         self._preferred_until = -math.inf
         self.unchecked: set[str] = set()
