@@ -370,17 +370,35 @@ async def test_a_message_that_fits_no_snapshot_is_refused_and_the_largest_accept
 
 
 @pytest.mark.slow
-async def test_a_snapshot_is_not_copied_if_that_frees_nothing(autojump_clock, monkeypatch):
+@pytest.mark.parametrize("usage", [0.88, 0.95])
+async def test_a_snapshot_is_not_copied_if_that_frees_nothing(autojump_clock, monkeypatch, usage):
     async with running(**SMALL) as lab:
         client, store = await lab.client(), lab.broker.store
         await create(client)
         await set_all(client, bytes(SIZE), 6)
-        monkeypatch.setattr(type(lab.disk), "usage", lambda disk, folder: 0.88)  # another program's files
+        monkeypatch.setattr(type(lab.disk), "usage", lambda disk, folder: usage)  # another program's files
         await trio.sleep(100)
         end = store.max_phy
         await trio.sleep(100)
         assert store.max_phy - end < SIZE
         assert await values(await lab.client()) == dict.fromkeys("012345", bytes(SIZE))
+
+
+@pytest.mark.slow
+async def test_shorter_values_free_their_space_although_the_log_cannot_grow(autojump_clock, monkeypatch):
+    async with running(**SMALL) as lab:
+        client, store = await lab.client(), lab.broker.store
+        await create(client)
+        await set_all(client, bytes(SIZE), 20)
+        monkeypatch.setattr(type(lab.disk), "usage", lambda disk, folder: 0.88)
+        await trio.sleep(300)
+        client = await lab.client()
+        for key in range(3):
+            assert (await client.send("S", b"short", {KEYS: str(key)})).code == ResponseCode.SUCCESS
+        before = store.max_phy - store.min_phy
+        monkeypatch.setattr(type(lab.disk), "usage", lambda disk, folder: 0.95)
+        await trio.sleep(300)
+        assert store.max_phy - store.min_phy < before - SIZE
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from math import ceil, inf
+from math import inf
 
 import msgspec
 import trio
@@ -45,6 +45,8 @@ COMPLAIN_S = 600.0
 """The least time between two log lines about a failure, or about files that cannot be removed."""
 RETRY_S = 60.0
 """The pause after a failed snapshot. Each attempt reads the whole queue."""
+GAIN_MIN = 1 / 8
+"""On a full disk, new snapshots must free this share of a log file. Otherwise each few messages would cause a copy of all."""
 FAILURES = (CorruptRecord, DiskFull, MessageIllegal, msgspec.DecodeError, *UNUSABLE)
 
 
@@ -202,20 +204,31 @@ class Compaction(Feature):
         if needed < wanted:
             # A disk may stay full, for example with another program's files. Retention then also wants the files of fresh snapshots, and
             # the master would copy those for ever.
-            if self.broker.store_service.cleaner.level is not Pressure.FORCE or self._copies_free_a_file():
+            if self.broker.store_service.cleaner.level is not Pressure.FORCE or await self._copies_free_space():
                 self.renew_below(wanted)
             self._note_held(needed)
         # A failover may still remove a snapshot that the queues show. So all the log must stay.
         return 0 if self.used and self.broker.unsure() else needed
 
-    def _copies_free_a_file(self) -> bool:
-        """Whether the log would have fewer files if it had only new snapshots, each as large as its last one."""
+    async def _copies_free_space(self) -> bool:
+        """Whether the log would be shorter with only new snapshots in it. While sends are taken, it must be shorter by `GAIN_MIN`."""
         store = self._store
         size = store.log.segment_size
-        copied_bytes = sum(self._log_bytes.get(seal, 0) for seal in self.snapshots.seals())
-        files_now = ceil((store.max_phy - store.min_phy) / size)
-        files_then = ceil((store.max_phy % size + copied_bytes) / size)
-        return files_then < files_now
+        copied_bytes = 0
+        async for seal in paced(self.snapshots.seals()):
+            copied_bytes += await self._need(partial(self._next_snapshot_bytes, seal))
+        bytes_now = store.max_phy - store.min_phy
+        bytes_then = store.max_phy % size + copied_bytes  # the last file stays
+        gain_min = GAIN_MIN * size if store.refuse_writes is None else 0
+        return bytes_now - bytes_then > gain_min
+
+    def _next_snapshot_bytes(self, seal: Seal) -> int:
+        """How large the snapshot after this one will probably be. 0 if only writing it can tell."""
+        index = self._store.queue(seal.topic, seal.queue_id)
+        # A user has replaced large values by short ones, to make room. The log cannot grow now, so no later round would find a gain.
+        if self._store.refuse_writes is not None and index is not None and index.max_offset > seal.end:
+            return 0
+        return self._log_bytes.get(seal, 0)
 
     def _names(self) -> set[str]:
         """The topics that are configured for compaction, and those that have a snapshot."""
@@ -233,7 +246,7 @@ class Compaction(Feature):
         return needs
 
     async def _need(self, read: Callable[[], int]) -> int:
-        """Call `read`, which returns a needed log offset. After a failure, log it and return 0, so that the whole log stays."""
+        """Call `read`, which returns a log offset or a size. After a failure, log it and return 0, so that the whole log stays."""
         try:
             return await loaded(self._store.disk, read)
         except FAILURES as error:
