@@ -1,7 +1,7 @@
 """Rounds: a broker serves in one role per round. A role change ends one round and begins the next, while the store stays open.
 
-    open store ─┬─ store service, group commit, table writers, statistics, connections to name servers
-                └─ round ─┬─ pending answers, held pulls, notices
+    open store ─┬─ store service, table writers, statistics, connections to name servers
+                └─ round ─┬─ group commit, pending answers, held pulls, notices
                           ├─ the role's tasks, registration
                           └─ ports ─ connections ─ jobs
 
@@ -136,13 +136,12 @@ class Rounds:
             )
             self._ports = Ports(self._opened, self._latest_round, nursery)
             self._roles = _new_roles(self._opened, self._latest_round, nursery, remoting)
-            async with _running(self._opened.batcher.run):
-                while not broker.rounds.closes_store:
-                    await broker.housekeeping.drop_holds()
-                    change = await self._carry_out_requests(first=first)
-                    if not broker.rounds.closes_store:
-                        await self._round(remoting, change)
-                    first = False
+            while not broker.rounds.closes_store:
+                await broker.housekeeping.drop_holds()
+                change = await self._carry_out_requests(first=first)
+                if not broker.rounds.closes_store:
+                    await self._round(remoting, change)
+                first = False
             if broker.rounds.failure is None:
                 await self._roles.save()
         # The disk has failed while the round was ending, so `_leave` has not raised the error.
@@ -187,7 +186,7 @@ class Rounds:
             round_ = self._begin(opened, nursery, remoting, self._roles.role)
             role = self._role = round_.role
             await role.prepare()
-            services = round_.acks, broker.holds, broker.notices, broker.housekeeping
+            services = round_.acks, opened.batcher, broker.holds, broker.notices, broker.housekeeping
             window = await window_tasks(opened.duplicates, master=not broker.is_slave)
             for task in (*(service.run for service in services), broker.housekeeping.watch, *window):
                 nursery.start_soon(task)

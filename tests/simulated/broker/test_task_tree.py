@@ -153,7 +153,7 @@ async def test_append_flush_and_replication_happen_in_the_tasks_that_the_picture
         pytest.param("│     └─ StoreService._flusher", "│  └─ StoreService._flusher", id="a task below another parent"),
         pytest.param("│  └─ Ports._run", "│  ├─ AckService.run\n│  └─ Ports._run", id="a task in another nursery"),
         pytest.param("├─ nursery of the connections\n", "", id="two nurseries drawn as one"),
-        pytest.param("│  └─ AckService.run", "│  └─ HoldDriver.run\n├─ nursery of acks\n│  └─ AckService.run", id="one nursery as two"),
+        pytest.param("│  └─ AckService.run", "├─ nursery of the acks\n│  └─ AckService.run", id="one nursery drawn as two"),
         pytest.param("Broker.run\n", "Broker.run\n├─ nursery of the role\n│  └─ Master.run\n", id="nurseries in another order"),
     ],
 )
