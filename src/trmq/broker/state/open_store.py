@@ -87,7 +87,7 @@ class OpenStore:
     put_hooks: WhileMasterServes[PutHooks]
     appender: WhileMasterServes[Appender]
     batcher: WhileRoundServes[WriteBatcher]
-    """Group commit. Its `commit`, which answers no request, also works between two rounds."""
+    """Group commit."""
     latest_acks: WhileRoundServes[Latest[AckService]]
     """Those of the newest round. They answer the sends that `batcher` has written."""
     not_sendable: frozenset[str]
