@@ -44,11 +44,11 @@ class Role(Protocol):
     """What a broker does as a master or as a slave. An object lives for one round, and its methods are called in this order."""
 
     @property
-    def changes(self) -> Changes:
+    def changes(self) -> WhileRoundServes[Changes]:
         """What a change of a table waits for in this role."""
 
     @property
-    def clean_as_slave(self) -> Callable[[], Awaitable[None]] | None:
+    def clean_as_slave(self) -> WhileRoundServes[Callable[[], Awaitable[None]]] | None:
         """A slave removes unused topics with this function, because only its master knows which topics are unused. None on a master."""
 
     def handlers(self) -> RoleHandlers:

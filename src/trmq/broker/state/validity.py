@@ -19,10 +19,10 @@ GuessedUntilServing: TypeAlias = Annotated[T, "is a first guess until the first 
 WhileStoreRunsRounds: TypeAlias = Annotated[T, "is valid from the first `Round` of an `OpenStore` to the end of its last, also between two"]
 """`Rounds.run` starts its task, or connects it to the elections."""
 
-WhileRoundServes: TypeAlias = Annotated[T, "is valid while a `Round` has its ports open, in either role"]
-"""Each round starts its task or fills it, after the round's constructor."""
+WhileRoundServes: TypeAlias = Annotated[T, "is valid from when a `Round` has opened its ports until it leaves its role, in either role"]
+"""Each round starts its task or fills it, after the round's constructor. A hand-over may keep the ports open for longer."""
 
-WhileMasterServes: TypeAlias = Annotated[T, "is valid while a master's `Round` has its ports open and `accepts_sends`"]
+WhileMasterServes: TypeAlias = Annotated[T, "is valid as `WhileRoundServes`, but only while that `Round` `accepts_sends`"]
 """It stores messages, or has state that only a working master keeps. That ends as soon as the master is replaced or hands over.
 
 A feature that still reads its state from the log says so, or makes its caller wait.
