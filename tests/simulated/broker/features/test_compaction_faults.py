@@ -385,6 +385,23 @@ async def test_a_snapshot_is_not_copied_if_that_frees_nothing(autojump_clock, mo
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("keys", [3, 6])
+async def test_a_full_disk_has_a_snapshot_copied_for_other_messages_in_the_last_file(autojump_clock, monkeypatch, keys):
+    """One copy frees nothing then, but the next one can."""
+    async with running(**SMALL) as lab:
+        client, store = await lab.client(), lab.broker.store
+        await create(client)
+        await set_all(client, bytes(SIZE), keys)
+        monkeypatch.setattr(type(lab.disk), "usage", lambda disk, folder: 0.88)
+        await trio.sleep(100)
+        await client.send("T", bytes(SEGMENT // 4))
+        end = store.max_phy
+        await trio.sleep(100)
+        (seal,) = lab.broker.opened.compaction.snapshots.seals()
+        assert seal.phy >= end
+
+
+@pytest.mark.slow
 async def test_shorter_values_free_their_space_although_the_log_cannot_grow(autojump_clock, monkeypatch):
     async with running(**SMALL) as lab:
         client, store = await lab.client(), lab.broker.store

@@ -204,23 +204,24 @@ class Compaction(Feature):
         if needed < wanted:
             # A disk may stay full, for example with another program's files. Retention then also wants the files of fresh snapshots, and
             # the master would copy those for ever.
-            if self.broker.store_service.cleaner.level is not Pressure.FORCE or await self._copies_free_space():
+            if self.broker.store_service.cleaner.level is not Pressure.FORCE or await self._copies_free_space(needed):
                 self.renew_below(wanted)
             self._note_held(needed)
         # A failover may still remove a snapshot that the queues show. So all the log must stay.
         return 0 if self.used and self.broker.unsure() else needed
 
-    async def _copies_free_space(self) -> bool:
-        """Whether the log would be shorter with only new snapshots in it. While sends are taken, it must be shorter by `GAIN_MIN`."""
+    async def _copies_free_space(self, needed: int) -> bool:
+        """Whether new snapshots would free `GAIN_MIN` of a log file. The queues need the log from the offset `needed` on."""
         store = self._store
         size = store.log.segment_size
         copied_bytes = 0
         async for seal in paced(self.snapshots.seals()):
             copied_bytes += await self._need(partial(self._next_snapshot_bytes, seal))
-        bytes_now = store.max_phy - store.min_phy
-        bytes_then = store.max_phy % size + copied_bytes  # the last file stays
-        gain_min = GAIN_MIN * size if store.refuse_writes is None else 0
-        return bytes_now - bytes_then > gain_min
+        # Other records lie between the snapshots, or behind them.
+        gain_behind = store.max_phy - max(needed, store.min_phy) - copied_bytes
+        # The snapshots begin late in their first file, and their copies would begin earlier in theirs.
+        gain_before = max(needed, store.min_phy) % size - store.max_phy % size
+        return max(gain_behind, gain_before) > GAIN_MIN * size
 
     def _next_snapshot_bytes(self, seal: Seal) -> int:
         """How large the snapshot after this one will probably be. 0 if only writing it can tell."""
@@ -246,7 +247,7 @@ class Compaction(Feature):
         return needs
 
     async def _need(self, read: Callable[[], int]) -> int:
-        """Call `read`, which returns a log offset or a size. After a failure, log it and return 0, so that the whole log stays."""
+        """Call `read`, which returns a needed log offset or a size. After a failure, log it and return 0: the whole log is needed."""
         try:
             return await loaded(self._store.disk, read)
         except FAILURES as error:
