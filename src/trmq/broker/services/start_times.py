@@ -259,8 +259,10 @@ class StartTimes:
     async def go_back(self, group: str, topic: str, earlier_ms: int, margin_ms: int) -> None:
         """Reset each queue whose provisional start has skipped messages since `earlier_ms`. That makes the start final.
 
-        A queue stays as it is unless its start is more than `margin_ms` later than `earlier_ms`.
+        A queue stays as it is unless its start is more than `margin_ms` later than `earlier_ms`. A slave resets nothing.
         """
+        if self._config().is_slave:
+            return
         table = self._offsets
         key = f"{topic}@{group}"
         skipped = {}

@@ -46,7 +46,7 @@ from trmq.wire.command import encode_response
 from trmq.wire.names import NOT_SENDABLE_TOPICS
 
 from .process import BrokerProcess
-from .validity import GuessedUntilServing, OnceStoreIsLoaded, WhileMasterServes, WhileRoundServes, WhileStoreRunsRounds
+from .validity import BestKnown, OnceStoreIsLoaded, WhileMasterServes, WhileRoundServes, WhileStoreRunsRounds
 
 if TYPE_CHECKING:
     from trmq._kernel import Stamp
@@ -80,7 +80,7 @@ class OpenStore:
     fitness: WhileRoundServes[FitnessCheck]
 
     # --- writing
-    message_id_prefix: GuessedUntilServing[str]
+    message_id_prefix: BestKnown[str]
     """Hex of the store host: an offset message id without its offset."""
     duplicates: Final[WhileRoundServes[Duplicates] | None]
     """None unless duplicateWindowKeys is set."""

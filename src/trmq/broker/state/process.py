@@ -65,7 +65,7 @@ from trmq.wire.bodies.route import DataVersion
 from trmq.wire.command import send_ok_for
 from trmq.wire.unique_key import UniqueKeys
 
-from .validity import GuessedUntilServing, OnceStoreIsLoaded, WhileMasterServes, WhileRoundServes, WhileStoreRunsRounds
+from .validity import BestKnown, GuessedUntilServing, OnceStoreIsLoaded, WhileMasterServes, WhileRoundServes, WhileStoreRunsRounds
 
 ROLE_FROM_UPDATE = "A role change set one of the two: set both in the configuration, or run `trmq store forget STORE role`"
 
@@ -82,7 +82,7 @@ class BrokerProcess:
     """The value of ROCKETMQ_ZONE."""
     address: GuessedUntilServing[Address]
     """Where the broker listens."""
-    own_ip: GuessedUntilServing[str]
+    own_ip: BestKnown[str]
     """The IP address of brokerIP1. If that is a name, `find_own_ip` looks it up, and `follow_names` keeps the result current."""
     local_port: Final[WhileRoundServes[LocalPort] | None]
     """For the clients in this process: the gRPC proxy, and the one that applies definitionsFile. None if there is neither."""

@@ -137,6 +137,8 @@ class Round:
             remoting=remoting,
         )
         broker.registration.begin_round(config)
+        broker.housekeeping.offset_watch.begin_again()
+        opened.batcher.begin_round()
         opened.clock_keeper.begin_round(self.replication)
         holders = rule or self.replication.replicas
         frames = PendingBatch.frames if rule is None else partial(committed_frames, rule)

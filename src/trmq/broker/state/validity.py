@@ -14,7 +14,10 @@ OnceStoreIsLoaded: TypeAlias = Annotated[T, "is valid once the `OpenStore` is a 
 """A table, or a part that reads one. The files are read only while the store is locked, and again after a repair, into the same object."""
 
 GuessedUntilServing: TypeAlias = Annotated[T, "is a first guess until the first `Round` has opened its ports"]
-"""A part of the broker's address. A host name must be looked up first, and the system chooses the port if listenPort is 0."""
+"""The system chooses the port if listenPort is 0."""
+
+BestKnown: TypeAlias = Annotated[T, "can always be read, but may be a guess for ever, and may change at any time"]
+"""It has the IP address of brokerIP1. If that is a name, each lookup may fail or give another address."""
 
 WhileStoreRunsRounds: TypeAlias = Annotated[T, "is valid from the first `Round` of an `OpenStore` to the end of its last, also between two"]
 """`Rounds.run` starts its task, or connects it to the elections."""
@@ -22,8 +25,5 @@ WhileStoreRunsRounds: TypeAlias = Annotated[T, "is valid from the first `Round` 
 WhileRoundServes: TypeAlias = Annotated[T, "is valid from when a `Round` has opened its ports until it leaves its role, in either role"]
 """Each round starts its task or fills it, after the round's constructor. A hand-over may keep the ports open for longer."""
 
-WhileMasterServes: TypeAlias = Annotated[T, "is valid as `WhileRoundServes`, but only while that `Round` `accepts_sends`"]
-"""It stores messages, or has state that only a working master keeps. That ends as soon as the master is replaced or hands over.
-
-A feature that still reads its state from the log says so, or makes its caller wait.
-"""
+WhileMasterServes: TypeAlias = Annotated[T, "as `WhileRoundServes`, on a master; it may refuse while it catches up, or once it is replaced"]
+"""It stores messages, or has state that only a working master keeps. A feature reads that state from the log at the round's start."""

@@ -121,12 +121,15 @@ class WriteBatcher:
         if outcome.error is not None:
             raise outcome.error
 
+    def begin_round(self) -> None:
+        """Take commits again after the end of `run`. The next `run` may begin only after the first of them."""
+        self._end = None
+
     async def run(self) -> None:
         """Commit and answer the gathered batches, one group after the other.
 
         Never returns. When cancelled, it first commits the appended records, for at most `FINISH_S`.
         """
-        self._end = None
         self.now = trio.lowlevel.current_clock().current_time  # faster than `trio.current_time`
         try:
             try:

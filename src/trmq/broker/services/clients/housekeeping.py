@@ -90,7 +90,6 @@ class ClientHousekeeping:
 
     async def watch(self) -> None:
         """Check heartbeats, memory limits and offsets at an interval, so that pulls do not have to. Never returns."""
-        self.offset_watch.begin_again()
         while True:
             await trio.sleep(CLIENT_SCAN_S)
             await close_by_turns(self._clients.silent(trio.current_time()), "no heartbeat")
