@@ -25,5 +25,8 @@ WhileStoreRunsRounds: TypeAlias = Annotated[T, "is valid from the first `Round` 
 WhileRoundServes: TypeAlias = Annotated[T, "is valid from when a `Round` has opened its ports until it leaves its role, in either role"]
 """Each round starts its task or fills it, after the round's constructor. A hand-over may keep the ports open for longer."""
 
-WhileMasterServes: TypeAlias = Annotated[T, "as `WhileRoundServes`, on a master; it may refuse while it catches up, or once it is replaced"]
-"""It stores messages, or has state that only a working master keeps. A feature reads that state from the log at the round's start."""
+WhileMasterServes: TypeAlias = Annotated[T, "as `WhileRoundServes`, while the round `accepts_sends`; it may refuse even then"]
+"""It stores messages, or has state that only a working master keeps.
+
+A feature refuses while it reads that state from the log, and in the last steps of an elected master that was replaced.
+"""

@@ -122,7 +122,7 @@ class WriteBatcher:
             raise outcome.error
 
     def begin_round(self) -> None:
-        """Take commits again after the end of `run`. The next `run` may begin only after the first of them."""
+        """Take commits again after the end of `run`. A commit may come before the next `run` begins."""
         self._end = None
 
     async def run(self) -> None:
