@@ -16,6 +16,8 @@ leader's log.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from itertools import pairwise
+from statistics import median
 
 from .clause import ELECTED, Witnesses, clause
 from .history import CommitRaised, EntriesApplied, History, NodeStopped, RaftCalmed, RaftLogSaved, VoteGiven
@@ -23,6 +25,20 @@ from .history.event import FeatureEvent, event
 
 CALMS_S = 60.0
 REPLACED_S = 10.0
+ALL_VOTES_S = 30.0
+"""An election that depends on a rebooted member waits this long for all members (P-RAFT-13)."""
+TRANSFER_PAUSE = 5
+"""The election timeouts between a failed transfer and the leader's next attempt (P-RAFT-18)."""
+INTERIM_TIMEOUTS = 10
+"""The limit of P-RAFT-20, in election timeouts."""
+QUORUM_S = 5.0
+DECLINES_S = 10.0
+"""The two times of P-RAFT-21."""
+SLOW_PROMOTIONS_S = 120.0
+"""The time limit of P-RAFT-22."""
+HEARTBEAT = 0.1
+"""In election timeouts. A leader notices the end of a wait up to this much later."""
+ROUNDING = 1e-6
 
 
 @event
@@ -57,6 +73,108 @@ class FollowersStruck(FeatureEvent):
 
     how: str
     terms: tuple[int, int]
+
+
+@event
+class VotesAwaited(FeatureEvent):
+    """Of a group's `members`, so many `voters` ran with equal logs, and so many of those had `rebooted`. One won after `seconds`."""
+
+    members: int
+    voters: int
+    rebooted: int
+    seconds: float
+    timeout_s: float
+
+
+@event
+class WinnerJudged(FeatureEvent):
+    """A winner said whether it `trusts` its log to have all committed records. `doubtful` of the running `voters` had lost records."""
+
+    members: int
+    voters: int
+    doubtful: int
+    is_forced: bool
+    trusts: bool
+
+
+@event
+class ElectionHeldUp(FeatureEvent):
+    """For a while, the best log could have been missing, and the group had so many `leaders`. A member won `timeouts` after that."""
+
+    why: str
+    leaders: int
+    timeouts: float
+    has_best_log: bool
+
+
+@event
+class FirstLeaderChosen(FeatureEvent):
+    """The leader of a calm group died. All logs had the same end, and one of them began earlier than the others."""
+
+    winner: str
+    with_older_records: str
+
+
+@event
+class FailoversTimed(FeatureEvent):
+    """A calm group lost its leader several times in the same way. Each new leader came after so many election `timeouts`."""
+
+    how: str
+    timeouts: tuple[float, ...]
+
+
+@event
+class AppendsStopped(FeatureEvent):
+    """In these `periods`, a leader tried in vain to hand over. Each has a beginning and an end, in election timeouts.
+
+    The target `is_suitable` if an operator has named it, or if it keeps up and has the leader's older records.
+    """
+
+    periods: tuple[tuple[float, float], ...]
+    is_suitable: bool
+
+
+@event
+class LeaderKept(FeatureEvent):
+    """Something happened that is no reason for an election. `terms` is as in `FollowersStruck`."""
+
+    why: str
+    terms: tuple[int, int]
+
+
+@event
+class ReadsBegan(FeatureEvent):
+    """So many election `timeouts` after an election, a master served consumers.
+
+    It `lacks_older_records` if another voter has some. The winner `could_hand_over` if that voter has caught up meanwhile.
+    """
+
+    timeouts: float
+    lacks_older_records: bool
+    could_hand_over: bool
+
+
+@event
+class FailingVoterWatched(FeatureEvent):
+    """The preferred voter took over from a working master in these `periods`, in seconds. It lost each vote, or `wins` and cannot commit.
+
+    The watch was long enough for three attempts.
+    """
+
+    periods: tuple[tuple[float, float], ...]
+    wins: bool
+    timeout_s: float
+
+
+@event
+class PromotionAwaited(FeatureEvent):
+    """A group had no master, and each winner needed `promotion_s` to serve. After `seconds` and so many `winners`, one had committed."""
+
+    promotion_s: float
+    shows_progress: bool
+    winners: int
+    seconds: float
+    timeout_s: float
 
 
 @dataclass
@@ -278,3 +396,176 @@ def the_leader_is_replaced(history: History) -> Witnesses:
 def followers_depose_no_leader(history: History) -> Witnesses:
     for struck in history.all(FollowersStruck):
         yield struck, struck.terms[0] == struck.terms[1]
+
+
+# --- members that may lack records
+
+
+@clause(
+    "P-RAFT-13",
+    f"A majority that needs the vote of a rebooted member elects nobody for {ALL_VOTES_S:g} s, unless all members vote. The missing one may"
+    f" have records that the reboot took. Any majority elects within {REPLACED_S:g} election timeouts after that wait, or without it.",
+    source="ref:ha#H28",
+    upstream="DLedger does not wait after a reboot",
+    modes=ELECTED,
+    mutants=("a_rebooted_vote_counts_at_once",),
+)
+def rebooted_votes_wait_for_all(history: History) -> Witnesses:
+    for one in history.all(VotesAwaited):
+        needs_rebooted = 2 * (one.voters - one.rebooted) <= one.members
+        wait_s = ALL_VOTES_S if needs_rebooted and one.voters < one.members else 0.0
+        yield one, wait_s <= one.seconds <= wait_s + REPLACED_S * one.timeout_s
+
+
+@clause(
+    "P-RAFT-14",
+    "A winner trusts the offsets of consumers only if a majority that has lost no records has elected it, and never in the first election"
+    " after a forced switch. Otherwise it trusts them if no voter has lost records.",
+    source="ref:ha#H28",
+    upstream="it always trusts them",
+    modes=ELECTED,
+    mutants=("a_winner_trusts_any_voter",),
+)
+def winners_know_their_doubts(history: History) -> Witnesses:
+    for one in history.all(WinnerJudged):
+        if one.is_forced or 2 * (one.voters - one.doubtful) <= one.members:
+            yield one, not one.trusts
+        elif not one.doubtful:
+            yield one, one.trusts
+
+
+@clause(
+    "P-RAFT-15",
+    "A group elects nobody while its best log may be missing: a new group has not reached all members and standbys, a needed voter has lost"
+    " records and has not reached all others, or a majority has returned empty and no operator has consented. Within"
+    f" {REPLACED_S:g} election timeouts after that, a member with the best log leads.",
+    source="ref:ha#7.4",
+    kind="eventually",
+    upstream="DLedger lets an empty member vote at once",
+    modes=ELECTED,
+    mutants=("an_empty_majority_needs_no_consent",),
+)
+def the_best_log_is_awaited(history: History) -> Witnesses:
+    for one in history.all(ElectionHeldUp):
+        yield one, not one.leaders and one.timeouts <= REPLACED_S and one.has_best_log
+
+
+@clause(
+    "P-RAFT-16",
+    "If the leader of a calm group dies and one follower has older records than the others, that one is the next leader. Under another,"
+    " consumers would skip those records. Exception: its requests do not reach a majority.",
+    source="ref:ha#H1",
+    upstream="the start of a log does not count",
+    modes=ELECTED,
+    mutants=("older_records_do_not_count",),
+)
+def older_records_lead_first(history: History) -> Witnesses:
+    for one in history.all(FirstLeaderChosen):
+        yield one, one.winner == one.with_older_records
+
+
+# --- the times of a failover
+
+
+@clause(
+    "P-RAFT-17",
+    "In most failovers, a calm group with quick disks has a new leader within half an election timeout if the old one resigns or its"
+    " process dies, and within two if it falls silent.",
+    source="ref:ha#7.4",
+    kind="eventually",
+    upstream="not compared",
+    modes=ELECTED,
+    mutants=("a_closed_connection_is_ignored",),
+)
+def failovers_are_quick(history: History) -> Witnesses:
+    for one in history.all(FailoversTimed):
+        yield one, median(one.timeouts) <= (2.0 if one.how == "falls silent" else 0.5)
+
+
+@clause(
+    "P-RAFT-18",
+    "A transfer that fails stops appends for one election timeout. The leader begins the next by itself only after"
+    f" {TRANSFER_PAUSE} more. It begins none for a preferred member that is far behind, or lacks its older records.",
+    source="ref:ha#7.4",
+    upstream="not compared",
+    modes=ELECTED,
+    mutants=("a_failed_transfer_is_repeated_at_once",),
+)
+def transfers_stop_appends_briefly(history: History) -> Witnesses:
+    for one in history.all(AppendsStopped):
+        yield one, bool(one.periods) == one.is_suitable
+        yield from ((one, abs(end - begin - 1) <= HEARTBEAT) for begin, end in one.periods)
+        yield from ((one, later[0] - former[1] >= TRANSFER_PAUSE - ROUNDING) for former, later in pairwise(one.periods))
+
+
+@clause(
+    "P-RAFT-19",
+    "A leader keeps its role and its term through a silence of half an election timeout, and if a member cannot take over. It also keeps"
+    " them beside a follower with older records if an operator has named it, or if its own retention has deleted those since its election.",
+    source="ref:ha#7.4",
+    upstream="not compared",
+    modes=ELECTED,
+    mutants=("a_member_that_is_behind_takes_over",),
+)
+def a_sound_leader_stays(history: History) -> Witnesses:
+    for one in history.all(LeaderKept):
+        yield one, one.terms[0] == one.terms[1]
+
+
+# --- a broker that has won the vote
+
+
+@clause(
+    "P-RAFT-20",
+    "A winner serves no consumer while a voter with older records catches up to take over. It waits for that voter for"
+    f" {INTERIM_TIMEOUTS} election timeouts. Without such a voter, it serves within one.",
+    source="ref:ha#H1",
+    upstream="the start of a log does not count",
+    modes=("vote",),
+    mutants=("an_interim_master_serves_reads",),
+)
+def interim_masters_serve_no_reads(history: History) -> Witnesses:
+    for one in history.all(ReadsBegan):
+        if one.lacks_older_records:
+            yield one, not one.could_hand_over and INTERIM_TIMEOUTS - ROUNDING <= one.timeouts <= INTERIM_TIMEOUTS + 1
+        else:
+            yield one, one.timeouts <= (INTERIM_TIMEOUTS if one.could_hand_over else 1)
+
+
+@clause(
+    "P-RAFT-21",
+    f"A voter that takes over and cannot commit steps down within {QUORUM_S:g} s, or as many election timeouts if that is longer. After"
+    f" that, or after losing the vote of a transfer, it deposes no master for {DECLINES_S:g} s, even if it is preferred. That time doubles"
+    " with each failure.",
+    source="ref:ha#7.4",
+    kind="eventually",
+    upstream="not compared",
+    modes=("vote",),
+    mutants=("a_failed_voter_takes_over_again",),
+)
+def failing_voters_give_way(history: History) -> Witnesses:
+    for one in history.all(FailingVoterWatched):
+        limit_s = QUORUM_S * max(1.0, one.timeout_s) + 2 * HEARTBEAT * one.timeout_s
+        yield one, len(one.periods) > 1
+        yield from ((one, end - begin <= limit_s) for begin, end in one.periods if one.wins)
+        for failures, (former, later) in enumerate(pairwise(one.periods)):
+            yield one, later[0] - former[1] >= DECLINES_S * 2**failures - ROUNDING
+
+
+@clause(
+    "P-RAFT-22",
+    f"A winner keeps its role while its promotion advances, and otherwise for {QUORUM_S:g} s. The group then commits within"
+    f" {REPLACED_S:g} election timeouts after the time of that promotion, also after a master has given up its role. If each promotion"
+    f" stalls for up to 12 s, it commits within {SLOW_PROMOTIONS_S:g} s.",
+    source="ref:ha#7.4",
+    kind="eventually",
+    upstream="not compared",
+    modes=("vote",),
+    mutants=("a_slow_winner_gets_no_more_time",),
+)
+def slow_winners_get_time(history: History) -> Witnesses:
+    for one in history.all(PromotionAwaited):
+        if one.shows_progress or one.promotion_s < QUORUM_S:
+            yield one, one.winners == 1 and one.seconds <= one.promotion_s + REPLACED_S * one.timeout_s
+        else:
+            yield one, one.seconds <= SLOW_PROMOTIONS_S

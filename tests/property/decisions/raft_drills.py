@@ -7,7 +7,7 @@ from functools import partial
 
 from trmq.raft.election import Fitness
 from trmq_specs.history import RaftCalmed
-from trmq_specs.raft import CALMS_S, REPLACED_S, FollowersStruck, LeaderReplaced
+from trmq_specs.raft import CALMS_S, REPLACED_S, FirstLeaderChosen, FollowersStruck, LeaderReplaced
 
 QUIET_S = 2.5
 """Longer than a campaign's timeout, and than a transfer."""
@@ -130,7 +130,7 @@ def _leave_one_with_older_records(storm):
         storm.crash(name)
     storm.report_lost(leader)
     storm.run(REPLACED_S, lambda: storm.leaders)
-    assert set(storm.leaders) <= {heir}, f"{storm.leaders} leads, although {heir} has older records"
+    storm.recorded += [FirstLeaderChosen(winner, with_older_records=heir) for winner in storm.leaders]
     _await_leader(storm, "a member has older records", [heir])
 
 

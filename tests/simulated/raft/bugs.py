@@ -8,9 +8,13 @@ from trmq.raft.ballot import Ballot
 from trmq.raft.core import Raft
 from trmq.raft.election import Election
 from trmq.raft.followers import Followers
+from trmq.raft.transfer import Transfer
+from trmq.replica.standing.voter import Voter
 
 CORE = "simulated/raft/test_core.py"
 SEARCH = ("raft/search",)
+ELECTION_DRILLS = ("raft/election_drills",)
+VOTER_DRILLS = ("raft/voter_drills",)
 
 
 @bug("P-RAFT-1", "P-RAFT-9", stories=SEARCH)
@@ -116,3 +120,53 @@ def a_leader_without_a_majority_stays(patch: Patch) -> None:
 @bug("P-RAFT-12", stories=SEARCH)
 def a_campaign_needs_no_pre_vote(patch: Patch) -> None:
     rewrite(patch, Election, "tick", "Role.PRE_CANDIDATE", "Role.CANDIDATE")
+
+
+@bug("P-RAFT-13", stories=ELECTION_DRILLS)
+def a_rebooted_vote_counts_at_once(patch: Patch) -> None:
+    rewrite(patch, Ballot, "_needs_all_votes", " + COMPARE_S", "")
+
+
+@bug("P-RAFT-14", stories=ELECTION_DRILLS)
+def a_winner_trusts_any_voter(patch: Patch) -> None:
+    rewrite(patch, Election, "_count", "if not intact:", "if False:")
+
+
+@bug("P-RAFT-15", stories=ELECTION_DRILLS)
+def an_empty_majority_needs_no_consent(patch: Patch) -> None:
+    rewrite(patch, Election, "_finish_survey", "if self.asks_consent:", "if False:")
+
+
+@bug("P-RAFT-16", stories=ELECTION_DRILLS)
+def older_records_do_not_count(patch: Patch) -> None:
+    patch.setattr(Election, "_is_better_candidate", lambda self, request, now: False)
+
+
+@bug("P-RAFT-17", stories=ELECTION_DRILLS)
+def a_closed_connection_is_ignored(patch: Patch) -> None:
+    rewrite(patch, Election, "peer_lost", "member == self.leader and", "False and")
+
+
+@bug("P-RAFT-18", stories=ELECTION_DRILLS)
+def a_failed_transfer_is_repeated_at_once(patch: Patch) -> None:
+    rewrite(patch, Transfer, "may_begin_unasked", " and now >= self._next_at", "")
+
+
+@bug("P-RAFT-19", stories=ELECTION_DRILLS)
+def a_member_that_is_behind_takes_over(patch: Patch) -> None:
+    rewrite(patch, Election, "_consider_transfer", "answer.position >= self.position", "True")
+
+
+@bug("P-RAFT-20", stories=VOTER_DRILLS)
+def an_interim_master_serves_reads(patch: Patch) -> None:
+    rewrite(patch, Voter, "tick", "now < self._interim_until", "False")
+
+
+@bug("P-RAFT-21", stories=VOTER_DRILLS)
+def a_failed_voter_takes_over_again(patch: Patch) -> None:
+    rewrite(patch, Voter, "_decline_transfers", "now + self._decline_s", "now")
+
+
+@bug("P-RAFT-22", stories=VOTER_DRILLS)
+def a_slow_winner_gets_no_more_time(patch: Patch) -> None:
+    rewrite(patch, Voter, "_check_own_service", "2 * self._quorum_timeout_s", "self._quorum_timeout_s")

@@ -1,0 +1,54 @@
+"""A machine whose examples are short drills. Hypothesis draws only a seed, because its own steps would cost more than the drills."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from random import Random
+from typing import ClassVar
+
+from hypothesis.stateful import rule
+
+from property.machine import SEEDS, Machine, held
+from trmq_specs.history import History
+
+Drill = Callable[[Random], Iterable[object]]
+"""Builds its own objects, draws its settings from the dice, and yields the events that it observes."""
+
+
+def clauses_of(*tables):
+    return tuple(dict.fromkeys(id for table in tables for clauses in table.values() for id in clauses))
+
+
+class Drilled(Machine):
+    """Each step plays all `DRILLS` once. One step for each example is enough."""
+
+    DRILLS: ClassVar[tuple[Drill, ...]]
+    ALWAYS = {}
+    IN_THE_END = {}
+
+    def __init__(self, *args, **options):
+        super().__init__(*args, **options)
+        self.events = []
+
+    @rule(seed=SEEDS)
+    def play(self, seed):
+        """If a drill ends with an error, the clauses still judge the events before it: they may show its cause."""
+        try:
+            for number, drill in enumerate(self.DRILLS):
+                for event in drill(Random(f"{seed}/{number}")):
+                    self.events.append(event)
+        finally:
+            held(self.final_verdict())
+
+    @classmethod
+    def story(cls, seed, with_bug):
+        """Yield the history of each drill, for a caller that judges them. With a seeded bug, there are more of them."""
+        for example in range(40 if with_bug else 4):
+            for number, drill in enumerate(cls.DRILLS):
+                yield History(tuple(drill(Random(f"{seed}/{example}/{number}"))))
+
+    def heal(self):
+        """Each drill has ended its own faults."""
+
+    def history(self):
+        return History(tuple(self.events))
