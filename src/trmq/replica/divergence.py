@@ -13,11 +13,11 @@ from functools import partial
 
 import trio
 
-from trmq.common.record import FIXED_SIZE, MAGIC_V1, MAGIC_V2, decode_record
+from trmq.common.record import FIXED_SIZE, MAGIC_BLANK, MAGIC_V1, MAGIC_V2, decode_record
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.log.base.cold_reads import loaded
 from trmq.log.commitlog.commit_log import CommitLog
-from trmq.log.commitlog.segment import Segment
+from trmq.log.commitlog.segment import BLANK, Segment
 from trmq.message import StoredMessage
 
 STEP = 1024
@@ -101,7 +101,16 @@ class Records:
                 at += len(record)
                 found = True
                 await trio.lowlevel.checkpoint()
+            # The walk also stops at a record whose size or magic is damaged. That record and those behind it may be anything.
+            if not await self._ends_at(segment, at):
+                return False
         return found
+
+    async def _ends_at(self, segment: Segment, at: int) -> bool:
+        """Whether a segment has nothing from `at` on, or only the filler at its end."""
+        if at >= min(segment.end, self.log.max_phy):
+            return True
+        return await self._bytes(at, BLANK.size) == BLANK.pack(segment.end - at, MAGIC_BLANK)
 
     async def consistent_point(self, same: Same, low: int) -> int | None:
         """The end of the last record that both logs have, or None. Only segments from `low` on are compared."""
