@@ -162,8 +162,9 @@ class Reports:
         self.latest[master, slave] = offset
 
     def forgotten_by(self, master: str) -> None:
-        """Forget the furthest reports to this master, so that `holders` counts none of them. `latest`, which `in_sync` reads, stays."""
+        """Forget all reports to this master, so that neither `holders` nor `in_sync` counts them."""
         self.furthest = {pair: offset for pair, offset in self.furthest.items() if pair[0] != master}
+        self.latest = {pair: offset for pair, offset in self.latest.items() if pair[0] != master}
 
     def holders(self, master: str, end: int) -> int:
         """How many brokers have the log up to `end`, the master included."""
@@ -441,15 +442,22 @@ def unwaited_is_answered_at_once(history: History) -> Witnesses:
 )
 def everyone_is_answered(history: History) -> Witnesses:
     end = history.last_time(SendReceived, SendAnswered, NodeStopped, FinalRead, LogSnapshot)
-    # Two things are checked: each send is answered in time, and a record with a `LATE` answer stays in its master's log.
+    # Three things are checked: each send is answered in time, none twice, and a record with a `LATE` answer stays in its master's log.
     # `LATE` is FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT or SLAVE_NOT_AVAILABLE.
     open_asks: dict[tuple[str, str], tuple[SendReceived, float]] = {}  # (message, master) → the send, and its limit in seconds
+    unanswered: Counter[tuple[str, str]] = Counter()  # (message, master) → its attempts, less its answers
     late: dict[str, list[SendAnswered]] = {}  # master → its `LATE` answers, whose records it must still have
     faults = Faults.of(history)
     serving: dict[str, BrokerStarted] = {}
     for event in history.of(SendReceived, SendAnswered, SendAbandoned, NodePaused, LogCorrupted, BrokerStarted, NodeStopped, LogSnapshot):
         if isinstance(event, BrokerStarted):
             serving[event.node] = event
+        if isinstance(event, SendReceived):
+            unanswered[event.id, event.node] += 1
+        elif isinstance(event, SendAnswered) and (event.id, event.node) in unanswered:
+            unanswered[event.id, event.node] -= 1
+            if unanswered[event.id, event.node] < 0:
+                yield ("a second answer", event), False
         if isinstance(event, SendReceived) and event.node in serving:
             server = serving[event.node]
             open_asks[event.id, event.node] = (event, max(server.slave_timeout_s, server.flush_timeout_s) + SLACK_S)

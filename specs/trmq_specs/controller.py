@@ -59,6 +59,60 @@ class GroupLeftAlone(FeatureEvent):
     """For `SETTLES_S`, the controller got no request but heartbeats, and no broker changed."""
 
 
+@dataclass(frozen=True)
+class Told:
+    """A live broker's last heartbeat. `log` has the last epoch and the end. `awaits` is the number of stores that the group has had."""
+
+    id: int
+    log: tuple[int, int]
+    is_trmq: bool
+    awaits: int = 0
+    priority: int = 0
+
+
+@recorded
+class FirstElectionAsked(FeatureEvent):
+    """A broker asked for its group's first master. Its request `awaits` so many stores: 0 waits for none, and None names no number."""
+
+    asker: int
+    awaits: int | None
+    live: tuple[Told, ...]
+    winner: int | None
+
+
+@recorded
+class NewStoreProposed(FeatureEvent):
+    """A master proposed a live slave for the set. Its store `is_new` if it has replaced another. The ends are those in the heartbeats."""
+
+    is_new: bool
+    end: int
+    master_end: int
+    is_accepted: bool
+
+
+@recorded
+class MovedStoreRegistered(FeatureEvent):
+    """A store with this `end` asked at a new address for the id of a dead member of the set, which had reported a `committed` offset."""
+
+    has_master: bool
+    end: int
+    committed: int
+    rebooted: bool
+    is_accepted: bool
+
+
+@recorded
+class SuccessorChosen(FeatureEvent):
+    """A master died, and the `live` brokers had equal logs. An operator may have `named` one. The set was `before`, and is `after`."""
+
+    before: tuple[int, ...]
+    live: tuple[Told, ...]
+    unclean: bool
+    named: int | None
+    winner: int | None
+    after: tuple[int, ...]
+
+
 @dataclass
 class Register:
     """Model: what the controller knows of one group. `owners` has the check code of each id, and `alive` each last heartbeat."""
@@ -275,3 +329,67 @@ def elections_wait_for_better_logs(history: History) -> Witnesses:
                 # These members have heard that the group has no master.
                 final = [one for one in live if before.master is None and one.known_epoch >= before.master_epoch]
                 yield (before, now, live), len(final) == len(before.members) or now.at >= min(one.since for one in live) + COMPARE_S
+
+
+@clause(
+    "P-CTL-9",
+    "A group's first master is the broker that asks, unless another has reported a better log. A trmq broker with the best log then wins,"
+    " if the asker has records too. If the group ran before, nobody wins until all its stores have reported. Apache's logs count only then,"
+    " or when that broker asks.",
+    source="ref:ha#5.4",
+    upstream="the first broker that asks wins",
+    modes=CONTROLLER,
+    mutants=("the_first_to_ask_wins",),
+)
+def the_first_master_has_the_best_log(history: History) -> Witnesses:
+    for one in history.all(FirstElectionAsked):
+        known_stores = max((told.awaits for told in one.live), default=0)
+        stores = 0 if one.awaits == 0 else max(one.awaits or 0, known_stores)
+        rivals = [told for told in one.live if told.is_trmq or known_stores]
+        own = next((told.log for told in one.live if told.id == one.asker), (0, 0))
+        best = max([own, *(told.log for told in rivals)])
+        if sum(told.log[1] > 0 for told in one.live) < stores:
+            yield one, one.winner is None
+        elif own == best:
+            yield one, one.winner == one.asker
+        else:
+            # Apache's broker wins only when it asks itself.
+            yield one, one.winner in {told.id if told.is_trmq and own[1] else None for told in rivals if told.log == best}
+
+
+@clause(
+    "P-CTL-10",
+    "A slave with a new store enters the SyncStateSet only when its own heartbeat shows a record, or its master has none. A store at a new"
+    " address replaces a dead member only in a group without a master. It must have what that member reported as committed, or have"
+    " rebooted.",
+    source="ref:ha#5.2, #H21",
+    upstream="it does not know stores",
+    modes=CONTROLLER,
+    mutants=("a_new_store_joins_empty",),
+)
+def doubtful_stores_stay_outside(history: History) -> Witnesses:
+    for new in history.all(NewStoreProposed):
+        yield new, new.is_accepted == (not new.is_new or new.end > 0 or new.master_end == 0)
+    for moved in history.all(MovedStoreRegistered):
+        yield moved, moved.is_accepted == (not moved.has_master and (moved.end >= moved.committed or moved.rebooted))
+
+
+@clause(
+    "P-CTL-11",
+    "A broker outside the SyncStateSet wins only under enableElectUncleanMaster, if no member is alive or an operator names it. Among equal"
+    " logs, the lowest brokerElectionPriority wins. A trmq member keeps the set, and any other winner begins alone in it.",
+    source="ref:ha#5.4",
+    upstream="each winner begins alone in its set",
+    modes=CONTROLLER,
+    mutants=("an_apache_winner_keeps_the_set",),
+)
+def outsiders_need_consent(history: History) -> Witnesses:
+    for one in history.all(SuccessorChosen):
+        asked = [told for told in one.live if one.named in (None, told.id)]
+        rivals = [told for told in asked if told.id in one.before] or (asked if one.unclean else [])
+        winner = next((told for told in rivals if told.id == one.winner), None)
+        if winner is None:
+            yield one, one.winner is None and not rivals
+        else:
+            yield one, winner.priority == min(told.priority for told in rivals)
+            yield one, one.after == (one.before if winner.is_trmq and winner.id in one.before else (winner.id,))

@@ -65,10 +65,15 @@ from .history.event import event as recorded
 
 HEALS_S = 20.0
 """The time within which a group must serve again (P-EL-10, P-EL-14, P-EL-18)."""
+JOINS_S = 3.0
+NEAR_S = 0.25
+"""The two times of P-EL-24."""
+AT_ONCE_S = 0.2
+"""The time that a master may take to change its SyncStateSet "at once"."""
 CONTROLLER = ("controller",)
 VOTE = ("vote",)
 FAULTS = (*STOPS, "disk", "pause", "cut", "link", "disk-full", "clock")
-ONLY_AT_L2 = ("P-EL-13", "P-EL-14", "P-EL-15", "P-EL-16", "P-EL-17", "P-EL-18")
+ONLY_AT_L2 = tuple(f"P-EL-{number}" for number in range(13, 25))
 """The clauses that only level L2 judges: the simulation of the decision classes, without Trio (docs/internals/verification.md).
 
 The stories of whole servers do not record the events of these clauses.
@@ -144,6 +149,94 @@ class MajorityServed(FeatureEvent):
     began: float
     seconds: float
     unready: frozenset[str] = frozenset()
+
+
+@recorded
+class WholeAwaited(FeatureEvent):
+    """In the middle of a run, all faults ended. The group was whole within `HEALS_S`, or not."""
+
+    is_whole: bool
+
+
+@recorded
+class EpochsListed(FeatureEvent):
+    """A broker's list of epochs was asked about its `log`, which has the epoch of each byte. Retention has removed it below `start`.
+
+    `found` has the listed epoch of each kept byte, and that epoch's end. The log has forced switches at the offsets `forced`.
+    """
+
+    log: tuple[int, ...]
+    start: int
+    found: tuple[tuple[int, int], ...]
+    last_epoch: int
+    forced: tuple[int, ...]
+    found_forced: tuple[int, ...]
+
+
+@recorded
+class EpochFileRead(FeatureEvent):
+    """A broker `read` these epochs from a file, each with its start. None: it refused the file."""
+
+    written: tuple[tuple[int, int], ...]
+    read: tuple[tuple[int, int], ...] | None
+    is_damaged: bool
+
+
+@recorded
+class EpochsCompared(FeatureEvent):
+    """A slave chose the `end` of its log by the epochs. None: it compares records instead. The logs are as in `EpochsListed`."""
+
+    log: tuple[int, ...]
+    of_master: tuple[int, ...]
+    end: int | None
+
+
+@recorded
+class FrameCopied(FeatureEvent):
+    """A slave got a frame with the master's `confirm` offset. Its appends had these `ends`, and it dispatched up to `committed`.
+
+    `is_current` is False once it knows of a later election.
+    """
+
+    ends: tuple[int, ...]
+    confirm: int
+    committed: int
+    has_records: bool
+    is_current: bool
+    reports: bool
+
+
+@recorded
+class SendConsidered(FeatureEvent):
+    """An elected master's `answer` to a send was "stored", "too few" or "refused". The other fields are the cases of P-EL-22."""
+
+    answer: str
+    is_leaving: bool
+    has_too_few: bool
+    is_cut_off: bool
+
+
+@recorded
+class MemberWatched(FeatureEvent):
+    """A member of the SyncStateSet left it so many `seconds` after its `fault`, or never. `lag_s` is haMaxTimeSlaveNotCatchup.
+
+    It `is_spare` if the other members are at least two, and at least inSyncReplicas.
+    """
+
+    fault: str
+    is_spare: bool
+    lag_s: float
+    seconds: float
+    others_stay: bool
+
+
+@recorded
+class OutsiderWatched(FeatureEvent):
+    """A slave that was `behind_s` behind its master joined the SyncStateSet after `seconds`, or never."""
+
+    behind_s: float
+    is_learner: bool
+    seconds: float
 
 
 @dataclass
@@ -477,6 +570,7 @@ def the_deposed_acknowledge_nothing(history: History) -> Witnesses:
     mutants=("a_former_master_waits_for_the_operator", "a_dead_master_stays", "slaves_never_join_the_set"),
 )
 def the_group_heals(history: History) -> Witnesses:
+    yield from ((awaited, awaited.is_whole) for awaited in history.all(WholeAwaited))
     for group in history.all(GroupFormed):
         healed = history.last_time(FaultsHealed)
         yield "whole", any(healed <= whole.at <= healed + HEALS_S for whole in history.all(GroupWhole))
@@ -657,6 +751,130 @@ def a_sound_majority_serves(history: History) -> Witnesses:
             unsound = one.unready | {stop.node for stop in model.forgot}
             if unsound <= one.minority and not has_no_heir(history, one):
                 yield one, one.seconds <= HEALS_S
+
+
+# --- epochs and truncation, each decision alone
+
+
+@clause(
+    "P-EL-19",
+    "A broker's list of epochs names the epoch of each kept byte, that epoch's end, and each forced switch. The broker reads the list back"
+    " from its own file and from Apache's. It refuses a file whose list has changed.",
+    source="ref:ha#4.3",
+    upstream="an epoch that starts where the last one starts is dropped (ref:ha#H15), and a truncation leaves a stale end (ref:ha#H16)",
+    modes=ELECTED,
+    mutants=("a_changed_epoch_file_is_believed",),
+)
+def epochs_describe_the_log(history: History) -> Witnesses:
+    for one in history.all(EpochsListed):
+        size = len(one.log)
+        ends = {epoch: offset + 1 for offset, epoch in enumerate(one.log)}
+        # The last epoch is open, so any end from the log's end on is right.
+        yield one, [(epoch, min(end, size)) for epoch, end in one.found] == [(epoch, ends[epoch]) for epoch in one.log[one.start :]]
+        yield one, one.last_epoch == max(one.log, default=0)
+        yield one, {at for at in one.forced if at > one.start or not one.start} <= set(one.found_forced) <= set(one.forced)
+    for file in history.all(EpochFileRead):
+        yield file, file.read == file.written or (file.is_damaged and file.read is None)
+
+
+@clause(
+    "P-EL-20",
+    "A slave truncates its log exactly where it diverges from its master's. Only a log without any epoch is compared by its records.",
+    source="ref:ha#4.4",
+    upstream="two masters can write under one number (ref:ha#H15)",
+    modes=ELECTED,
+    mutants=("the_shorter_log_counts_as_shared",),
+)
+def epochs_find_the_divergence(history: History) -> Witnesses:
+    for one in history.all(EpochsCompared):
+        equal = [mine == theirs for mine, theirs in zip(one.log, one.of_master, strict=False)]
+        yield one, one.end == ([*equal, False].index(False) if any(one.log) else None)
+
+
+@clause(
+    "P-EL-21",
+    "A slave gives its consumers each copied piece as soon as its master has committed all of it, and no sooner. It acknowledges each piece"
+    " until it knows of a later election, and nothing afterwards.",
+    source="ref:ha#4.2",
+    upstream="not compared",
+    modes=ELECTED,
+    mutants=("a_slave_acknowledges_to_a_deposed_master",),
+)
+def slaves_follow_the_commit(history: History) -> Witnesses:
+    for one in history.all(FrameCopied):
+        yield one, one.committed == max((end for end in one.ends if end <= one.confirm), default=0)
+        if one.has_records or not one.is_current:
+            yield one, one.reports == one.is_current
+
+
+# --- an elected master's sends and its SyncStateSet, each decision alone
+
+
+@clause(
+    "P-EL-22",
+    "An elected master refuses a send in three cases only. It is deposed, or hands over. It has too few replicas: a SyncStateSet below"
+    " minInSyncReplicas, or no majority of the voters after its first commit. Or it has lost a member of its set, and has not reached the"
+    " controller for a heartbeat timeout.",
+    source="ref:ha#4.6, #H20",
+    upstream="a master that is cut off goes on acknowledging (ref:ha#H20)",
+    modes=ELECTED,
+    mutants=("a_master_that_is_cut_off_takes_sends",),
+)
+def refusals_have_a_reason(history: History) -> Witnesses:
+    for one in history.all(SendConsidered):
+        if one.has_too_few and not one.is_leaving:
+            yield one, one.answer == "too few"
+        else:
+            yield one, one.answer == ("refused" if one.is_leaving or one.is_cut_off else "stored")
+
+
+def leaves_after_s(member: MemberWatched) -> float:
+    """When a member with this fault must leave the SyncStateSet. Infinite if it must stay."""
+    match member.fault:
+        case "disconnects" | "loses its tail" | "is a learner":
+            return 0.0
+        case "has a slow disk" if member.is_spare:
+            return 0.0
+        case "stalls":
+            return member.lag_s
+        case "misses a new master":
+            return member.lag_s if member.is_spare else 4 * member.lag_s
+    return math.inf
+
+
+@clause(
+    "P-EL-23",
+    "A member leaves the SyncStateSet at once if it disconnects, loses committed records or is a learner, and with a slow disk if the others"
+    " are enough. It leaves after haMaxTimeSlaveNotCatchup if it stalls. A new master waits that long for a live member, and four times as"
+    " long for one that it needs. Other members stay.",
+    source="ref:ha#4.5",
+    kind="eventually",
+    upstream="not compared",
+    modes=CONTROLLER,
+    mutants=("a_new_master_waits_for_no_member",),
+)
+def members_leave_in_time(history: History) -> Witnesses:
+    for one in history.all(MemberWatched):
+        due_s = leaves_after_s(one)
+        yield one, due_s <= one.seconds <= due_s + AT_ONCE_S and one.others_stay
+
+
+@clause(
+    "P-EL-24",
+    f"A slave that is at most {NEAR_S:g} s behind joins the SyncStateSet within {JOINS_S:g} s, also under load, and while the controller"
+    " refuses another slave. A learner stays outside. So does a slave that stays twice as far behind, because each send would wait for it.",
+    source="ref:ha#4.5",
+    kind="eventually",
+    upstream="not compared",
+    modes=CONTROLLER,
+    mutants=("a_refused_slave_keeps_another_out",),
+)
+def slaves_join_in_time(history: History) -> Witnesses:
+    for one in history.all(OutsiderWatched):
+        if one.is_learner or one.behind_s >= 2 * NEAR_S:
+            yield one, one.seconds == math.inf
+        elif one.behind_s <= NEAR_S:
+            yield one, one.seconds <= JOINS_S
 
 
 # --- what may happen

@@ -67,6 +67,29 @@ CATCH_UP_AGAIN_S = 15.0
 
 
 @history_event
+class TailJudged(FeatureEvent):
+    """A slave with a diverged tail compared its records with its master's. With `truncates_at` None, it waits for the operator.
+
+    `shared_end` is the end of the last record that both have, if there is one. The tail `has_messages` unless it has only progress.
+    """
+
+    shared_end: int | None
+    was_master: bool
+    has_messages: bool
+    is_damaged: bool
+    truncates_at: int | None
+
+
+@history_event
+class OutlivedLogJudged(FeatureEvent):
+    """A slave's log ends before its master's begins. Its records have these store times, and those up to `expired_ms` have expired."""
+
+    stored_ms: tuple[int, ...]
+    expired_ms: int
+    is_dropped: bool
+
+
+@history_event
 class TailCompared(FeatureEvent):
     """Observed on the disks at a `TailTruncated`: the master has the first `shared` records of that tail."""
 
@@ -429,6 +452,36 @@ def slaves_find_a_place(history: History) -> Witnesses:
 )
 def shared_records_stay(history: History) -> Witnesses:
     return ((tail, not tail.shared) for tail in history.all(TailCompared))
+
+
+@clause(
+    "P-HA-12",
+    "A former master truncates its diverged tail right after the last record that both logs have. Another slave does so only if the tail"
+    " has nothing but records of progress. If it has a message or a damaged record, the slave keeps it, and waits for the operator.",
+    source="ref:ha#4.4",
+    mutants=("a_damaged_tail_is_expendable",),
+    upstream="compares logs only under a controller",
+    modes=PAIRS,
+    faults=("kill", "power", "rot"),
+)
+def only_spare_tails_go(history: History) -> Witnesses:
+    for one in history.all(TailJudged):
+        may_truncate = one.was_master or not (one.has_messages or one.is_damaged)
+        yield one, one.truncates_at == (one.shared_end if may_truncate else None)
+
+
+@clause(
+    "P-HA-13",
+    "If a slave's log ends before its master's begins, and may be the only copy, the slave drops it exactly when all its records have"
+    " expired.",
+    source="ref:ha#H1",
+    mutants=("the_first_record_dates_a_log",),
+    upstream="not compared",
+    modes=PAIRS,
+)
+def outlived_logs_expire(history: History) -> Witnesses:
+    for one in history.all(OutlivedLogJudged):
+        yield one, one.is_dropped == all(ms <= one.expired_ms for ms in one.stored_ms)
 
 
 @clause(

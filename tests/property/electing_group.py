@@ -13,7 +13,7 @@ import trio
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, consumes, initialize, multiple, precondition, rule
 
-from property.machine import SEEDS, SimulatedMachine, among
+from property.machine import SEEDS, SimulatedMachine, among, held
 from property.settings import LASTING, SETTINGS
 from simulated.broker.secured import PROTECTED, ROOT, SECURED
 from trmq.replica.standing.replica_state import Condition
@@ -24,7 +24,8 @@ from trmq_lab.group_clients.clients import id_of
 from trmq_lab.group_clients.locks import Members
 from trmq_lab.group_clients.tables import Operator
 from trmq_lab.testbed.plan import REBOOT_S, Plan
-from trmq_specs.elections import HEALS_S, MajorityServed
+from trmq_specs.clause import Verdict
+from trmq_specs.elections import HEALS_S, MajorityServed, WholeAwaited
 from trmq_specs.history import History, RecordRead
 
 CLUSTER_INIT = SECURED | PROTECTED | {"bind_replies_to_user": True}
@@ -230,7 +231,8 @@ class ElectingGroup(SimulatedMachine):
     def strike_alone(self, node, how):
         self.sole_faults += 1
         down_s = REBOOT_S if how == "power" and self.servers.plan.mode == "vote" else 1.0  # only this case has a minimum
-        assert self.run(self.faults.strike_alone, node, how, down_s), "P-EL-10: the group did not become whole"
+        awaited = WholeAwaited(self.run(self.faults.strike_alone, node, how, down_s))
+        held(Verdict().judge(History((awaited,)), ["P-EL-10"]))
 
     def running_nodes(self):
         return [node for node in self.servers.nodes if self.servers.world.is_up(node)]

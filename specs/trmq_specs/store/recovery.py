@@ -61,6 +61,36 @@ class TruncationEnded(FeatureEvent):
     """The store reported that the truncation is done."""
 
 
+@dataclass(frozen=True)
+class LifeEnded(FeatureEvent):
+    """A store ran until it was closed or left, or ended with this `error`. It has `refused` so many valid puts while its disk kept up."""
+
+    error: str
+    had_fault: bool
+    refused: int = 0
+
+
+@dataclass(frozen=True)
+class LastStopReported(FeatureEvent):
+    """A start said whether the last stop was clean."""
+
+    was_clean: bool
+    says_clean: bool
+
+
+@dataclass(frozen=True)
+class BacklogSeen(FeatureEvent):
+    """A store with a quick disk had been idle for `idle_s`. After a crash, a start would have read `size` bytes of its log again.
+
+    `size_max` and `interval_s` are its settings for writing the indexes back.
+    """
+
+    size: int
+    size_max: int
+    idle_s: float
+    interval_s: float
+
+
 class Log:
     """Model: the log is a list of messages, and some of them are promised. A crash keeps a prefix with all promised messages."""
 
@@ -369,3 +399,46 @@ def a_store_starts_again(history: History) -> Witnesses:
             is_in_use = False
         else:
             is_damaged = True
+
+
+@clause(
+    "P-REC-12",
+    "While its disk works and keeps up, a store takes each valid put, and its truncations and its close succeed. It stops by itself only"
+    " after a disk call has failed.",
+    source="ref:design#D5",
+    mutants=("a_burst_reaches_the_write_limit",),
+    upstream="not compared",
+)
+def a_sound_disk_serves(history: History) -> Witnesses:
+    for life in history.all(LifeEnded):
+        yield life, life.had_fault or not (life.error or life.refused)
+
+
+@clause(
+    "P-REC-13",
+    "A start knows whether the last stop was clean, because the broker doubts its log after a crash. A failed sync counts as a crash. A"
+    " start that is given up does not hide the crash before it.",
+    source=RECOVER,
+    mutants=("a_close_hides_a_crash",),
+    upstream="not compared",
+    faults=STOPS,
+)
+def crashes_are_known(history: History) -> Witnesses:
+    for start in history.all(LastStopReported):
+        yield start, start.says_clean == start.was_clean
+
+
+@clause(
+    "P-REC-14",
+    "A store with a quick disk writes its indexes back after a set amount of log, and after a set time at the latest. So a start after a"
+    " crash reads less than that amount again, and nothing if the store was idle for that time. Exception: after a truncation,"
+    " the first write-back may wait for the time.",
+    source="ref:store#5",
+    kind="eventually",
+    mutants=("the_write_back_ignores_the_amount",),
+    upstream="not compared",
+    faults=STOPS,
+)
+def little_is_read_again(history: History) -> Witnesses:
+    for backlog in history.all(BacklogSeen):
+        yield backlog, backlog.size == 0 if backlog.idle_s > backlog.interval_s else backlog.size < backlog.size_max

@@ -50,6 +50,16 @@ def whole_segment_truncated(patch: Patch) -> None:
     rewrite(patch, Records, "_last_same", "return starts[known]", "return starts[0]")
 
 
+@bug("P-HA-12", stories=("slaves_judge_their_tails",))
+def a_damaged_tail_is_expendable(patch: Patch) -> None:
+    rewrite(patch, Records, "all_from", "except CorruptRecord:\n                    return False", "except CorruptRecord:\n                    pass")
+
+
+@bug("P-HA-13", stories=("slaves_judge_their_tails",))
+def the_first_record_dates_a_log(patch: Patch) -> None:
+    rewrite(patch, Records, "last", "found[-1]", "found[0]")
+
+
 @bug("P-LCK-5", stories=("rivals_meet_a_new_master",))
 def an_inherited_lock_has_expired(patch: Patch) -> None:
     rewrite(patch, LockJournal, "take_over", "self._last_ms - age_ms", "self._last_ms - age_ms - self._locks.lease_ms")

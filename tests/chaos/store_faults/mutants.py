@@ -26,8 +26,8 @@ from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.scan import Scan, Scanned
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.durability import checkpoint
-from trmq.log.durability.durability import Truncation
-from trmq.log.durability.flush_schedule import FlushSchedule
+from trmq.log.durability.durability import Durability, Truncation
+from trmq.log.durability.flush_schedule import FlushSchedule, WriteBackSchedule
 from trmq.log.index.key_index import KeyIndex
 from trmq.log.reader import StoreReader
 from trmq.log.recovery import recovery
@@ -450,3 +450,18 @@ def truncation_is_not_synced(patch: Patch) -> None:
 def truncation_keeps_the_marks(patch: Patch) -> None:
     """The checkpoint still calls the removed records durable."""
     rewrite(patch, Truncation, "lower_marks", "await self._marks.save()", "await self._marks.save(synced=self._store.max_phy)")
+
+
+@bug("P-REC-12", stories=("rare_cases",))
+def a_burst_reaches_the_write_limit(patch: Patch) -> None:
+    rewrite(patch, FlushSchedule, "committed", "self._hurry()", "pass")
+
+
+@bug("P-REC-13", stories=("rare_cases",))
+def a_close_hides_a_crash(patch: Patch) -> None:
+    rewrite(patch, Durability, "close", " and not self.stays_unclean", "")
+
+
+@bug("P-REC-14", stories=("rare_cases",))
+def the_write_back_ignores_the_amount(patch: Patch) -> None:
+    rewrite(patch, WriteBackSchedule, "waits", "config.write_back_bytes,", "config.write_back_bytes_max,")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from unittest import mock
 
 import trio
 
@@ -47,6 +48,15 @@ class RoleRig(StoreRig):
         self._leaves_queues_closed = False
 
     # --- the disk
+
+    def lose(self, path: str) -> None:
+        """A file or a folder vanishes while no process has the store."""
+        if self.disk.is_folder(path):
+            for name in self.disk.names(path):
+                self.lose(f"{path}/{name}")
+        if self.disk.exists(path):
+            with mock.patch.object(self.disk, "on_call", lambda call: None):
+                self.disk.remove(path)
 
     async def _fuse(self, calls: int) -> None:
         """The process dies in a later disk call."""
@@ -149,14 +159,18 @@ class RoleRig(StoreRig):
         master.store.commit()
         return master.store.log, [message.id for message in messages]
 
-    async def _truncate(self, count: int, failure: Failure | None = None) -> None:
-        """Remove so many records from the end of the log, or all."""
+    async def _truncate(self, count: int, failure: Failure | None = None, is_damaged: bool = False) -> None:
+        """Remove so many records from the end of the log, or all. With `is_damaged`, the first of them has lost its magic."""
         await self._wait_for_answers()
         await self.service.flush()
         if not (records := self._records()):
             return
         at = records[-count - 1].end if count < len(records) else self.service.store.min_phy
         self.events.append(TruncationBegan(at, tuple((record.id, record.end) for record in records)))
+        if is_damaged:
+            start = records[-count:][0].phy_offset
+            segment = self.service.store.log.segment_at(start)
+            segment.file.write_at(start - segment.base + 4, b"\xff")
         if failure is not None:
             await self._fail(failure)
         with suppress(DiskFull):  # nothing has changed

@@ -8,6 +8,7 @@ from chaos.store_faults.image import segments
 from chaos.store_faults.lab import SMALL, Op, StoreRig, crash_points
 from chaos.store_faults.roles import RoleRig
 from chaos.store_faults.sweep import AFTER, RETENTION, WORKLOAD, crashes_in_recovery, survivors, sweep
+from property.decisions.store_drills import StoreDrills
 from trmq.errors import LogError
 from trmq.log import opening
 from trmq.sim.determinism import run_seeded
@@ -321,6 +322,12 @@ def tail_truncated(seed: str, patient: bool) -> Iterator[History]:
         lab.crash("power", kept="none")
         lab.live()
         yield lab.history(f"fuse={fuse}")
+
+
+@scenario
+def rare_cases(seed: str, patient: bool) -> Iterator[History]:
+    """A start that is given up, a burst of puts, the write-back of the indexes, and a record that looks torn."""
+    yield from StoreDrills.story(seed, patient)
 
 
 def last_image(history: History) -> StoreSnapshot:

@@ -14,6 +14,7 @@ from property.decisions.answers import Answers
 from property.decisions.locks import Locks
 from property.decisions.pair import Pair
 from property.decisions.repeating_producer import RepeatingProducer
+from property.decisions.tail_drills import TruncationDrills
 from trmq_lab.cluster import Cluster, Flush
 from trmq_lab.testbed.settings import SEGMENT
 from trmq_lab.verbs.lasting import Lasting, LastingFaults
@@ -541,6 +542,12 @@ def logs_part_inside_a_segment(seed: str, patient: bool) -> Iterator[History]:
         state.fail_over(shared=3, own=3, how="kill", newer=2, events=0)
         state.heal()
         yield state.history()
+
+
+@scenario
+def slaves_judge_their_tails(seed: str, patient: bool) -> Iterator[History]:
+    """Logs that have diverged or were outlived, some with a damaged record."""
+    yield from TruncationDrills.story(seed, patient)
 
 
 @scenario

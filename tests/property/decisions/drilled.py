@@ -23,6 +23,8 @@ class Drilled(Machine):
     """Each step plays all `DRILLS` once. One step for each example is enough."""
 
     DRILLS: ClassVar[tuple[Drill, ...]]
+    SYNC_FLUSH: ClassVar[bool] = False
+    """The flush mode, for the clauses about a store."""
     ALWAYS = {}
     IN_THE_END = {}
 
@@ -45,10 +47,10 @@ class Drilled(Machine):
         """Yield the history of each drill, for a caller that judges them. With a seeded bug, there are more of them."""
         for example in range(40 if with_bug else 4):
             for number, drill in enumerate(cls.DRILLS):
-                yield History(tuple(drill(Random(f"{seed}/{example}/{number}"))))
+                yield History(tuple(drill(Random(f"{seed}/{example}/{number}"))), sync_flush=cls.SYNC_FLUSH)
 
     def heal(self):
         """Each drill has ended its own faults."""
 
     def history(self):
-        return History(tuple(self.events))
+        return History(tuple(self.events), sync_flush=self.SYNC_FLUSH)

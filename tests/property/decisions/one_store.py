@@ -15,11 +15,12 @@ from hypothesis.stateful import initialize, rule
 from chaos.store_faults.lab import SMALL
 from chaos.store_faults.roles import RoleRig
 from property.machine import SEEDS, Machine, held
+from trmq.errors import TrmqError
 from trmq.log.check.check import check_store
 from trmq_specs import STORE
 from trmq_specs.clause import Verdict
 from trmq_specs.history import History, StartRefused, StoreSnapshot
-from trmq_specs.store.recovery import TruncationBegan
+from trmq_specs.store.recovery import LifeEnded, TruncationBegan
 
 APPENDS = [("send", 1), ("send", 2), ("send", 5), ("send", 3, 40, False), ("send", 2, 300, False), ("batch", 3)]
 SYNCS = [("flush",), ("checkpoint",), ("begin_flush",), ("begin_checkpoint",), ("save_queues",), ("sleep", 0.03), ("sleep", 0.6)]
@@ -77,10 +78,15 @@ def stretches(history):
     return [tuple(part) for part in parts]
 
 
+def _failed_calls(disk):
+    return disk.struck["io-error"] + disk.struck["disk-full"]
+
+
 class OneStore(Machine):
     ALWAYS = {
         "What is called flushed is on the disk": ("P-FLUSH-1", "P-FLUSH-2", "P-FLUSH-3", "P-FLUSH-6"),
         "A start finds every record that was promised": ("P-REC-1", "P-REC-2", "P-REC-3", "P-REC-11"),
+        "A store stops only after a fault": ("P-REC-12",),
         "A truncation removes the tail, and only the tail": ("P-REC-5", "P-REC-10"),
         "The queues and the key index match the log": ("P-REC-7", "P-CQ-1", "P-CQ-2", "P-IDX-1", "P-IDX-2"),
     }
@@ -128,10 +134,27 @@ class OneStore(Machine):
         self.live([truncation, ("send", sends), ("flush",)], "leave")
         self.end_with(*crash)
 
+    @rule(work=WORK, count=st.sampled_from([1, 2, 4]), crash=CRASHES)
+    def return_to_truncate_a_damaged_tail(self, work, count, crash):
+        """The queues of the tail are closed, and its first record no longer says which they are."""
+        self.close([*work, ("send", 5)], False, None)
+        self.rig.start_unseen()
+        self.live([("truncate", count, None, True), ("send", 3), ("flush",)], "leave")
+        self.end_with(*crash)
+
     @rule(work=WORK, truncation=one_of(FAILING_TRUNCATIONS), crash=CRASHES)
     def fail_a_truncation(self, work, truncation, crash):
         self.live([*work, ("flush",), ("checkpoint",), truncation, ("send", 2)], "close")
         self.end_with(*crash)
+
+    @rule(work=WORK, folder=st.sampled_from(["consumequeue", "index"]), crash=st.none() | CRASHES)
+    def lose_an_index(self, work, folder, crash):
+        """The next start builds it again."""
+        self.close(work, False, None)
+        self.live([("send", 5), ("flush",), ("checkpoint",)], "leave" if crash else "close")
+        self.end_with(*crash or ("kill", None))
+        self.rig.lose(folder)
+        self.live([("query",)], "close")
 
     @rule(call=st.integers(1, 30), crash=CRASHES)
     def crash_in_a_start(self, call, crash):
@@ -149,12 +172,21 @@ class OneStore(Machine):
     def live(self, work, end):
         """False if the store stopped by itself, or crashed. It may stop only after a disk call has failed."""
         disk = self.rig.disk
-        failures = disk.struck["io-error"] + disk.struck["disk-full"]
-        ended = self.rig.live(work, end=end)
+        failures = _failed_calls(disk)
+        try:
+            ended = self.rig.live(work, end=end)
+        except* (TrmqError, OSError) as errors:
+            # A rename to another file system is no fault of the disk.
+            is_of_rename = errors.subgroup(lambda error: getattr(error, "errno", None) == EXDEV) is not None
+            self.judge_life(repr(errors.exceptions), had_fault=_failed_calls(disk) > failures and not is_of_rename)
+            raise
         if not ended and isinstance(self.rig.events[-1], StartRefused):
             held(self.final_verdict())
-        assert ended or disk.dead or disk.struck["io-error"] + disk.struck["disk-full"] > failures, "the store stopped without a fault"
+        self.judge_life("" if ended else "the store stopped", had_fault=disk.dead or _failed_calls(disk) > failures)
         return ended
+
+    def judge_life(self, error, had_fault):
+        self._witnesses.update(held(Verdict().judge(History((LifeEnded(error, had_fault),)), ["P-REC-12"])).witnesses)
 
     def end_with(self, how, kept):
         self.rig.crash(how, variant=len(self.rig.events), kept=kept)

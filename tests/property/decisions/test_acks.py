@@ -7,6 +7,7 @@ from unittest import mock
 
 from property.decisions.answers import Answers
 from property.decisions.pair import Pair
+from property.decisions.tail_drills import TruncationDrills
 from support.patching import nothing
 from trmq.broker.base.commit import pending_acks
 from trmq.replica import divergence
@@ -26,6 +27,11 @@ def test_a_pair_keeps_its_promises_between_any_two_events(check_machine, profile
     without_trio = SimpleNamespace(lowlevel=SimpleNamespace(checkpoint=nothing))
     with mock.patch.multiple(divergence, STEP=2, trio=without_trio):  # a short log needs both levels of the search
         check_machine(Pair, examples=20_000 if profile == "long" else 400, steps=10)
+
+
+@checks("P-EL-19", "P-EL-20", "P-EL-21", "P-HA-12", "P-HA-13")
+def test_a_slave_truncates_only_what_has_diverged(check_machine, profile):
+    check_machine(TruncationDrills, examples=10_000 if profile == "long" else 150, steps=1)
 
 
 def test_the_operator_promotes_a_former_master_that_is_ahead_again():

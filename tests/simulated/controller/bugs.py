@@ -8,6 +8,7 @@ from trmq.controller.decide import Rules
 from trmq.controller.elect import Elector
 
 APACHE, TRMQ = ("controller/apache_brokers",), ("controller/trmq_brokers",)
+DRILLS = ("controller/drills",)
 
 
 @bug("P-CTL-1", stories=APACHE)
@@ -83,3 +84,18 @@ def an_election_awaits_nobody(patch: Patch) -> None:
 @bug("P-CTL-8", stories=TRMQ)
 def rebooted_members_are_not_compared(patch: Patch) -> None:
     rewrite(patch, Elector, "compares_until", " + COMPARE_S", "")
+
+
+@bug("P-CTL-9", stories=DRILLS)
+def the_first_to_ask_wins(patch: Patch) -> None:
+    patch.setattr(Elector, "founder", lambda self, asker: asker)
+
+
+@bug("P-CTL-10", stories=DRILLS)
+def a_new_store_joins_empty(patch: Patch) -> None:
+    patch.setattr(Elector, "has_joined", lambda self, id: True)
+
+
+@bug("P-CTL-11", stories=DRILLS)
+def an_apache_winner_keeps_the_set(patch: Patch) -> None:
+    rewrite(patch, Elector, "keeps_set", " and heard.keeps_set", "")

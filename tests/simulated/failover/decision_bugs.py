@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from support.patching import rewrite
+from support.patching import after, rewrite
 from support.seeded import Patch, bug
 from trmq.raft.ballot import Ballot
+from trmq.replica import epoch_session, epochs
 from trmq.replica.commit import Majority
+from trmq.replica.epoch_session import EpochSession
 from trmq.replica.epochs import EpochList
 from trmq.replica.standing.voter import Voter
 from trmq.replica.sync_state_set import SyncStateSet
 
 SEARCH = ("failover/search",)
+TRUNCATION_DRILLS = ("failover/truncation_drills",)
+COMMIT_DRILLS = ("failover/commit_drills",)
 
 
 @bug("P-EL-13", stories=SEARCH)
@@ -56,3 +60,33 @@ def a_deposed_master_goes_on_committing(patch: Patch) -> None:
 @bug("P-EL-18", stories=SEARCH)
 def a_candidate_waits_for_all_votes(patch: Patch) -> None:
     rewrite(patch, Ballot, "_needs_all_votes", "not any(rebooted) or has_majority_without_rebooted or ", "")
+
+
+@bug("P-EL-19", stories=TRUNCATION_DRILLS)
+def a_changed_epoch_file_is_believed(patch: Patch) -> None:
+    patch.setattr(epochs, "_checksum", lambda lines: 0)
+
+
+@bug("P-EL-20", stories=TRUNCATION_DRILLS)
+def the_shorter_log_counts_as_shared(patch: Patch) -> None:
+    patch.setattr(epoch_session, "consistent_point", lambda mine, my_end, theirs, their_end: min(my_end, their_end))
+
+
+@bug("P-EL-21", stories=TRUNCATION_DRILLS)
+def a_slave_acknowledges_to_a_deposed_master(patch: Patch) -> None:
+    after(patch, EpochSession, "__init__", lambda self: setattr(self, "_is_current", lambda: True))
+
+
+@bug("P-EL-22", stories=COMMIT_DRILLS)
+def a_master_that_is_cut_off_takes_sends(patch: Patch) -> None:
+    patch.setattr(SyncStateSet, "is_cut_off", False)
+
+
+@bug("P-EL-23", stories=COMMIT_DRILLS)
+def a_new_master_waits_for_no_member(patch: Patch) -> None:
+    patch.setattr(SyncStateSet, "expect", lambda self, alive: None)
+
+
+@bug("P-EL-24", stories=COMMIT_DRILLS)
+def a_refused_slave_keeps_another_out(patch: Patch) -> None:
+    rewrite(patch, SyncStateSet, "_proposal", "if ready and self._additions_refused:", "if False:")

@@ -45,6 +45,17 @@ def slow_answer(*more, took_s=8, **settings):
     return pair(sends, *more, **settings)
 
 
+def answered_again(*more):
+    return pair(send(100), h.SendAnswered("m", "a0", "OK", 0, 100, 101), *more)
+
+
+def reconnected(*more):
+    """The slave has reported only on its first connection."""
+    first = [*connected(1), h.AckReceived(1, 0, 0, 2), h.SlaveDisconnected(1, at=3)]
+    restarted = [stop("kill", 4), master(at=5, role="SYNC_MASTER", need=2, min_in_sync=2)]
+    return no_copy(first, restarted, h.SlaveConnected(2, "a0", "a1", at=6), *more)
+
+
 def no_answer(*more):
     return pair(h.SendReceived("m", "a0", at=100), final_read(200), *more)
 
@@ -132,6 +143,8 @@ EDGES = [
     Edge("P-ACK-1", "WAIT=false", no_copy(wait=False), no_copy(wait=True)),
     Edge("P-ACK-6", "WAIT=false", no_copy(wait=False), no_copy(wait=True)),
     Edge("P-ACK-7", "WAIT=false", no_copy(wait=False), no_copy(wait=True)),
+    Edge("P-ACK-7", "a report since the master's start", reconnected(h.AckReceived(2, 0, 0, 7)), reconnected()),
+    Edge("P-ACK-4", "a second attempt", answered_again(h.SendReceived("m", "a0", at=100.5)), answered_again()),
     Edge("P-ACK-8", "WAIT=false", no_copy(wait=False), no_copy(wait=True)),
     Edge("P-ACK-9", "WAIT=false", no_copy(wait=False), no_copy(wait=True)),
     Edge("P-ACK-3", "10 s after a slow disk", slow_answer(fault("slow-disk", 1, 91)), slow_answer(fault("slow-disk", 1, 89))),
