@@ -844,9 +844,9 @@ def leaves_after_s(member: MemberWatched) -> float:
 
 @clause(
     "P-EL-23",
-    "A member leaves the SyncStateSet at once if it disconnects, loses committed records or is a learner, and with a slow disk if the others"
-    " are enough. It leaves after haMaxTimeSlaveNotCatchup if it stalls. A new master waits that long for a live member, and four times as"
-    " long for one that it needs. Other members stay.",
+    "A member leaves the SyncStateSet at once if it disconnects, loses committed records or is a learner, and with a slow disk if the"
+    " others are enough. It leaves after haMaxTimeSlaveNotCatchup if it stalls. A new master waits that long for a live member, and four"
+    " times as long for one that it needs. Other members stay.",
     source="ref:ha#4.5",
     kind="eventually",
     upstream="not compared",

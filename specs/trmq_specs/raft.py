@@ -177,6 +177,26 @@ class PromotionAwaited(FeatureEvent):
     timeout_s: float
 
 
+@event
+class TransferAsked(FeatureEvent):
+    """An operator asked a member to hand over to `target`. The leader had these `followers`, and a `running` transfer or none."""
+
+    is_leader: bool
+    target: str
+    followers: tuple[str, ...]
+    running: str | None
+    has_begun: bool
+
+
+@event
+class FollowerDescribed(FeatureEvent):
+    """A leader said whether a follower `answers`, and `declines` transfers. That one had been in its `state` for an election timeout."""
+
+    state: str
+    answers: bool
+    declines: bool
+
+
 @dataclass
 class Committed:
     """Model: the one log of the group. Each index has the entry that was first applied there, and the term of that moment."""
@@ -443,7 +463,7 @@ def winners_know_their_doubts(history: History) -> Witnesses:
     kind="eventually",
     upstream="DLedger lets an empty member vote at once",
     modes=ELECTED,
-    mutants=("an_empty_majority_needs_no_consent",),
+    mutants=("a_survey_overlooks_an_empty_majority",),
 )
 def the_best_log_is_awaited(history: History) -> Witnesses:
     for one in history.all(ElectionHeldUp):
@@ -569,3 +589,22 @@ def slow_winners_get_time(history: History) -> Witnesses:
             yield one, one.winners == 1 and one.seconds <= one.promotion_s + REPLACED_S * one.timeout_s
         else:
             yield one, one.seconds <= SLOW_PROMOTIONS_S
+
+
+# --- what an operator is told
+
+
+@clause(
+    "P-RAFT-23",
+    "A transfer begins exactly if the leader is asked, its target is a follower, and none to another member is running. It ends when its"
+    " target is lost or removed. The leader knows which followers have answered within an election timeout, and which decline its role.",
+    source="ref:ha#7.4",
+    upstream="not compared",
+    modes=ELECTED,
+    mutants=("two_transfers_run_at_once",),
+)
+def operators_get_true_answers(history: History) -> Witnesses:
+    for asked in history.all(TransferAsked):
+        yield asked, asked.has_begun == (asked.is_leader and asked.target in asked.followers and asked.running in (None, asked.target))
+    for one in history.all(FollowerDescribed):
+        yield one, one.answers == (one.state not in ("silent", "dead")) and one.declines == (one.state in ("unfit", "declining"))

@@ -52,7 +52,13 @@ def whole_segment_truncated(patch: Patch) -> None:
 
 @bug("P-HA-12", stories=("slaves_judge_their_tails",))
 def a_damaged_tail_is_expendable(patch: Patch) -> None:
-    rewrite(patch, Records, "all_from", "except CorruptRecord:\n                    return False", "except CorruptRecord:\n                    pass")
+    rewrite(
+        patch,
+        Records,
+        "all_from",
+        "except CorruptRecord:\n                    return False",
+        "except CorruptRecord:\n                    pass",
+    )
 
 
 @bug("P-HA-13", stories=("slaves_judge_their_tails",))

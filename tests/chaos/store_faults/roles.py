@@ -55,7 +55,7 @@ class RoleRig(StoreRig):
             for name in self.disk.names(path):
                 self.lose(f"{path}/{name}")
         if self.disk.exists(path):
-            with mock.patch.object(self.disk, "on_call", lambda call: None):
+            with mock.patch.object(self.disk, "on_call"):
                 self.disk.remove(path)
 
     async def _fuse(self, calls: int) -> None:

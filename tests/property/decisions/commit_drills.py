@@ -76,16 +76,18 @@ class Master:
 def _group(dice):
     """A master with its watched member 2, and up to two other slaves that keep up. Also returns whether it can spare that member."""
     others = (3, 4)[: dice.randint(0, 2)]
-    copies = dice.choice((1, 2, 2, 3))
-    master = Master(dice, (MASTER, 2, *others), in_sync_replicas=str(copies))
+    setting, copies = dice.choice((("1", 1), ("2", 2), ("all", 2), ("3", 3)))
+    master = Master(dice, (MASTER, 2, *others), in_sync_replicas=setting)
     master.behind = dict.fromkeys(others, 0)
     return master, 1 + len(others) >= max(2, copies)
 
 
 def _watch(master, fault, is_spare):
+    """A master whose proposal was refused may drop all slaves for a moment."""
     others = master.rule.members - {2} - master.unheard
     seconds = master.run(5 * master.lag_s, lambda: 2 not in master.rule.members)
-    master.run(4 * TICK_S)
+    if master.unheard:
+        master.run(4 * TICK_S)
     return MemberWatched(fault, is_spare, master.lag_s, seconds, others_stay=others <= master.rule.members)
 
 

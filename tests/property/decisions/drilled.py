@@ -9,6 +9,7 @@ from typing import ClassVar
 from hypothesis.stateful import rule
 
 from property.machine import SEEDS, Machine, held
+from trmq_specs.clause import Verdict
 from trmq_specs.history import History
 
 Drill = Callable[[Random], Iterable[object]]
@@ -20,7 +21,7 @@ def clauses_of(*tables):
 
 
 class Drilled(Machine):
-    """Each step plays all `DRILLS` once. One step for each example is enough."""
+    """Each step plays all `DRILLS` once, and the clauses judge each alone. One step for each example is enough."""
 
     DRILLS: ClassVar[tuple[Drill, ...]]
     SYNC_FLUSH: ClassVar[bool] = False
@@ -30,17 +31,23 @@ class Drilled(Machine):
 
     def __init__(self, *args, **options):
         super().__init__(*args, **options)
-        self.events = []
+        self.verdict = Verdict()
 
     @rule(seed=SEEDS)
     def play(self, seed):
-        """If a drill ends with an error, the clauses still judge the events before it: they may show its cause."""
-        try:
-            for number, drill in enumerate(self.DRILLS):
+        """An error ends only its drill. It is raised unless a clause is broken, because that says more about its cause."""
+        errors = []
+        for number, drill in enumerate(self.DRILLS):
+            events = []
+            try:
                 for event in drill(Random(f"{seed}/{number}")):
-                    self.events.append(event)
-        finally:
-            held(self.final_verdict())
+                    events.append(event)
+            except Exception as error:
+                errors.append(error)
+            self.verdict.judge(History(tuple(events), sync_flush=self.SYNC_FLUSH), self.CLAUSES)
+        held(self.verdict)
+        if errors:
+            raise errors[0]
 
     @classmethod
     def story(cls, seed, with_bug):
@@ -52,5 +59,5 @@ class Drilled(Machine):
     def heal(self):
         """Each drill has ended its own faults."""
 
-    def history(self):
-        return History(tuple(self.events), sync_flush=self.SYNC_FLUSH)
+    def final_verdict(self):
+        return self.verdict

@@ -8,10 +8,11 @@ from __future__ import annotations
 import math
 
 from property.decisions.drilled import Drilled, clauses_of
-from simulated.raft.voters import Voters
+from simulated.raft.voters import DELAY, Voters
 from trmq.common.generations import first_term
 from trmq.raft.election import Election, Fitness, Timeouts
 from trmq.raft.messages import Position, TakeOver, Vote, VoteRequest
+from trmq_specs.history import VoteGiven
 from trmq_specs.raft import (
     ALL_VOTES_S,
     REPLACED_S,
@@ -19,8 +20,10 @@ from trmq_specs.raft import (
     ElectionHeldUp,
     FailoversTimed,
     FirstLeaderChosen,
+    FollowerDescribed,
     LeaderKept,
     LeaderReplaced,
+    TransferAsked,
     VotesAwaited,
     WinnerJudged,
 )
@@ -42,6 +45,7 @@ class Members(Voters):
         self.asks_consent = dice.random() < 0.5
         self.witnesses = ()
         self.fitness = {}
+        self.campaigns = []
         self.drops = lambda message: False
         if not is_new:
             self.votes = dict.fromkeys(names, Vote(1))
@@ -86,6 +90,19 @@ class Members(Voters):
 
         self.wait(timeouts, look)
         return tuple(zip(edges[::2], [*edges[1::2], timeouts], strict=False))
+
+    def _work(self, name):
+        """Heartbeats leave before the vote is saved, as at a controller."""
+        for message in self.up[name].take_heartbeats():
+            self._later(DELAY, self._deliver, message)
+        super()._work(name)
+
+    def _later(self, delay, function, *arguments):
+        for message in arguments:
+            if isinstance(message, VoteRequest) and not message.pre:
+                saved = self.votes.get(message.sender, Vote())
+                self.campaigns.append(VoteGiven(message.sender, message.term, message.sender, (saved.term, saved.voted_for)))
+        super()._later(delay, function, *arguments)
 
     def _deliver(self, message):
         if message.sender in self.up and not self.drops(message):
@@ -245,6 +262,7 @@ def time_failovers(dice):
         if leader in group.up:
             group.kill(leader)
     yield FailoversTimed(how, tuple(times))
+    yield from group.campaigns
 
 
 def _watch(group, leader, why, timeouts):
@@ -333,8 +351,49 @@ def name_a_member_that_is_behind(dice):
     yield LeaderReplaced("the leader resigns", group.await_leader(former=leader))
 
 
+@needs_a_leader
+def ask_for_transfers(dice):
+    """No time passes, so a transfer runs until its target is lost or removed."""
+    group = Members(dice)
+    leader, *followers = group.settle()
+    running = None
+    for _ in range(6):
+        asked = dice.choice((leader, leader, leader, followers[0]))
+        target = dice.choice((*followers, *followers, leader, "x"))
+        election = group.up[asked]
+        has_begun = election.transfer(target, group.now)
+        yield TransferAsked(asked == leader, target, tuple(followers), running, has_begun)
+        running = target if has_begun else running
+        change = dice.choice(("is lost", "is removed", None, None))
+        member = dice.choice(followers)
+        if change == "is lost":
+            group.up[leader].peer_lost(member, group.now)
+        elif change == "is removed":
+            group.up[leader].set_members(group.others(member), group.now)
+            group.up[leader].set_members(group.names, group.now)
+        if change and member == running:
+            running = None
+
+
+@needs_a_leader
+def describe_followers(dice):
+    group = Members(dice)
+    leader, follower, _ = group.settle()
+    state = dice.choice(("sound", "unfit", "declining", "silent", "dead"))
+    if state == "unfit":
+        group.up[follower].fitness = Fitness(unfit_to_lead=True)
+    elif state == "declining":
+        group.up[follower].decline(math.inf, delay_campaign=False)
+    elif state != "sound":
+        group.kill(follower, silently=state == "silent")
+    group.wait(1.2)
+    yield FollowerDescribed(state, follower in group.up[leader].answering(group.now), group.up[leader].declines(follower))
+
+
 class ElectionDrills(Drilled):
     ALWAYS = {
+        "A vote is saved before it is sent": ("P-RAFT-2",),
+        "A leader tells the operator the truth": ("P-RAFT-23",),
         "An election waits for the logs that may be better": ("P-RAFT-13", "P-RAFT-15"),
         "A winner knows whether it may lack committed records": ("P-RAFT-14",),
         "A member with older records leads first": ("P-RAFT-16",),
@@ -354,5 +413,7 @@ class ElectionDrills(Drilled):
         elect_beside_older_records,
         keep_a_leader_without_older_records,
         fail_transfers,
+        ask_for_transfers,
+        describe_followers,
         name_a_member_that_is_behind,
     )

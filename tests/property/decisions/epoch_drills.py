@@ -29,13 +29,13 @@ class Replica:
         self.log = master.log[: [*shared, False].index(False) + size]
         self.epochs = EpochList.decode(master.epochs.encode())
 
-    def listing(self, start, switches):
+    def listing(self, start):
         """What the list says after retention has removed the log below `start`."""
         epochs = EpochList(self.epochs.entries)
         epochs.truncate_suffix(len(self.log))
         epochs.truncate_prefix(start)
         found = tuple((epochs.at(offset).number, epochs.end_of(offset)) for offset in range(start, len(self.log)))
-        forced = tuple(self.log.index(number) for number in switches if number in self.log)
+        forced = tuple(self.log.index(number) for number in _first_epochs_of_generations(self.log))
         return EpochsListed(tuple(self.log), start, found, epochs.last_number, forced, tuple(epochs.forced_switches()))
 
 
@@ -56,7 +56,7 @@ def change_masters(dice):
             yield EpochsCompared(tuple(slave.log), tuple(master.log), end)
             slave.follow(master, dice.choice((0, 1, 2, 100)))
         replica = dice.choice(replicas)
-        yield replica.listing(dice.choice((0, dice.randint(0, len(replica.log)))), _first_epochs_of_generations(replica.log))
+        yield replica.listing(start=dice.choice((0, dice.randint(0, len(replica.log)))))
 
 
 def _first_epochs_of_generations(log):
@@ -91,6 +91,8 @@ def read_epoch_files(dice):
         damaged.append(own[:at] + bytes([dice.choice(b"0123456789-\n\0")]) + own[at + 1 :])
     if entries:
         number, start = entries[-1]
+        replacement = number + 1, start  # the last epoch is empty
+        yield EpochFileRead((*entries[:-1], replacement), _read(_apaches_file((*entries, replacement), has_checksum=True)), False)
         damaged += [unchecked[: unchecked.rindex(b"\n", 0, -1) + 1], unchecked + b"500-1000\n"]
         for wrong in (number, start + 1), (number - 1, start + 1), (number + 1, start - 1):
             damaged.append(_apaches_file((*entries, wrong), has_checksum=False))

@@ -1,4 +1,4 @@
-"""One store in the cases that `OneStore` seldom meets: a start that is given up, a burst, records that look torn, a lost file."""
+"""One store in the cases that `OneStore` seldom meets: a start that is given up, a burst of puts, and lost or damaged files."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ import trio
 
 from chaos.store_faults.lab import SMALL
 from chaos.store_faults.roles import RoleRig
-from property.decisions.drilled import Drilled, clauses_of
+from property.decisions.drilled import Drilled
 from trmq.log.base.index_files import CorruptIndex
 from trmq.log.durability import marks
-from trmq_specs.history import PutRefused
+from trmq_specs import STORE
+from trmq_specs.history import PutAccepted, PutRefused, RecordCorrupted
 from trmq_specs.store.recovery import BacklogSeen, LastStopReported, LifeEnded
 
 REACH_BYTES = 6000
@@ -39,7 +40,7 @@ class WatchedRig(RoleRig):
     async def _send_zeros(self):
         """A message of Apache's broker, with a sector of zeros in its properties, is stored again."""
         message = self._message(("A", 0), 0)
-        message.properties["Z"] = "\0" * 512
+        message.properties["Z"] = "\0" * 1100
         store = self.service.store
         with mock.patch.object(store, "append", partial(store.append, again=True)):
             put = self._append(message)
@@ -88,7 +89,7 @@ def write_indexes_back(dice):
 
 def lose_the_power_after_zeros(dice):
     """Recovery must not take those zeros for a sector that the power cut has lost."""
-    rig = WatchedRig(dice, sync_flush=True)
+    rig = WatchedRig(dice, sync_flush=True, segment_size=4096)
     rig.live([("send", dice.randint(0, 3)), ("send_zeros",), ("send", dice.randint(0, 1))], end="leave")
     rig.crash("power", kept="none")
     rig.live(end="leave")
@@ -97,14 +98,48 @@ def lose_the_power_after_zeros(dice):
 
 def lose_a_queue_file(dice):
     """The store may refuse to open that queue. It must not serve it without its newest messages."""
-    rig = WatchedRig(dice)
+    rig = WatchedRig(dice, sync_flush=True)
     for _ in range(dice.randint(1, 2)):
         rig.live([("send", dice.randint(5, 15))])
     folder = "consumequeue/A/0"
     rig.lose(f"{folder}/{max(rig.disk.names(folder))}")
     with suppress(CorruptIndex):
         rig.live(end="leave")
-    yield rig.image
+    return rig.events
+
+
+def lose_the_power_as_a_new_slave(dice):
+    """Its log begins above the saved flush mark."""
+    rig = WatchedRig(dice, sync_flush=True)
+    rig.live([("copy", dice.randint(1, 7), dice.choice((1, 1000)))], end="leave")
+    rig.crash("power", kept="none")
+    rig.live(end="leave")
+    return rig.events
+
+
+def crash_after_retention(dice):
+    """The only record of one queue has expired, so only its files still know where that queue ends."""
+    rig = WatchedRig(dice, sync_flush=True)
+    rig.live([("exactly", "Old", 0, 50), ("send", dice.randint(8, 12)), ("clean",)], end="leave")
+    rig.crash(dice.choice(CRASHES))
+    rig.live([("exactly", "Old", 0, 50)], end="leave")
+    return rig.events
+
+
+def damage_a_record_after_a_checkpoint(dice):
+    """Only its checksum shows the damage. Recovery finds that by the position in the checkpoint."""
+    rig = WatchedRig(dice, sync_flush=True)
+    rig.live([("send", dice.randint(1, 9)), ("checkpoint",), ("send", dice.randint(1, 3))], end="leave")
+    rig.crash("kill")
+    put = next(event for event in reversed(rig.events) if isinstance(event, PutAccepted))
+    base, at = divmod(put.phy_offset, SMALL.segment_size)
+    with mock.patch.object(rig.disk, "on_call"):
+        file = rig.disk.open(f"commitlog/{base * SMALL.segment_size:020d}")
+        file.write_at(at + put.size - 2, b"?")
+        file.close()
+    rig.events.append(RecordCorrupted(put.id, proven=True))
+    rig.live(end="leave")
+    return rig.events
 
 
 class StoreDrills(Drilled):
@@ -115,6 +150,15 @@ class StoreDrills(Drilled):
         "No queue is served without its newest messages": ("P-REC-7",),
     }
     IN_THE_END = {"A start has little to read again": ("P-REC-14",)}
-    CLAUSES = clauses_of(ALWAYS, IN_THE_END)
-    DRILLS = (stop_in_each_way, send_a_burst, write_indexes_back, lose_the_power_after_zeros, lose_a_queue_file)
+    CLAUSES = STORE
+    DRILLS = (
+        stop_in_each_way,
+        send_a_burst,
+        write_indexes_back,
+        lose_the_power_after_zeros,
+        lose_a_queue_file,
+        lose_the_power_as_a_new_slave,
+        crash_after_retention,
+        damage_a_record_after_a_checkpoint,
+    )
     SYNC_FLUSH = True

@@ -10,6 +10,7 @@ from property.decisions.epoch_drills import change_masters, read_epoch_files
 from simulated.log.store_world import SMALL, Machine, put
 from trmq.common.record import HEAD_V4
 from trmq.config import BrokerConfig
+from trmq.errors import Unreadable
 from trmq.log import open_store
 from trmq.replica import divergence
 from trmq.replica.epoch_session import EpochSession
@@ -71,7 +72,7 @@ async def _truncation(log, shared, low, *, was_master):
     rules = SlaveJoin(log.store, was_master=was_master)
     try:
         return (await rules.truncation("master", low, log.store.max_phy, same, is_expendable=lambda one: one.topic == "progress")).at
-    except CannotFollow:
+    except (CannotFollow, Unreadable):
         return None
 
 
@@ -101,7 +102,7 @@ async def be_outlived(dice):
     for expired_ms in log.machine.now_ms - 1, log.machine.now_ms:
         try:
             await SlaveJoin(log.store, was_master=False).new_copy("outlived", partial(int.__ge__, expired_ms))
-        except CannotFollow:
+        except (CannotFollow, Unreadable):
             yield OutlivedLogJudged(tuple(log.times), expired_ms, is_dropped=False)
         else:
             yield OutlivedLogJudged(tuple(log.times), expired_ms, is_dropped=True)

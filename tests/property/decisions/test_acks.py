@@ -7,6 +7,7 @@ from unittest import mock
 
 from property.decisions.answers import Answers
 from property.decisions.pair import Pair
+from property.decisions.peer_drills import PeerDrills
 from property.decisions.tail_drills import TruncationDrills
 from support.patching import nothing
 from trmq.broker.base.commit import pending_acks
@@ -20,6 +21,11 @@ from trmq_specs.clause import checks
 def test_a_master_answers_what_its_copies_justify(check_machine, profile):
     with mock.patch.object(pending_acks, "ANSWERED_AT_ONCE", 2):  # a few answers make a backlog
         check_machine(Answers, examples=50_000 if profile == "long" else 1000, steps=15)
+
+
+@checks("P-ACK-1")
+def test_slaves_behind_one_ip_count_once(check_machine, profile):
+    check_machine(PeerDrills, examples=5000 if profile == "long" else 60, steps=1)
 
 
 @checks(*CORES, "P-HA-11")

@@ -14,6 +14,7 @@ def test_raft_has_one_leader_and_one_log(check_machine, profile):
     check_machine(RaftGroup, examples=20_000 if profile == "long" else 450, steps=30)
 
 
+@checks("P-RAFT-2", "P-RAFT-23")
 @checks("P-RAFT-11", "P-RAFT-13", "P-RAFT-14", "P-RAFT-15", "P-RAFT-16", "P-RAFT-17", "P-RAFT-18", "P-RAFT-19")
 def test_an_election_waits_when_it_must_and_only_then(check_machine, profile):
     check_machine(ElectionDrills, examples=3000 if profile == "long" else 40, steps=1)

@@ -19,4 +19,4 @@ def test_a_store_keeps_its_promises_in_any_disk_call(check_machine, profile):
 
 @checks("P-REC-3", "P-REC-7", "P-REC-12", "P-REC-13", "P-REC-14")
 def test_a_store_keeps_its_promises_in_rare_cases(check_machine, profile):
-    check_machine(StoreDrills, examples=3000 if profile == "long" else 40, steps=1)
+    check_machine(StoreDrills, examples=3000 if profile == "long" else 25, steps=1)

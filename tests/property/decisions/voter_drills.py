@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 from property.decisions.drilled import Drilled, clauses_of
 from property.decisions.election_drills import LONG, Members, needs_a_leader
+from simulated.raft.voters import DELAY
 from trmq.raft.election import Role
 from trmq.raft.messages import VoteRequest
 from trmq.replica.standing.assignment import Failover
@@ -84,7 +85,7 @@ class Brokers(Members):
             broker.is_woken = False
             broker.voter.tick(self.now)
             for message in self.up[name].ready().messages:
-                self._later(0.001, self._deliver, broker.voter.with_address(message))
+                self._later(DELAY, self._deliver, broker.voter.with_address(message))
             broker.voter.act(self.now)
         if broker.rule is not None:
             won_at = self.won_at.setdefault(broker.failover.assignment.epoch, self.now)

@@ -133,7 +133,7 @@ def a_winner_trusts_any_voter(patch: Patch) -> None:
 
 
 @bug("P-RAFT-15", stories=ELECTION_DRILLS)
-def an_empty_majority_needs_no_consent(patch: Patch) -> None:
+def a_survey_overlooks_an_empty_majority(patch: Patch) -> None:
     rewrite(patch, Election, "_finish_survey", "if self.asks_consent:", "if False:")
 
 
@@ -170,3 +170,8 @@ def a_failed_voter_takes_over_again(patch: Patch) -> None:
 @bug("P-RAFT-22", stories=VOTER_DRILLS)
 def a_slow_winner_gets_no_more_time(patch: Patch) -> None:
     rewrite(patch, Voter, "_check_own_service", "2 * self._quorum_timeout_s", "self._quorum_timeout_s")
+
+
+@bug("P-RAFT-23", stories=ELECTION_DRILLS)
+def two_transfers_run_at_once(patch: Patch) -> None:
+    rewrite(patch, Transfer, "begin", "self.target not in (None, target)", "False")
