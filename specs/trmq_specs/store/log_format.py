@@ -18,11 +18,13 @@ offset, its queue and its queue offset. The log alone is therefore enough to reb
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from itertools import pairwise
 
 from trmq_specs.clause import Witnesses, clause
 from trmq_specs.history import (
     DiskRecord,
+    FeatureEvent,
     FlushReported,
     History,
     MessageViewed,
@@ -36,6 +38,14 @@ from trmq_specs.history import (
 
 STORED = "ref:articles#components"
 COMMITLOG = "org.apache.rocketmq.store.CommitLog"
+
+
+@dataclass(frozen=True)
+class ExpiredQueueResumed(FeatureEvent):
+    """All records of a queue were durable and had expired, the last at the offset `last`. After a restart, a message got `resumed_at`."""
+
+    last: int
+    resumed_at: int
 
 
 def records(history: History) -> Iterator[tuple[StoreSnapshot, DiskRecord]]:
@@ -130,6 +140,7 @@ def seen_never_changes(history: History) -> Witnesses:
     mutants=("queue_offset_skips",),
 )
 def queue_offsets_are_dense(history: History) -> Witnesses:
+    yield from ((queue, queue.resumed_at == queue.last + 1) for queue in history.all(ExpiredQueueResumed))
     model = QueueCounters()
     for event in history.events:
         if isinstance(event, PutAccepted) and model.expected(event) is not None:

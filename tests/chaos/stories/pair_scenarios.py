@@ -15,6 +15,7 @@ from property.decisions.locks import Locks
 from property.decisions.pair import Pair
 from property.decisions.repeating_producer import RepeatingProducer
 from property.decisions.tail_drills import TruncationDrills
+from trmq.broker.tables.locks import LOCKS_MAX
 from trmq_lab.cluster import Cluster, Flush
 from trmq_lab.testbed.settings import SEGMENT
 from trmq_lab.verbs.lasting import Lasting, LastingFaults
@@ -555,7 +556,7 @@ def rivals_meet_a_new_master(seed: str, patient: bool) -> Iterator[History]:
     """One member releases a lock, and keeps another. Its rival asks for both, also at each of three later masters."""
     state = Locks()
     with closing(state):
-        state.start(seed=0, has_slave=True, store={})
+        state.start(seed=0, has_slave=True, store={}, locks_max=LOCKS_MAX)
         state.unlock(member="ann", group="g", queues=[0])
         state.lock(member="bob", group="g", queues=[0, 1], pause_s=9)
         for how in "promotion", "switch", "kill":

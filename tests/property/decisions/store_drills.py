@@ -16,6 +16,7 @@ from trmq.log.base.index_files import CorruptIndex
 from trmq.log.durability import marks
 from trmq_specs import STORE
 from trmq_specs.history import PutAccepted, PutRefused, RecordCorrupted
+from trmq_specs.store.log_format import ExpiredQueueResumed
 from trmq_specs.store.recovery import BacklogSeen, LastStopReported, LifeEnded
 
 REACH_BYTES = 6000
@@ -123,7 +124,9 @@ def crash_after_retention(dice):
     rig.live([("exactly", "Old", 0, 50), ("send", dice.randint(8, 12)), ("clean",)], end="leave")
     rig.crash(dice.choice(CRASHES))
     rig.live([("exactly", "Old", 0, 50)], end="leave")
-    return rig.events
+    yield from rig.events
+    first, *_, last = (event for event in rig.events if isinstance(event, PutAccepted))
+    yield ExpiredQueueResumed(first.queue_offset, last.queue_offset)
 
 
 def damage_a_record_after_a_checkpoint(dice):
