@@ -29,8 +29,8 @@ IN_A_TASK = {
 """These bugs are seeded in code that only the whole broker runs, or need a damaged log."""
 TABLES = {"P-EL-12", "P-LCK-4"}
 """The simulator has no tables and no locks, so it cannot judge these clauses."""
-DRILLS = {"P-EL-14", "P-EL-15", "P-EL-18"}
-"""Only the state machine `FailoverGroup` plays the situations of these clauses."""
+DRILLS = {"P-EL-14", "P-EL-15", *(f"P-EL-{number}" for number in range(18, 25))}
+"""Only the machines of `property/decisions` play the situations of these clauses."""
 ALSO_HERE = {
     "a_timeout_is_a_success": (master, "committed_frames", lambda rule, batch, flushed, held: batch.frames(flushed, held)),
     "old_records_are_committed_by_count": (master.MasterRound, "begin_epoch", lambda self: None),
