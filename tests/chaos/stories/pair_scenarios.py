@@ -14,6 +14,8 @@ from property.decisions.answers import Answers
 from property.decisions.locks import Locks
 from property.decisions.pair import Pair
 from property.decisions.repeating_producer import RepeatingProducer
+from property.decisions.tail_drills import TruncationDrills
+from trmq.broker.tables.locks import LOCKS_MAX
 from trmq_lab.cluster import Cluster, Flush
 from trmq_lab.testbed.settings import SEGMENT
 from trmq_lab.verbs.lasting import Lasting, LastingFaults
@@ -544,11 +546,17 @@ def logs_part_inside_a_segment(seed: str, patient: bool) -> Iterator[History]:
 
 
 @scenario
+def slaves_judge_their_tails(seed: str, patient: bool) -> Iterator[History]:
+    """Logs that have diverged or were outlived, some with a damaged record."""
+    yield from TruncationDrills.story(seed, patient)
+
+
+@scenario
 def rivals_meet_a_new_master(seed: str, patient: bool) -> Iterator[History]:
     """One member releases a lock, and keeps another. Its rival asks for both, also at each of three later masters."""
     state = Locks()
     with closing(state):
-        state.start(seed=0, has_slave=True, store={})
+        state.start(seed=0, has_slave=True, store={}, locks_max=LOCKS_MAX)
         state.unlock(member="ann", group="g", queues=[0])
         state.lock(member="bob", group="g", queues=[0, 1], pause_s=9)
         for how in "promotion", "switch", "kill":
