@@ -245,8 +245,7 @@ def finds_the_new_master(history: History) -> Witnesses:
     "In a group that elects its master, each send of trmq's producer to a chosen queue is stored at most once, although no broker has a "
     "window. After a success it has a record of its own at the offset of the answer. The queue has the sends in the order of their calls. "
     "This requires trmq's brokers, faults that the group survives, and a repeat within clientSendTimeoutMs and 1 s of the master's log. "
-    "Concurrent sends can overtake each other if they wait in the client: for a route, for the compression of a large body, or because "
-    "1,024 sends or 8 MiB are under way to their broker.",
+    "Concurrent sends can overtake each other if they wait in the client for a route, or for the compression of a large body.",
     source=SOURCE,
     mutants=("the_producer_marks_no_repeat", "the_producer_repeats_backwards"),
     upstream="a retry can store a second copy",

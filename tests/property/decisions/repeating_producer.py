@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from itertools import count
+from unittest.mock import patch
 
 import trio
 from hypothesis import strategies as st
@@ -12,6 +13,7 @@ from hypothesis.stateful import initialize, precondition, rule
 import trmq
 from property.machine import SEEDS, SimulatedMachine
 from simulated.failover.group import group
+from trmq.client.core import window
 from trmq_specs.history import History
 from trmq_specs.once import CallEnded, CallMade, CallsListed
 
@@ -22,6 +24,7 @@ LOSSES = st.sampled_from(["nothing", "the answers", "the answers", "the requests
 FAULTS = st.sampled_from(["kill", "kill", "reset", "power", "stop", "freeze"])
 FREEZE_S = 4
 LATE_S = 0.5
+BURST = 10
 
 
 class RepeatingProducer(SimulatedMachine):
@@ -29,13 +32,15 @@ class RepeatingProducer(SimulatedMachine):
     IN_THE_END = {"A repeated send is stored once, and in its place": ("P-ONCE-6",), "One failover fails no send": ("P-ONCE-7",)}
     CLAUSES = ("P-ONCE-6", "P-ONCE-7")
 
-    @initialize(seed=SEEDS, flush=st.sampled_from(["SYNC_FLUSH", "ASYNC_FLUSH"]))
-    def start(self, seed, flush):
+    @initialize(seed=SEEDS, flush=st.sampled_from(["SYNC_FLUSH", "ASYNC_FLUSH"]), sends_max=st.sampled_from([window.SENDS_MAX, 3, 2, 1]))
+    def start(self, seed, flush, sends_max=window.SENDS_MAX):
+        """Sends beyond `sends_max` wait in the client for their turn."""
         self.events = []
         self.numbers = count()
         self.has_armed_resets = False
         """A reset that has not struck yet may be a second fault in any later step."""
         self.group = self.boot(seed, group("vote", seed=seed, flush_disk_type=flush))
+        self._trio.stack.enter_context(patch.object(window, "SENDS_MAX", sends_max))
         self.run(self.group.master)
         self.mq = self.enter(self.group.lab.connect())
         self.run(self.mq.admin.create_topic, "T", queues=1)
@@ -70,12 +75,25 @@ class RepeatingProducer(SimulatedMachine):
                 if then != "nothing":
                     calls.start_soon(self.lose_the_next_answers)
                 await self.begin_calls(calls, after, pause_s, is_one_failover)
-            self.group.lab.nodes.heal()
-            if master not in self.group.lab.brokers:
-                await self.group.start(master)
-            await self.group.settled()
+            await self.make_whole(master)
 
         self.run(fail_over)
+
+    @rule(fault=st.sampled_from([None, "reset", "kill", "stop"]), pause_s=st.sampled_from([0, 0.0003, 0.05]))
+    def send_a_burst(self, fault, pause_s):
+        """More calls than a small window takes. Further ones begin while those get their turns."""
+
+        async def burst():
+            master = await self.group.master()
+            self.group.world.net.delay = lambda source, target, rng: rng.uniform(0, 0.002)  # so several answers come in one read
+            async with trio.open_nursery() as calls:
+                await self.begin_calls(calls, ["one"] * BURST, 0, not self.has_armed_resets)
+                if fault:
+                    calls.start_soon(self.strike, fault, master)
+                await self.begin_calls(calls, ["one"] * BURST, pause_s, not self.has_armed_resets)
+            await self.make_whole(master)
+
+        self.run(burst)
 
     @rule(before=CALLS, after=CALLS, is_new=st.booleans())
     def overtake_the_first_tries(self, before, after, is_new):
@@ -176,6 +194,12 @@ class RepeatingProducer(SimulatedMachine):
             self.group.crash(master)
         else:
             self.group.crash(master, fault)
+
+    async def make_whole(self, former_master):
+        self.group.lab.nodes.heal()
+        if former_master not in self.group.lab.brokers:
+            await self.group.start(former_master)
+        await self.group.settled()
 
     async def lose_the_next_answers(self):
         """Each broker may become the master, and resets the connection in place of its next answer."""
