@@ -32,7 +32,7 @@ from dataclasses import replace
 from itertools import count
 from math import inf
 
-from .clause import Witnesses, clause
+from .clause import PAIRS, Witnesses, clause
 from .features.delay import due_at
 from .history import (
     BrokerStarted,
@@ -55,6 +55,8 @@ from .history import (
     SendBackReceived,
     StepApplied,
 )
+from .history.event import FeatureEvent
+from .history.event import event as recorded
 from .history.faults import PAUSED, Faults, Span
 from .loss import Fault, Masters, Owed, strike
 from .rebalance import RETURN_S, SILENT_S, Membership
@@ -79,6 +81,82 @@ RETRY = "%RETRY%"
 DEAD = "%DLQ%"
 GroupQueue = tuple[str, str, QueueName]
 """A consumer group, a broker group and a queue. Variables of this type are called `line`."""
+
+
+@recorded
+class CommitOffered(FeatureEvent):
+    """trmq's consumer would commit `offset` for a queue now. It has pulled all below `pulled_to`. `sought`: a seek is under way."""
+
+    offset: int | None
+    unfinished: tuple[int, ...]
+    pulled_to: int
+    sought: int | None
+
+
+@recorded
+class MessageAsked(FeatureEvent):
+    """An application has asked trmq's consumer for one of the `waiting` offsets of a queue. P-ALO-5 says what holds a queue back."""
+
+    waiting: tuple[int, ...]
+    is_held_back: bool
+    got: int | None
+
+
+@recorded
+class PullConsidered(FeatureEvent):
+    """The unfinished messages of a queue at trmq's consumer, and their limits. `span` reaches from the first one to the next pull."""
+
+    messages: int
+    messages_max: int
+    bytes: int
+    bytes_max: int
+    span: int
+    span_max: int | None
+    is_paused: bool
+
+
+@recorded
+class OffsetJudged(FeatureEvent):
+    """A broker has judged the offset `asked` of a pull or a commit, after its queue has got other messages.
+
+    `safe` is the offset from which that consumer skips nothing, by the evidence of its `situation`. `may_wait`: it is a pull, and the
+    consumer's heartbeat is on its way.
+    """
+
+    situation: str
+    asked: int
+    safe: int
+    goes_on_at: int | None
+    is_moved: bool
+    is_slave: bool = False
+    may_wait: bool = False
+    has_waited: bool = False
+
+
+@recorded
+class OffsetCopied(FeatureEvent):
+    """A slave has copied its master's offset of a group in one queue. None stands for no offset.
+
+    `own` is a commit that it had not handed back. `is_masters_newer`: the master's offset has changed since the last copy on this link.
+    """
+
+    own: int | None
+    masters: int | None
+    is_masters_newer: bool
+    kept: int | None
+    handed_back: int | None
+    saved: int | None
+    saved_as_owed: int | None
+
+
+@recorded
+class OffsetFitted(FeatureEvent):
+    """A broker had the offset `before` at a start or a promotion. `is_queue_newer`: the queue has begun after that offset was saved."""
+
+    before: int
+    queue_end: int
+    is_queue_newer: bool
+    after: int
 
 
 class Progress:
@@ -376,8 +454,9 @@ def no_silent_wait(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-5",
-    "After a start no group's offset is beyond the end of a queue, so no group skips a message that is stored later. Exception: that very "
-    "offset was committed by a slave, or by a member that has outlived a machine's failure in that broker group.",
+    "After a start no group's offset is beyond the end of a queue, so no group skips a message that is stored later. The broker lowers an "
+    "offset only to that end, or to 0 if the queue is newer than the offset. Exception: that very offset was committed by a slave, or by a "
+    "member that has outlived a machine's failure in that broker group.",
     source=f"{RECOVERED}; ref:design#D13",
     mutants=("tables_are_durable_before_the_log",),
     faults=("kill", "os-crash", "power"),
@@ -401,6 +480,52 @@ def nobody_starts_behind_the_end(history: History) -> Witnesses:
             # An answer to an offset query does not show the end of the queue. The client's next pull from that offset does.
             case PullAnswered() if starts.pop((event.client, event.node, event.queue), None) == event.asked:
                 yield event, event.asked <= event.max_offset
+            case OffsetFitted():
+                yield event, event.after == (0 if event.is_queue_newer else min(event.before, event.queue_end))
+
+
+@clause(
+    "P-OFF-6",
+    "trmq's consumer commits the offset of its first unfinished message, or that of its next pull if all are finished. So the next member "
+    "repeats as little as possible. During a seek it commits the sought offset.",
+    source=PROCESS_QUEUE,
+    mutants=("a_commit_undoes_a_seek",),
+    visible="client",
+)
+def the_first_unfinished_is_committed(history: History) -> Witnesses:
+    for commit in history.all(CommitOffered):
+        yield commit, commit.offset == (min(commit.unfinished, default=commit.pulled_to) if commit.sought is None else commit.sought)
+
+
+@clause(
+    "P-OFF-7",
+    "After a loss of messages or a deletion, a consumer goes on from the last offset that is shown to be of the present log, or that its "
+    "application has chosen. It is moved neither less nor more. Only a master moves it, after a heartbeat that is on its way.",
+    source=f"{RECOVERED}; ref:ha-semantics#C8",
+    mutants=("a_served_connection_proves_any_offset",),
+    upstream="accepts each offset within the queue",
+)
+def moved_as_far_as_needed(history: History) -> Witnesses:
+    for one in history.all(OffsetJudged):
+        must_move = one.safe != one.asked and not one.is_slave
+        yield one, one.goes_on_at == one.safe and one.is_moved == must_move and one.has_waited == (must_move and one.may_wait)
+
+
+@clause(
+    "P-OFF-8",
+    "A slave that copies its master's offsets keeps a commit of its own clients, and hands it back, if the master has a lower offset or "
+    "none. But an offset that the master has changed since the last copy on that link wins, so no reset is undone. The slave saves the "
+    "result.",
+    source=f"{OFFSETS}; ref:client#4.2",
+    mutants=("a_slaves_commit_undoes_a_reset",),
+    upstream="a slave overwrites its offsets with the master's",
+    modes=PAIRS,
+)
+def a_copy_keeps_newer_commits(history: History) -> Witnesses:
+    for one in history.all(OffsetCopied):
+        is_ahead = one.own is not None and (one.masters is None or (one.own > one.masters and not one.is_masters_newer))
+        owed = one.own if is_ahead else None
+        yield one, one.kept == one.saved == (one.own if is_ahead else one.masters) and one.handed_back == one.saved_as_owed == owed
 
 
 @clause(
@@ -468,6 +593,33 @@ def none_is_left_out(history: History) -> Witnesses:
             yield event, event.queue_offset <= following.get(line, 0)
             following[line] = max(event.queue_offset + 1, following.get(line, 0))
             given.setdefault(line, set()).add(event.queue_offset)
+
+
+@clause(
+    "P-ALO-5",
+    "trmq's consumer gives an application the earliest waiting message of a queue, also if that was put back. It holds the queue back only "
+    "during a pause, a seek or a release. An orderly queue also waits while a handler has a message, and once either clock says that its "
+    "lock has ended.",
+    source=PROCESS_QUEUE,
+    mutants=("a_message_is_put_back_at_the_end",),
+    visible="client",
+)
+def the_earliest_comes_next(history: History) -> Witnesses:
+    return ((one, one.got == (None if one.is_held_back else min(one.waiting, default=None))) for one in history.all(MessageAsked))
+
+
+@clause(
+    "P-ALO-6",
+    "trmq's consumer stops pulling a queue exactly while its unfinished messages reach the limit of their number or of their bytes, or "
+    "exceed that of their span.",
+    source=PROCESS_QUEUE,
+    mutants=("a_cache_counts_no_bytes",),
+    visible="client",
+)
+def pulls_pause_at_the_limits(history: History) -> Witnesses:
+    for one in history.all(PullConsidered):
+        is_too_wide = one.span_max is not None and one.span > one.span_max
+        yield one, one.is_paused == (one.messages >= one.messages_max or one.bytes >= one.bytes_max or is_too_wide)
 
 
 @clause(

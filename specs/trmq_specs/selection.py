@@ -22,10 +22,13 @@ Other sources: these two classes of Apache RocketMQ 5.4.0; ref:client#3.
 from __future__ import annotations
 
 from collections.abc import Iterator, Set
-from math import inf
+from math import inf, isclose
+from typing import NamedTuple
 
 from .clause import Witnesses, clause
 from .history import BrokerStarted, History, NodeStopped, ProducerStays, SendAttempted, SendFinished
+from .history.event import FeatureEvent
+from .history.event import event as recorded
 from .history.faults import Faults
 
 OTHERS = "ref:articles#sending"
@@ -36,6 +39,44 @@ A name server drops a silent broker within 125 s, and a producer asks for its ro
 """
 HEARTBEAT_S = 35.0
 """The time until a producer's next heartbeat, which shows that a connection has not survived a power cut."""
+
+
+UNCOUNTED = ("master changed", "rate limit", "queue moved")
+"""The outcomes of a try that P-Q-4 does not count."""
+
+
+class Try(NamedTuple):
+    """One try of a send. `connect_share` is the part of the send's remaining time that it could use to connect.
+
+    `outcome` is one of `UNCOUNTED`, "stored", "stored late" (another status than SEND_OK), "illegal" (a final refusal), "queue removed",
+    "busy", "unreachable" or "no route". After "error" and "silent", the message may be stored.
+    """
+
+    outcome: str
+    connect_share: float
+
+
+@recorded
+class SendTried(FeatureEvent):
+    """trmq's producer has made these tries of a send, with time to spare. `unknown`: it says that a failed try may have stored it."""
+
+    retries: int
+    fixed_queue: bool
+    retry_not_ok: bool
+    tries: tuple[Try, ...]
+    unknown: bool
+    is_over: bool
+
+
+@recorded
+class QueueChosen(FeatureEvent):
+    """trmq's producer has chosen `group` among the `writable` ones. The other fields have what it knew of them."""
+
+    group: str
+    writable: frozenset[str]
+    tried: frozenset[str]
+    down: frozenset[str]
+    slow: frozenset[str]
 
 
 class Choice:
@@ -161,3 +202,48 @@ def sends_get_through(history: History) -> Witnesses:
             undisturbed = event.began > max(without, faults.unhindered_since(), *silences.until.values())
             if undisturbed:
                 yield event, event.status not in ("FAILED", "UNKNOWN") or (event.status == "UNKNOWN" and event.id in stays)
+
+
+@clause(
+    "P-Q-4",
+    "While its timeout lasts, a send of trmq's producer goes on until it is stored, is finally refused, or has had 1 + retries tries. A "
+    "send to a fixed queue has one try, or two if its queue was removed. A try does not count if it met a change of master, a rate limit "
+    "or a moved queue. Connecting leaves each later try an equal share of the time. The outcome is called unknown exactly if a failed try "
+    "may have stored the message.",
+    source="org.apache.rocketmq.client.impl.producer.DefaultMQProducerImpl",
+    mutants=("a_rate_limit_uses_up_a_try",),
+    upstream="each try counts",
+    visible="client",
+)
+def a_send_has_its_tries(history: History) -> Witnesses:
+    for send in history.all(SendTried):
+        allowed = 1 if send.fixed_queue else 1 + send.retries
+        final = ("stored", "illegal") if send.retry_not_ok else ("stored", "illegal", "stored late")
+        used = 0
+        is_decided = False
+        for one in send.tries:
+            yield send, not is_decided and isclose(one.connect_share * (allowed - used), 1)
+            if one.outcome not in UNCOUNTED:
+                used += 1
+            if one.outcome == "queue removed":
+                allowed = max(allowed, 2)
+            is_decided = one.outcome in final or used == allowed
+        yield send, send.is_over == is_decided
+        yield send, send.unknown == any(one.outcome in ("error", "silent") for one in send.tries)
+
+
+@clause(
+    "P-Q-5",
+    "Each try of trmq's producer goes to a broker that this send has not tried, that is up, and that is not known to be slow. If there is "
+    "none, it accepts first a slow broker, then one that is down, and last one that it has tried. A tried broker counts as new if it "
+    "answers while all others are silent.",
+    source="org.apache.rocketmq.client.latency.MQFaultStrategy",
+    mutants=("a_timeout_is_forgotten",),
+    upstream="avoids only the broker that failed last",
+    modes=("masters",),
+    visible="client",
+)
+def the_best_broker_is_tried(history: History) -> Witnesses:
+    for choice in history.all(QueueChosen):
+        untried = choice.writable - choice.tried
+        yield choice, choice.group in (untried - choice.down - choice.slow or untried - choice.down or untried or choice.writable)

@@ -6,6 +6,7 @@ from chaos.scenarios import SCENARIOS
 from chaos.stories import (
     arrival_scenarios,
     consume_scenarios,
+    driver_scenarios,
     failover_scenarios,
     once_scenarios,
     pair_group_scenarios,
@@ -28,6 +29,7 @@ MODULES = (
     transfer_scenarios,
     arrival_scenarios,
     once_scenarios,
+    driver_scenarios,
 )
 BUGS = {name: bug for name, bug in load_bugs("chaos.bugs").items() if bug.stories}
 

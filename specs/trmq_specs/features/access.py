@@ -31,6 +31,7 @@ POLICIES = "ref:features#5.2"
 FREE_GUESSES = 21
 """How many wrong passwords a connection may try before `GUESSES_A_SECOND` limits it."""
 GUESSES_A_SECOND = 10
+FREE_CONNECTIONS = 101
 
 
 @dataclass(frozen=True)
@@ -91,6 +92,23 @@ class Overreached(FeatureEvent):
     request: str
     user: str
     refused: bool
+
+
+@dataclass(frozen=True)
+class Entitled(FeatureEvent):
+    """A broker has met a `request` that the user's confirmed policy entries allow. `refused`: it has not served it."""
+
+    request: str
+    user: str
+    refused: bool
+
+
+@dataclass(frozen=True)
+class GuessedHastily(FeatureEvent):
+    """An address has failed with `count` new connections at once. `is_found`: its next one had the right password accepted at once."""
+
+    count: int
+    is_found: bool
 
 
 @dataclass(frozen=True)
@@ -166,7 +184,7 @@ def ended_with(history: History, allowed: bool) -> Iterator[SendEnded]:
 @clause(
     "P-ACC-1",
     "No consumer gets a message whose request was unsigned, signed with a wrong password, altered, or copied from a request of trmq's "
-    "client.",
+    "client. With signatureNonceRequired, that also holds for a copy of any other client's request.",
     source=SIGNATURES,
     mutants=("body_is_not_signed", "stamp_is_ignored"),
     upstream="a copied request is accepted",
@@ -196,7 +214,8 @@ def revoked_stays_revoked(history: History) -> Witnesses:
 @clause(
     "P-ACC-3",
     "After a user's right to send or to consume was given and that was confirmed, no later master refuses its sends or its pulls with "
-    "NO_PERMISSION. This holds until the next change of that user begins.",
+    "NO_PERMISSION. It also gets all else that its entries allow, whatever other users do or lose. This holds until the next change of "
+    "that user begins.",
     source=POLICIES,
     mutants=("users_are_not_replicated",),
     upstream="each broker has its own users, so a new master may have other ones",
@@ -208,6 +227,7 @@ def granted_stays_granted(history: History) -> Witnesses:
     for event, rights in steps(history):
         if isinstance(event, PullEnded) and rights.known.get(event.user):
             yield event, not event.refused
+    yield from ((event, not event.refused) for event in history.all(Entitled))
 
 
 @clause(
@@ -255,7 +275,8 @@ def routes_stay_protected(history: History) -> Witnesses:
 @clause(
     "P-ACC-7",
     "Only a Super user may make a Super user, or pull from a broker's internal topics. Any other user may change a user, a policy, a topic "
-    "or a consumer group only if an entry of its policies allows that.",
+    "or a consumer group, or pull from a topic, only if an entry of its policies allows that. No user gets the replies for a client id "
+    "that a broker has reserved for another user.",
     source=POLICIES,
     mutants=("each_user_is_a_super_user",),
     upstream="not compared",
@@ -268,7 +289,8 @@ def no_right_without_an_entry(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-8",
-    "After its first 21 wrong passwords, a connection that waits for each refusal can try at most ten passwords a second.",
+    "After its first 21 wrong passwords, a connection that waits for each refusal can try at most ten passwords a second. After more "
+    "than 101 new connections of one address have failed at once, a quick answer no longer shows that a password is right.",
     source=SIGNATURES,
     mutants=("a_guess_is_refused_at_once",),
     upstream="delays no refusal",
@@ -276,4 +298,5 @@ def no_right_without_an_entry(history: History) -> Witnesses:
     visible="client",
 )
 def guessing_is_slow(history: History) -> Witnesses:
-    return ((event, event.count <= FREE_GUESSES + GUESSES_A_SECOND * event.seconds) for event in history.all(Guessed))
+    yield from ((event, event.count <= FREE_GUESSES + GUESSES_A_SECOND * event.seconds) for event in history.all(Guessed))
+    yield from ((event, not event.is_found) for event in history.all(GuessedHastily) if event.count > FREE_CONNECTIONS)

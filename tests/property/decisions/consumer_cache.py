@@ -11,7 +11,7 @@ from hypothesis.stateful import initialize, precondition, rule
 from property.machine import Machine
 from trmq.client.values.process_queue import CacheLimits, ProcessQueue
 from trmq.message import MessageQueue
-from trmq_specs.delivery import QUIET_S
+from trmq_specs.delivery import QUIET_S, MessageAsked
 from trmq_specs.history import ConsumerJoined, FinalRead, History, MessageDelivered, MessageHandled, OffsetCommitted, SendAnswered
 
 QUEUE, BROKER, GROUP = ("T", 0), "a", "g"
@@ -36,7 +36,7 @@ class Pulled(NamedTuple):
 class ConsumerCache(Machine):
     ALWAYS = {"No commit passes an unfinished message": ("P-OFF-2",), "No message is left out": ("P-ALO-2",)}
     IN_THE_END = {"A full cache makes room again": ("P-ALO-1",)}
-    CLAUSES = ("P-OFF-2", "P-ALO-2", "P-ALO-1")
+    CLAUSES = ("P-OFF-2", "P-ALO-2", "P-ALO-1", "P-ALO-5")
 
     @initialize(limits=LIMITS, orderly=st.booleans())
     def start(self, limits, orderly):
@@ -69,9 +69,9 @@ class ConsumerCache(Machine):
         for _ in range(most):
             if self.cache.has_next:
                 self.cache.busy = self.orderly
+                waiting = tuple(one.offset for one in self.cache.pending)
                 message = self.cache.pending.popleft()
-                overtaken = [one for one in self.cache.pending if one.offset < message.offset]
-                assert not overtaken, f"{message} comes before {overtaken}, which may have its sharding key"
+                self.events.append(MessageAsked(waiting, is_held_back=False, got=message.offset))
                 self.hand_out(message)
 
     @precondition(lambda self: self.in_hand)

@@ -29,7 +29,17 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.command import fields_of
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
 from trmq.wire.signature import NONCE, Signer
-from trmq_specs.features.access import Consumed, Guessed, Overreached, PullEnded, RightChanging, RightConfirmed, SendBegan, SendEnded
+from trmq_specs.features.access import (
+    Consumed,
+    Guessed,
+    GuessedHastily,
+    Overreached,
+    PullEnded,
+    RightChanging,
+    RightConfirmed,
+    SendBegan,
+    SendEnded,
+)
 
 TOPICS = ["orders", "orders", "%RETRY%orders"]
 """The last belongs to the group "orders". So an example with it swaps the words Topic and Group in each entry."""
@@ -160,7 +170,7 @@ class Rights(BrokerPair):
                     nursery.start_soon(is_accepted, Credentials("root", f"guess {number}"))
                 await trio.testing.wait_all_tasks_blocked()
                 is_found = await is_accepted(ROOT)
-            assert not is_found, "a guesser that does not wait for refusals learns the password at once"
+            self.events.append(GuessedHastily(HASTY_GUESSES, is_found))
 
         self.run(guess)
 
