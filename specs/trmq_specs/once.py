@@ -69,13 +69,25 @@ class CallMade(FeatureEvent):
 class CallEnded(FeatureEvent):
     """The call of a `CallMade` has ended. `offset` is the queue offset of the answer, or None after an `error`.
 
-    `is_one_failover`: the group was whole, and has met at most one fault, which struck its master.
+    `is_one_failover`: the group was whole, and has met at most one fault, which struck its master. `is_unknown`: the error says
+    that the message may be stored. `overtime_s`: the call has lasted this much longer than its timeout, without a wait for the window.
     """
 
     id: str
     offset: int | None
     is_one_failover: bool
     error: str = ""
+    is_unknown: bool = True
+    overtime_s: float = 0.0
+
+
+@recorded
+class CallCounted(FeatureEvent):
+    """A send that named no queue, or a transaction, has met one failover of its topic's only group. The topic has these `copies` of it."""
+
+    id: str
+    error: str
+    copies: int
 
 
 @recorded
@@ -244,6 +256,7 @@ def finds_the_new_master(history: History) -> Witnesses:
     "P-ONCE-6",
     "In a group that elects its master, each send of trmq's producer to a chosen queue is stored at most once, although no broker has a "
     "window. After a success it has a record of its own at the offset of the answer. The queue has the sends in the order of their calls. "
+    "A failed send is not stored unless its error says that it may be. Without a wait for the window, it fails within its timeout. "
     "This requires trmq's brokers, faults that the group survives, and a repeat within clientSendTimeoutMs and 1 s of the master's log. "
     "Concurrent sends can overtake each other if they wait in the client for a route, or for the compression of a large body.",
     source=SOURCE,
@@ -262,12 +275,15 @@ def a_repeat_is_stored_once(history: History) -> Witnesses:
         for call in history.all(CallEnded):
             if call.offset is not None:
                 yield call, unclaimed.pop(call.offset, None) == call.id
+            elif call.error:
+                yield call, call.overtime_s <= NOTICE_S and (call.is_unknown or call.id not in queue.ids)
 
 
 @clause(
     "P-ONCE-7",
     "With its defaults, no send of trmq's producer fails if a whole group of three voters loses its master, or if the producer's "
-    "connection to that master is reset. This requires that the group has answered a heartbeat of this client before, and that its "
+    "connection to that master is reset. A send to any queue of a topic with only this group is then stored once, and so is a transaction "
+    "that is being committed. This requires that the group has answered a heartbeat of this client before, and that its "
     "election ends within the send's timeout.",
     source=SOURCE,
     kind="eventually",
@@ -277,4 +293,5 @@ def a_repeat_is_stored_once(history: History) -> Witnesses:
     visible="client",
 )
 def one_failover_fails_no_send(history: History) -> Witnesses:
-    return ((call, not call.error) for call in history.all(CallEnded) if call.is_one_failover)
+    yield from ((call, not call.error) for call in history.all(CallEnded) if call.is_one_failover)
+    yield from ((call, not call.error and call.copies == 1) for call in history.all(CallCounted))

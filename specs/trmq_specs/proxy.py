@@ -48,6 +48,8 @@ NO_FAILOVER = ("close", "disk-full", "read-fails", "jump", "reset")
 """The faults of a master that begin no failover. "close" is among them, because a history shows a stop with a hand-over as a transfer."""
 TIMEOUT_S = DELIVERED_S = 3.0
 LOCK_TIMEOUT_S = 1.0
+EARLY_S = 0.25
+"""The proxy gives a request up at most this long before its client would."""
 FAILOVER_FAULTS = ("close", "kill", "power", "pause", "cut")
 RAFT_MODE = ("vote",)
 MACHINE_FAULTS = ("close", "kill", "power")
@@ -144,6 +146,36 @@ class SendPassedOn(FeatureEvent):
     id: str
     read_at: float
     at: float
+    timeout_s: float = TIMEOUT_S
+    """The proxy's `clientSendTimeoutMs`."""
+
+
+@event
+class RequestGivenUp(FeatureEvent):
+    """The proxy has told a waiting client that it has found no broker. `timeout_s` is the client's timeout for that request."""
+
+    waited_s: float
+    timeout_s: float
+
+
+@event
+class MoveConsidered(FeatureEvent):
+    """A connection has lost its broker. `is_bound`: it is one of those that P-PXY-11 keeps from moving."""
+
+    is_bound: bool
+    is_moved: bool
+
+
+@event
+class ClientLeft(FeatureEvent):
+    """A Java client has closed its connection to the proxy."""
+
+
+@event
+class PopsTried(FeatureEvent):
+    """A client has popped twice, the second time after the first answer, while the proxy led it to a master or to trmq's slave."""
+
+    has_reached_broker: bool
 
 
 @event
@@ -571,7 +603,8 @@ def a_consumer_goes_on(history: History) -> Witnesses:
 @clause(
     "P-PXY-9",
     f"With the default `clientSendTimeoutMs`, the proxy gives no broker a two-way send that it has read over {TIMEOUT_S:g} s ago. An "
-    "official client has given it up.",
+    "official client has given it up. A longer setting takes the place of that time. The proxy gives up no request of a waiting client "
+    f"more than {EARLY_S:g} s before its timeout.",
     source="ref:client#3",
     upstream="nobody keeps a request for the next master",
     modes=EVERYWHERE,
@@ -580,7 +613,9 @@ def a_consumer_goes_on(history: History) -> Witnesses:
 )
 def a_given_up_send_is_not_repeated(history: History) -> Witnesses:
     for send in history.all(SendPassedOn):
-        yield send, send.at <= send.read_at + TIMEOUT_S
+        yield send, send.at <= send.read_at + send.timeout_s
+    for request in history.all(RequestGivenUp):
+        yield request, request.waited_s >= request.timeout_s - EARLY_S
 
 
 @clause(
@@ -625,7 +660,9 @@ def _answer_is_due(history: History, request: RequestRead) -> float:
 @clause(
     "P-PXY-11",
     "The proxy repeats no change of an operator, and no request but a heartbeat once a broker has served it. A repeated send has a mark."
-    " A one-way send is kept until a broker serves it, unless the proxy ends the client's connection first.",
+    " A one-way send is kept until a broker serves it, unless the proxy ends the client's connection first. No two-way request is"
+    " repeated for a Java client that has left. A connection moves to the next broker, unless it is of trmq's own client, has left a state"
+    " in its broker, or has used one opaque for two open requests.",
     source="ref:client#3; ref:refusals#4",
     upstream="a one-way send to a dead broker is lost",
     modes=EVERYWHERE,
@@ -636,13 +673,19 @@ def only_safe_requests_are_repeated(history: History) -> Witnesses:
     requests = dict[int, RequestRead]()
     passed = set[int]()
     served = set[int]()
-    for one in history.of(RequestRead, RequestPassedOn, RequestServed, LinkEnded):
+    has_left = False
+    for one in history.of(RequestRead, RequestPassedOn, RequestServed, MoveConsidered, ClientLeft, LinkEnded):
         match one:
+            case MoveConsidered():
+                yield one, one.is_moved != one.is_bound
+            case ClientLeft():
+                has_left = True
             case RequestRead():
                 requests[one.id] = one
             case RequestPassedOn(id=id) if id in requests:
                 if id in passed and (kind := requests[id].kind) != "heartbeat":
-                    yield one, id not in served and kind != "change" and (one.is_marked or kind != "send")
+                    is_wanted = requests[id].is_one_way or not has_left
+                    yield one, is_wanted and id not in served and kind != "change" and (one.is_marked or kind != "send")
                 passed.add(id)
             case RequestServed():
                 served.add(one.id)
@@ -650,11 +693,13 @@ def only_safe_requests_are_repeated(history: History) -> Witnesses:
                 kept = [send for send in requests.values() if send.kind == "send" and send.is_one_way and one.was_served]
                 yield from ((send, send.id in served) for send in kept)
                 requests = {}
+                has_left = False
 
 
 @clause(
     "P-PXY-12",
-    "The proxy gives no pop to a slave of Apache's, whose promotion would skip the popped messages.",
+    "The proxy gives no pop to a slave of Apache's, whose promotion would skip the popped messages. A master and trmq's slave get a"
+    " client's pops, at least from the second on.",
     source="org.apache.rocketmq.broker.processor.PopMessageProcessor; ref:articles#consuming",
     upstream="its slave takes the pop",
     modes=(*PAIRS, *ELECTED),
@@ -664,6 +709,7 @@ def only_safe_requests_are_repeated(history: History) -> Witnesses:
 def no_pop_at_apaches_slave(history: History) -> Witnesses:
     pops = {request.id for request in history.all(RequestRead) if request.kind == "pop"}
     yield from ((one, not one.may_skip_pops) for one in history.all(RequestPassedOn) if one.id in pops)
+    yield from ((one, one.has_reached_broker) for one in history.all(PopsTried))
 
 
 @clause(

@@ -20,7 +20,7 @@ from trmq.relay.treatments import POLLS, SENDS
 from trmq.wire.codes import FLAG_RESPONSE, RequestCode, ResponseCode
 from trmq.wire.command import encode_request, encode_response
 from trmq.wire.frame import FrameDecoder
-from trmq.wire.hand_over import NOT_MASTER
+from trmq.wire.hand_over import NOT_MASTER, OWN_LANGUAGE
 from trmq.wire.headers.pull import PULL_SUSPEND, PullMessage
 from trmq.wire.signature import NONCE
 from trmq_specs import proxy
@@ -62,10 +62,19 @@ class ProxySession(Machine):
     }
     CLAUSES = tuple(id for clauses in IN_THE_END.values() for id in clauses)
 
-    @initialize(language=st.sampled_from(["JAVA", "GO"]), uses_kernel=st.booleans(), is_member=st.booleans(), first=WRITES)
-    def start(self, language, uses_kernel, is_member, first):
+    @initialize(
+        language=st.sampled_from(["JAVA", "GO"]),
+        uses_kernel=st.booleans(),
+        is_member=st.booleans(),
+        first=WRITES,
+        send_timeout_s=st.sampled_from([3, 3, 3, 6]),
+    )
+    def start(self, language, uses_kernel, is_member, first, send_timeout_s=3):
+        """P-PXY-10 states the times of the default `send_timeout_s`, so it does not judge a run with a longer one."""
+        if send_timeout_s > proxy.TIMEOUT_S:
+            self.CLAUSES = tuple(id for id in self.CLAUSES if id != "P-PXY-10")
         self.events, self.queue, self.ids = [], [], count()
-        self.options = {"language": language, "uses_kernel": uses_kernel, "opaques": count(1)}
+        self.options = {"language": language, "uses_kernel": uses_kernel, "opaques": count(1), "send_timeout_s": send_timeout_s}
         self.open_link(0.0)
         if is_member:
             self.write(["heartbeat"], 0)
@@ -100,11 +109,42 @@ class ProxySession(Machine):
     def keep_popping(self):
         """The proxy may answer the first pop itself, while it finds out whose broker this is. The next one must reach the broker."""
         for _ in range(2):
-            for _ in range(ROUNDS_MAX):
-                if self.inbox:
-                    self.answer(list(self.inbox), 0)
+            self.answer_until_idle()
             self.write(["pop"], 0)
-        assert any(one.code == RequestCode.POP_MESSAGE for one in self.inbox), f"no pop reaches {self.broker}"
+        self.events.append(proxy.PopsTried(any(one.code == RequestCode.POP_MESSAGE for one in self.inbox)))
+
+    @rule(last=WRITES, pause_s=PAUSES_S)
+    def leave_during_a_failover(self, last, pause_s):
+        """The proxy goes on only while it owes the next master a write. The client comes back on a new connection."""
+        self.write(last, 0)
+        self.link.disturb()
+        self.link.session.client_has_left = True
+        self.questions.clear()
+        self.asked_members.clear()
+        self.events += [proxy.ClientLeft()] if self.link.language == "JAVA" else []
+        self.link.disconnect()
+        self.broker = None
+        self.link.run_until(self.link.now + pause_s)
+        if self.link.session.owes_writes:
+            self.connect("master")
+            self.answer_until_idle()
+        self.link.end(was_served=True)
+        self.open_link(self.link.now + TICK_S)
+
+    @rule(bond=st.sampled_from([None, "trmq's client", "a state", "an opaque twice"]), is_first=st.booleans())
+    def lose_the_broker_of_another_client(self, bond, is_first):
+        """The proxy ends a connection that it cannot move."""
+        language = OWN_LANGUAGE if bond == "trmq's client" else self.link.language
+        link = RecordedLink([], language=language, uses_kernel=self.options["uses_kernel"])
+        link.connect()
+        frames = [link.request(*REQUESTS[name])[1] for name in ("members", "lock", "change", "poll")]
+        if bond == "a state":
+            frames.insert(0 if is_first else len(frames), link.request("change", RequestCode.LITE_SUBSCRIPTION_CTL)[1])
+        elif bond == "an opaque twice":
+            frames.append(frames[0 if is_first else -1])
+        link.from_client(*frames)
+        link.disconnect()
+        self.events.append(proxy.MoveConsidered(is_bound=bond is not None, is_moved=link.session.is_portable))
 
     # --- the broker
 
@@ -182,9 +222,7 @@ class ProxySession(Machine):
             self.fail_over(TICK_S, "master", [])
         self.link.broker_reads = True
         self.let_time_pass(0)
-        for _ in range(ROUNDS_MAX):
-            if self.inbox:
-                self.answer(list(self.inbox), 0)
+        self.answer_until_idle()
         while self.questions:
             self.reply()
         self.link.end(was_served=True)
@@ -225,6 +263,11 @@ class ProxySession(Machine):
         if self.broker == "master" and link.broker_reads and not self.has_handed_over:
             link.settle()
         return [one for one in got if one.flag & FLAG_RESPONSE]
+
+    def answer_until_idle(self):
+        for _ in range(ROUNDS_MAX):
+            if self.inbox:
+                self.answer(list(self.inbox), 0)
 
     def answer(self, requests, cut):
         for request in requests:

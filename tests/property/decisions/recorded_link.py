@@ -16,6 +16,7 @@ from trmq_specs import proxy
 from trmq_specs.history import FaultBegan, NodeStopped
 
 MASTERS = "m0", "m1"
+GIVEN_UP = "has found no broker", "no broker has answered"
 STEPS_MAX = 200
 """A session that always has a step due must break a clause, and not spin."""
 
@@ -23,12 +24,15 @@ STEPS_MAX = 200
 class RecordedLink:
     """`events` and `opaques` may be shared with earlier links. Without `uses_kernel`, Python takes the frames that the kernel would."""
 
-    def __init__(self, events, *, language, uses_kernel, now=0.0, opaques=None):
+    def __init__(self, events, *, language, uses_kernel, now=0.0, opaques=None, send_timeout_s=proxy.TIMEOUT_S):
         self.events, self.language, self.now = events, language, now
         self.opaques = opaques or count(1)
         self.number = next(self.opaques)
         self._path = patch.object(kernel, "compiled", kernel.compiled and uses_kernel)
-        self.session = RelaySession(lambda: self.leads_to_master)
+        self.session = RelaySession(lambda: self.leads_to_master, send_timeout_s)
+        self.send_timeout_s = send_timeout_s
+        self.reads = {}
+        """By opaque: when the request came, and its client's timeout."""
         self._requests, self._answers = FrameCutter(), FrameCutter()
         self.leads_to_master, self.may_skip_pops, self.broker_reads = True, False, True
         self.lost_at, self.masters = now, 0
@@ -43,6 +47,8 @@ class RecordedLink:
     def request(self, kind, code, fields=None, body=b"", *, ids=(), oneway=False):
         """Returns the opaque and the frame, which `from_client` must get at once."""
         opaque = next(self.opaques)
+        timeout_s = {"send": self.send_timeout_s, "lock": proxy.LOCK_TIMEOUT_S}.get(kind, proxy.TIMEOUT_S)
+        self.reads[opaque] = self.now, timeout_s
         self.events.append(proxy.RequestRead(opaque, kind, oneway, self.now))
         self.events += [proxy.TryBegan(id, -opaque if oneway else self.number, self.now) for id in ids]
         if not oneway:
@@ -122,7 +128,7 @@ class RecordedLink:
             if not command.flag & FLAG_RESPONSE and command.code != RequestCode.TRMQ_NONCE:
                 self.events.append(proxy.RequestPassedOn(command.opaque, (command.remark or "").startswith(REPEATED), self.may_skip_pops))
                 ids, read_at = self.sends.get(command.opaque, ((), 0))
-                self.events += [proxy.SendPassedOn(id, read_at, self.now) for id in ids]
+                self.events += [proxy.SendPassedOn(id, read_at, self.now, self.send_timeout_s) for id in ids]
         if self.lost_at is None:
             self.to_broker.append(data)
         for command in FrameDecoder().feed(b"".join(session.to_client)):
@@ -134,6 +140,9 @@ class RecordedLink:
 
     def _record_answer(self, answer):
         self.events.append(proxy.AnswerPassedOn(answer.opaque, self.now))
+        if any(text in (answer.remark or "") for text in GIVEN_UP) and not self.session.client_has_left:
+            read_at, timeout_s = self.reads[answer.opaque]
+            self.events.append(proxy.RequestGivenUp(self.now - read_at, timeout_s))
         ids, began = self.sends.get(answer.opaque, ((), 0))
         for place, id in enumerate(ids):
             if answer.code:

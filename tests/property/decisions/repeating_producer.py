@@ -13,9 +13,12 @@ from hypothesis.stateful import initialize, precondition, rule
 import trmq
 from property.machine import SEEDS, SimulatedMachine
 from simulated.failover.group import group
+from trmq.broker.serving.handlers.produce.marked import MarkedSend
 from trmq.client.core import window
+from trmq.errors import RemoteProtocolError
+from trmq.wire.codes import ResponseCode
 from trmq_specs.history import History
-from trmq_specs.once import CallEnded, CallMade, CallsListed
+from trmq_specs.once import CallCounted, CallEnded, CallMade, CallsListed
 
 QUEUE = trmq.MessageQueue("T", "a", 0)
 CALLS = st.lists(st.sampled_from(["one", "one", "the same twice", "a batch"]), max_size=3)
@@ -25,6 +28,8 @@ FAULTS = st.sampled_from(["kill", "kill", "reset", "power", "stop", "freeze"])
 FREEZE_S = 4
 LATE_S = 0.5
 BURST = 10
+SHORT_S = 0.3
+"""A timeout that is shorter than an election."""
 
 
 class RepeatingProducer(SimulatedMachine):
@@ -37,6 +42,8 @@ class RepeatingProducer(SimulatedMachine):
         """Sends beyond `sends_max` wait in the client for their turn."""
         self.events = []
         self.numbers = count()
+        self.errors_elsewhere = {}
+        """The error of each call to the topic "Other", or ""."""
         self.has_armed_resets = False
         """A reset that has not struck yet may be a second fault in any later step."""
         self.group = self.boot(seed, group("vote", seed=seed, flush_disk_type=flush))
@@ -44,7 +51,9 @@ class RepeatingProducer(SimulatedMachine):
         self.run(self.group.master)
         self.mq = self.enter(self.group.lab.connect())
         self.run(self.mq.admin.create_topic, "T", queues=1)
-        self.producer = self.enter(self.mq.producer())
+        self.run(self.mq.admin.create_topic, "Other", queues=2)
+        self.producer = self.enter(self.mq.producer(group="shop", checker=_is_undecided))
+        self.run(self.call_elsewhere, "first")
         self.run(self.call, ["m"], is_one_failover=True)
         self.run(trio.sleep, 0.1)  # the answer to the first heartbeat says that the broker recognises repeats
         self.fail_over(["one"], "the answers", "reset", ["one"], 0, "nothing")
@@ -128,23 +137,94 @@ class RepeatingProducer(SimulatedMachine):
         """The master's disk is full for one write. A send that names no queue has further tries, so it does not fail."""
 
         async def refuse():
-            await self.mq.admin.create_topic("Other", queues=1)
-            await self.producer.send("Other", "first")
             disk = self.group.world.host(f"broker-{await self.group.master()}").disk
             disk.fail("write", errno.ENOSPC, path="commitlog/*")
-            await self.producer.send("Other", "second")
+            await self.call_elsewhere(f"m{next(self.numbers)}")
             await self.group.settled()
 
         self.run(refuse)
 
+    @precondition(lambda self: not self.has_armed_resets)
+    @rule(lost=LOSSES, fault=st.sampled_from(["kill", "reset", "stop"]), commits_late=st.booleans(), refuses_a_repeat=st.booleans())
+    def fail_over_other_calls(self, lost, fault, commits_late, refuses_a_repeat):
+        """A send to any queue and a commit are under way. The next master may be busy for the first repeat that it finds a record for."""
+
+        async def transact(task_status):
+            id = f"m{next(self.numbers)}"
+            async with self.producer.transaction("Other", id) as transaction:
+                task_status.started()
+                await trio.sleep(0.03 if commits_late else 0.01)
+                self.errors_elsewhere[id] = "" if await transaction.commit() else "the commit was not confirmed"
+
+        async def fail_over():
+            master = await self.group.master()
+            async with trio.open_nursery() as calls:
+                await calls.start(transact)
+                self.lose(lost, master)
+                calls.start_soon(self.call_elsewhere, f"m{next(self.numbers)}")
+                await trio.sleep(0.02)
+                await self.strike(fault, master)
+            await self.make_whole(master)
+
+        with _busy_for_repeats(1 if refuses_a_repeat else 0):
+            self.run(fail_over)
+
+    @rule(lost=LOSSES, fault=st.sampled_from(["kill", "reset", "nothing"]), loses_repeats=st.booleans(), after=st.integers(1, 2))
+    def run_out_of_time(self, lost, fault, loses_repeats, after):
+        """Sends with a short timeout meet a master that stays silent, or none. No send waits for the window."""
+
+        async def run_out():
+            master = await self.group.master()
+            async with trio.open_nursery() as calls:
+                self.lose(lost, master)
+                calls.start_soon(self.call_in_a_hurry)
+                await trio.sleep(0.02)
+                if fault != "nothing":
+                    await self.strike(fault, master)
+                if loses_repeats and fault == "reset":
+                    await trio.sleep(0.0001)
+                    self.lose("the answers", master)
+                for _ in range(after):
+                    await trio.sleep(0.01)
+                    calls.start_soon(self.call_in_a_hurry)
+            await self.make_whole(master)
+            await self.call([f"m{next(self.numbers)}"], is_one_failover=False)
+
+        with patch.object(window, "SENDS_MAX", 1000):
+            self.run(run_out)
+
     async def recover(self):
-        bodies = []
-        async with self.mq.reader("T") as reader:
-            while messages := await reader.getmany(timeout=2):
-                bodies += [message.body.decode() for message in messages]
-        self.events.append(CallsListed(tuple(bodies)))
+        self.events.append(CallsListed(tuple(await self.read("T"))))
+        bodies = await self.read("Other")
+        self.events += [CallCounted(id, error, bodies.count(id)) for id, error in self.errors_elsewhere.items()]
 
     # --- the application
+
+    async def read(self, topic):
+        bodies = []
+        async with self.mq.reader(topic) as reader:
+            while messages := await reader.getmany(timeout=1):
+                bodies += [message.body.decode() for message in messages]
+        return bodies
+
+    async def call_elsewhere(self, id):
+        try:
+            await self.producer.send("Other", id)
+        except trmq.TrmqError as error:
+            self.errors_elsewhere[id] = str(error)
+        else:
+            self.errors_elsewhere[id] = ""
+
+    async def call_in_a_hurry(self):
+        id = f"m{next(self.numbers)}"
+        due = trio.current_time() + SHORT_S
+        self.events.append(CallMade(id))
+        try:
+            result = await self.producer.send("T", id, queue=QUEUE, timeout=SHORT_S)
+        except trmq.SendFailed as error:
+            self.events.append(CallEnded(id, None, False, str(error), error.unknown, overtime_s=trio.current_time() - due))
+        else:
+            self.events.append(CallEnded(id, result.offset, False))
 
     async def begin_calls(self, nursery, shapes, pause_s, is_one_failover):
         for shape in shapes:
@@ -206,3 +286,20 @@ class RepeatingProducer(SimulatedMachine):
         await trio.sleep(0.001)
         for name in self.group.names:
             self.group.world.net.drop_after(f"broker-{name}", "client", 1)
+
+
+async def _is_undecided(message):
+    """A checker that decides nothing, so only the producer's own commit ends a transaction."""
+
+
+def _busy_for_repeats(many):
+    """Let the brokers refuse so many of the repeats whose first copies they have."""
+    first_answer = MarkedSend._first_answer
+    refusals = count()
+
+    def refuse(*args):
+        if next(refusals) < many:
+            raise RemoteProtocolError("the broker is busy", ResponseCode.SYSTEM_BUSY)
+        return first_answer(*args)
+
+    return patch.object(MarkedSend, "_first_answer", refuse)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 from itertools import count
+from unittest.mock import patch
 
 import trio
 from hypothesis import strategies as st
@@ -11,12 +13,14 @@ from hypothesis.stateful import initialize, rule
 from property.decisions.broker_pair import BrokerPair
 from property.machine import SEEDS, Machine
 from simulated.broker.timed import messages
+from trmq.common import key_window
 from trmq.common.key_window import ABSENT, KeyWindow
 from trmq_specs.history import BrokerRemembers, BrokerStarted, History, LogRecord, LogSnapshot, SendAnswered, SendAttempted, SendReceived
 
 PROMISES = {"A retry within the window is stored once": ("P-ONCE-1",), "An answer names a record of its message": ("P-ONCE-2",)}
 WINDOW_S, BROKER_WINDOW_S = 10, 30
 FILE_BYTES = 1 << 16
+TRIES_MAX = 15
 QUEUE = "T", 0
 HASHES = [high << 40 | low for high in (-3, 0, 5, 9) for low in (0, 1, 2)]
 """They share three slots."""
@@ -58,11 +62,12 @@ class Ring(Machine):
         end = max(0, len(self.log) - many)
         self.lost.update(self.log[end:])
         del self.log[end:]
-        while self.window.take_back(end):
-            pass
+        with patch.object(key_window, "REMOVED_AT_ONCE", 2):
+            while self.window.take_back(end):
+                pass
         for hashed in [hashed for hashed, id in self.latest.items() if id in self.lost]:
             del self.latest[hashed]
-            assert self.window.find(hashed) == ABSENT, "the window names a record that the log has lost"
+            self.receive(f"m{next(self.numbers)}", hashed)  # a stale entry would answer it with another message's place
 
     def receive(self, id, hashed):
         self.events += [SendAttempted(id, "p", "a", 0), SendReceived(id, "a", at=self.now)]
@@ -93,6 +98,7 @@ class BrokerWindow(BrokerPair):
         self.keys, self.numbers, self.sent = keys, count(), []
         window = {"duplicate_window_keys": keys, "duplicate_window_ms": BROKER_WINDOW_S * 1000}
         self.open(seed, has_slave=has_slave, mapped_file_size_commit_log=FILE_BYTES, flush_interval_commit_log=60_000, **window)
+        self._trio.stack.enter_context(patch.object(key_window, "REMOVED_AT_ONCE", 1))
         self.send(2, 0, reuses_a_key=False)
 
     def note_start(self, started):
@@ -111,6 +117,25 @@ class BrokerWindow(BrokerPair):
     def retry(self, back):
         if self.sent:
             self.run(self.try_once, *self.sent[-1 - back % len(self.sent)])
+
+    @rule(back=st.integers(0, 2))
+    def meet_a_full_disk(self, back):
+        """The disk refuses one write. That send is tried until it is stored, and then once more."""
+
+        async def refuse(id):
+            self.host(self.master).disk.fail("write", errno.ENOSPC, path="commitlog/*")
+            client = await self.connect()
+            for _ in range(TRIES_MAX):
+                if not (await client.send("T", id.encode(), {"UNIQ_KEY": id})).code:
+                    break
+                await trio.sleep(1)
+
+        id = f"m{next(self.numbers)}"
+        self.events += [SendAttempted(id, "p", "a", 0), SendReceived(id, self.master, at=trio.current_time())]
+        self.run(refuse, id)
+        self.sent.append((id, id, 0))
+        self.retry(0)
+        self.retry(back)
 
     @rule(seconds=st.sampled_from([0.2, 4, WINDOW_S]))
     def let_time_pass(self, seconds):
