@@ -172,6 +172,21 @@ class ClientLeft(FeatureEvent):
 
 
 @event
+class ShadowRead(FeatureEvent):
+    """A master has read a request that came through a slave's port."""
+
+    is_heartbeat: bool
+    is_held_pull: bool
+
+
+@event
+class PopRefused(FeatureEvent):
+    """The proxy has refused a pop because of the slave to which it leads. `may_skip_pops`: that is a slave of Apache's."""
+
+    may_skip_pops: bool
+
+
+@event
 class PopsTried(FeatureEvent):
     """A client has popped twice, the second time after the first answer, while the proxy led it to a master or to trmq's slave."""
 
@@ -577,7 +592,8 @@ def sends_keep_their_order(history: History) -> Witnesses:
 @clause(
     "P-PXY-8",
     f"A consumer of a settled group needs no new heartbeat after a failover of at most {LISTED_S:g} s. The master lists it as a member, and"
-    f" it gets each message within {DELIVERED_S:g} s of its SEND_OK, or of the next master's first ack. {ONE_FAILOVER}",
+    f" it gets each message within {DELIVERED_S:g} s of its SEND_OK, or of the next master's first ack. A slave's port that leads"
+    f" to the master gives it no heartbeat and no pull that may wait, so no member counts twice. {ONE_FAILOVER}",
     source="ref:articles#consuming; ref:client#4",
     upstream="a consumer stands until its next route poll and heartbeat",
     modes=EVERYWHERE,
@@ -585,6 +601,7 @@ def sends_keep_their_order(history: History) -> Witnesses:
     mutants=("the_next_master_gets_no_heartbeat", "a_held_pull_is_forgotten", "a_pull_comes_before_the_first_commit"),
 )
 def a_consumer_goes_on(history: History) -> Witnesses:
+    yield from ((one, not (one.is_heartbeat or one.is_held_pull)) for one in history.all(ShadowRead))
     # The pulls are read backwards, so that each message keeps the time of its first delivery.
     pulled_at = {id: pull.at for pull in reversed(list(history.all(MessagesPulled))) for id in pull.ids}
     acks = [send for send in history.all(TryEnded) if send.offset is not None]
@@ -699,7 +716,7 @@ def only_safe_requests_are_repeated(history: History) -> Witnesses:
 @clause(
     "P-PXY-12",
     "The proxy gives no pop to a slave of Apache's, whose promotion would skip the popped messages. A master and trmq's slave get a"
-    " client's pops, at least from the second on.",
+    " client's pops, at least from the second on, and the proxy refuses none of those.",
     source="org.apache.rocketmq.broker.processor.PopMessageProcessor; ref:articles#consuming",
     upstream="its slave takes the pop",
     modes=(*PAIRS, *ELECTED),
@@ -709,6 +726,7 @@ def only_safe_requests_are_repeated(history: History) -> Witnesses:
 def no_pop_at_apaches_slave(history: History) -> Witnesses:
     pops = {request.id for request in history.all(RequestRead) if request.kind == "pop"}
     yield from ((one, not one.may_skip_pops) for one in history.all(RequestPassedOn) if one.id in pops)
+    yield from ((one, one.may_skip_pops) for one in history.all(PopRefused))
     yield from ((one, one.has_reached_broker) for one in history.all(PopsTried))
 
 

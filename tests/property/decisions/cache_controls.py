@@ -10,11 +10,11 @@ from typing import NamedTuple
 
 from hypothesis.stateful import rule
 
-from property.machine import SEEDS, Machine
+from property.decisions.driver import Driver
+from property.machine import SEEDS
 from trmq.client.values.process_queue import CacheLimits, Lease, ProcessQueue, by_broker, caches_by_broker
 from trmq.message import MessageQueue
 from trmq_specs.delivery import CommitOffered, MessageAsked, PullConsidered
-from trmq_specs.history import History
 
 QUEUE = MessageQueue("T", "a", 0)
 STEPS = 60
@@ -31,24 +31,13 @@ class Pulled(NamedTuple):
     store_ms: int = 0
 
 
-class CacheControls(Machine):
-    ALWAYS = {}
+class CacheControls(Driver):
     IN_THE_END = {
         "A commit names the first unfinished message": ("P-OFF-6",),
         "The earliest waiting message comes next": ("P-ALO-5",),
         "Pulls pause at the limits, and only there": ("P-ALO-6",),
     }
     CLAUSES = ("P-OFF-6", "P-ALO-5", "P-ALO-6")
-
-    def __init__(self, *args, **options):
-        super().__init__(*args, **options)
-        self.events = []
-
-    def history(self):
-        return History(tuple(self.events))
-
-    def heal(self):
-        """Each step is judged alone."""
 
     @rule(seed=SEEDS)
     def run_a_consumer(self, seed):

@@ -14,6 +14,7 @@ from simulated.broker.harness import send_header
 from simulated.broker.secured import DENIED, ROOT, SECURED, as_apache, create, grant, signing, user
 from simulated.broker.transacting import ROLLBACK, end
 from trmq.broker.services.access.client_ids import RESERVED_S
+from trmq.common.guesses import SUSPICION_MAX_S
 from trmq.credentials import Credentials
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import SubscriptionGroupConfig
@@ -31,6 +32,7 @@ SETTINGS = {
 }
 CHECK_MS = 200
 GUESSES = 40
+HASTY_GUESSES = 110
 AT_ONCE_S = 0.05
 
 
@@ -49,6 +51,7 @@ class Gates(BrokerPair):
         checks = {"transaction_time_out": CHECK_MS, "transaction_check_interval": CHECK_MS}
         self.open(seed, has_slave=False, **SECURED | SETTINGS[setting], **checks)
         self.numbers = count()
+        self.has_met_a_hasty_guesser = False
         self.operator = self.run(signing, self.lab, ROOT)
         self.run(self.operator.send, "T", b"first")
         self.send_as_apache()
@@ -173,6 +176,29 @@ class Gates(BrokerPair):
                 self.note("a send with the right password", "root", refused=answer is None or bool(answer.code))
 
         self.run(correct)
+
+    @precondition(lambda self: not self.has_met_a_hasty_guesser)
+    @rule()
+    def send_beside_a_hasty_guesser(self):
+        """New connections of a guesser's address wait for their check. One that has proved its user does not."""
+        self.has_met_a_hasty_guesser = True
+
+        async def guess():
+            client = await self.connect("client")
+            client.conn.oneway(SEND, _signed(Credentials("root", "guess"), b""))
+
+        async def send():
+            await self.operator.send("T", b"before")
+            async with trio.open_nursery() as nursery:
+                for _ in range(HASTY_GUESSES):
+                    nursery.start_soon(guess)
+            await trio.sleep(0.01)
+            with trio.move_on_after(AT_ONCE_S) as patience:
+                await self.operator.send("T", b"meanwhile")
+            self.note("a send on a proved connection", "root", refused=patience.cancelled_caught)
+            await trio.sleep(SUSPICION_MAX_S)
+
+        self.run(send)
 
     async def recover(self):
         self.events += [Consumed(message.body.decode(), "root") for message in await self.read_queue(self.operator, "T")]

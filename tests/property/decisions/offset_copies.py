@@ -12,10 +12,10 @@ from unittest.mock import patch
 
 from hypothesis.stateful import rule
 
-from property.machine import SEEDS, Machine
+from property.decisions.driver import Driver
+from property.machine import SEEDS
 from trmq.broker.tables import slave_commits
 from trmq_specs.delivery import OffsetCopied
-from trmq_specs.history import History
 
 KEYS = ("T@g", "T@h", "U@g")
 PLACES = list(product(KEYS, range(2)))
@@ -23,20 +23,9 @@ OFFSETS = range(1000, 1004)
 STEPS = 40
 
 
-class OffsetCopies(Machine):
-    ALWAYS = {}
+class OffsetCopies(Driver):
     IN_THE_END = {"A slave keeps its own commits, but undoes no reset": ("P-OFF-8",)}
     CLAUSES = ("P-OFF-8",)
-
-    def __init__(self, *args, **options):
-        super().__init__(*args, **options)
-        self.events = []
-
-    def history(self):
-        return History(tuple(self.events))
-
-    def heal(self):
-        """Each copy is judged alone."""
 
     @rule(seed=SEEDS)
     def run_a_slave(self, seed):

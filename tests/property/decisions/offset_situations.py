@@ -9,11 +9,11 @@ from random import Random
 
 from hypothesis.stateful import rule
 
-from property.machine import SEEDS, Machine
+from property.decisions.driver import Driver
+from property.machine import SEEDS
 from trmq.broker.serving.positions import offset_rule
 from trmq.broker.serving.positions.offset_rule import ACCEPT, AWAIT_HEARTBEAT, Change, Facts, Rewind
 from trmq_specs.delivery import OffsetJudged
-from trmq_specs.history import History
 
 ASKED, CHANGED_AT = 8, 5
 CHANGE_MS = 1_000_000
@@ -117,20 +117,9 @@ MOVES = {
 USUAL_MOVE = {"offset": 8, "first": 2, "end": 10, "changed_at": None, "finished": (None, 3)}
 
 
-class OffsetSituations(Machine):
-    ALWAYS = {}
+class OffsetSituations(Driver):
     IN_THE_END = {"A consumer goes back as far as its offset is in doubt": ("P-OFF-7",)}
     CLAUSES = ("P-OFF-7",)
-
-    def __init__(self, *args, **options):
-        super().__init__(*args, **options)
-        self.events = []
-
-    def history(self):
-        return History(tuple(self.events))
-
-    def heal(self):
-        """Each step is judged alone."""
 
     @rule(seed=SEEDS)
     def meet_each_situation(self, seed):

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import count
 from random import Random
 from typing import NamedTuple
 
 from hypothesis.stateful import rule
 
-from property.machine import SEEDS, Machine
+from property.decisions.driver import Driver
+from property.machine import SEEDS
 from trmq.broker.services.access import policy
 from trmq.broker.services.access.policy import Need, Policy
 from trmq.errors import RemoteProtocolError
 from trmq.message import HALF_TOPIC, SCHEDULE_TOPIC, TIMER_TOPIC, TRACE_TOPIC
 from trmq.wire.bodies.access import ACTIONS, PolicyEntryInfo
 from trmq_specs.features.access import Consumed, Entitled, Overreached, RightChanging, RightConfirmed, SendBegan, SendEnded
-from trmq_specs.history import History
 
 USER, CLUSTER = "shop", "East"
 REGION_TRACES = "rmq_sys_TRACE_DATA_east"
@@ -106,8 +106,7 @@ def is_allowed(entries, action, resource, ip):
     return (action, resource) == ("Pub", f"Topic:{TRACE_TOPIC}") if best is None else best.allows
 
 
-class Policies(Machine):
-    ALWAYS = {}
+class Policies(Driver):
     IN_THE_END = {
         "The best entry decides": ("P-ACC-2", "P-ACC-3"),
         "A change that takes a right ends the user's pulls": ("P-ACC-5",),
@@ -117,14 +116,7 @@ class Policies(Machine):
 
     def __init__(self, *args, **options):
         super().__init__(*args, **options)
-        self.events = []
         self.numbers = count()
-
-    def history(self):
-        return History(tuple(self.events))
-
-    def heal(self):
-        """Each change is tried at once."""
 
     @rule(seed=SEEDS)
     def change_a_policy(self, seed):
@@ -136,12 +128,14 @@ class Policies(Machine):
             before = list(entries.values())
             if written and rng.random() < 0.25:
                 key = rng.choice(list(written))
-                del written[key], entries[key]
+                del written[key]
+                entries.pop(key, None)
             else:
                 networks = tuple(rng.sample(list(NETWORKS), rng.choice([0, 0, 1, 2])))
                 new = Written(rng.choice(RESOURCES), rng.choice(SOME_ACTIONS), rng.random() < 0.6, networks, rng.random() < 0.3)
                 written[new.is_default, new.resource] = new
-                entries[new.is_default, new.resource] = self.checked(new)
+                with self.accepted(new):
+                    entries[new.is_default, new.resource] = self.checked(new)
             ip = rng.choice(ADDRESSES)
             self.try_rights(list(written.values()), Policy(entries.values()), ip)
             self.hold_a_pull(list(written.values()), before, list(entries.values()), ip)
@@ -156,11 +150,21 @@ class Policies(Machine):
                 changed = Policy([everything, policy.checked_entry(PolicyEntryInfo(**fields), None)])
                 self.send(mistake, is_meant=False, is_served=changed.allows(policy.on_topic(("Pub",), "orders"), ADDRESSES[0]))
         for resource, actions in *USELESS, *USEFUL:
-            entry = policy.checked_entry(PolicyEntryInfo(actions.split(), "Allow", resource), None)
-            is_useful = (resource, actions) in USEFUL
-            if (warning := policy.without_effect(entry, CLUSTER)) is None:
-                self.send(entry, is_meant=True, is_served=is_useful)
-            assert warning is None or not is_useful, f"{entry} has an effect, but the operator hears: {warning}"
+            with self.accepted(resource):
+                entry = policy.checked_entry(PolicyEntryInfo(actions.split(), "Allow", resource), None)
+                warning = policy.without_effect(entry, CLUSTER)
+                if (resource, actions) in USEFUL:
+                    self.events.append(Entitled(f"the confirmation of {entry}: {warning}", "root", refused=warning is not None))
+                elif warning is None:
+                    self.send(entry, is_meant=True, is_served=False)
+
+    @contextmanager
+    def accepted(self, entry):
+        """The operator may write any correct entry."""
+        try:
+            yield
+        except RemoteProtocolError as error:
+            self.events.append(Entitled(f"{entry}: {error}", "root", refused=True))
 
     def checked(self, written):
         spell = self.rng.choice([str, str.lower, str.upper])

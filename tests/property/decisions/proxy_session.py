@@ -104,10 +104,10 @@ class ProxySession(Machine):
         heard = tuple(one.opaque for one in self.look())
         self.events.append(proxy.QuestionSettled(QUESTION, self.broker is not None and asker is self.inbox, heard))
 
-    @precondition(lambda self: self.broker in ("master", "trmq's slave") and self.link.broker_reads and not self.has_handed_over)
-    @rule()
-    def keep_popping(self):
+    @rule(broker=st.sampled_from(["master", "trmq's slave"]))
+    def keep_popping(self, broker):
         """The proxy may answer the first pop itself, while it finds out whose broker this is. The next one must reach the broker."""
+        self.fail_over(TICK_S, broker, [])
         for _ in range(2):
             self.answer_until_idle()
             self.write(["pop"], 0)
@@ -125,7 +125,7 @@ class ProxySession(Machine):
         self.link.disconnect()
         self.broker = None
         self.link.run_until(self.link.now + pause_s)
-        if self.link.session.owes_writes:
+        if self.link.session.owes_writes and self.link.session.has_waiting:
             self.connect("master")
             self.answer_until_idle()
         self.link.end(was_served=True)
@@ -254,6 +254,9 @@ class ProxySession(Machine):
         link.run_until(link.now + TICK_S)
         got = FrameDecoder().feed(link.take_for_broker())
         self.inbox += [one for one in got if not one.flag & FLAG_RESPONSE]
+        for one in got if self.broker == "shadow" else ():
+            is_held_pull = one.code == RequestCode.PULL_MESSAGE and bool(one.header(PullMessage).sys_flag & PULL_SUSPEND)
+            self.events.append(proxy.ShadowRead(one.code == RequestCode.HEART_BEAT and not one.flag & FLAG_RESPONSE, is_held_pull))
         for one in link.to_client:
             if not one.flag & FLAG_RESPONSE:
                 self.questions += [] if one.is_oneway else [(one, self.inbox)]

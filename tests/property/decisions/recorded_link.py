@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 from trmq import kernel
 from trmq.relay.frames import FrameCutter
-from trmq.relay.session import RelaySession
+from trmq.relay.session import NO_POPS, RelaySession
 from trmq.wire.codes import FLAG_RESPONSE, RequestCode
 from trmq.wire.command import encode_request
 from trmq.wire.frame import FrameDecoder
@@ -143,6 +143,8 @@ class RecordedLink:
         if any(text in (answer.remark or "") for text in GIVEN_UP) and not self.session.client_has_left:
             read_at, timeout_s = self.reads[answer.opaque]
             self.events.append(proxy.RequestGivenUp(self.now - read_at, timeout_s))
+        if answer.remark == NO_POPS:
+            self.events.append(proxy.PopRefused(self.may_skip_pops))
         ids, began = self.sends.get(answer.opaque, ((), 0))
         for place, id in enumerate(ids):
             if answer.code:

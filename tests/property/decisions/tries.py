@@ -7,11 +7,12 @@ from random import Random
 
 from hypothesis.stateful import rule
 
-from property.machine import SEEDS, Machine
+from property.decisions.driver import Driver
+from property.machine import SEEDS
 from trmq.client.send.failover import QueueChooser, SendTries
 from trmq.message import MessageQueue
 from trmq.wire.codes import ResponseCode
-from trmq_specs.history import History, SendAttempted
+from trmq_specs.history import SendAttempted
 from trmq_specs.selection import QueueChosen, SendTried, Try
 
 ANSWERS = {
@@ -33,21 +34,13 @@ SLOW_MS = 600
 AVOIDED_MS = {"silent": 10_000, "slow": 2000}
 
 
-class Tries(Machine):
-    ALWAYS = {}
+class Tries(Driver):
     IN_THE_END = {"A send has its tries, and no more": ("P-Q-4",), "Each try goes to the best broker": ("P-Q-1", "P-Q-5")}
     CLAUSES = ("P-Q-1", "P-Q-4", "P-Q-5")
 
     def __init__(self, *args, **options):
         super().__init__(*args, **options)
-        self.events = []
         self.numbers = count()
-
-    def history(self):
-        return History(tuple(self.events))
-
-    def heal(self):
-        """No send is left open."""
 
     @rule(seed=SEEDS)
     def run_a_producer(self, seed):

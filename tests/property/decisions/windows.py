@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import trio
 from hypothesis import strategies as st
-from hypothesis.stateful import initialize, rule
+from hypothesis.stateful import initialize, precondition, rule
 
 from property.decisions.broker_pair import BrokerPair
 from property.machine import SEEDS, Machine
@@ -167,6 +167,13 @@ class BrokerWindow(BrokerPair):
         if former_takes_over and self.slave:
             self.run(self.switch_roles)
         self.retry(back + lost + stored)
+
+    @precondition(lambda self: self.slave and self.keys < 100)
+    @rule()
+    def lose_a_whole_window(self):
+        """The lost tail has pushed all older keys out of the former master's window. It takes over again, and needs them."""
+        self.send(self.keys, 0, reuses_a_key=False)
+        self.lose_a_tail(lost=self.keys, stored=0, former_takes_over=True, back=1)
 
     async def recover(self):
         for message in self.sent[-3:]:
