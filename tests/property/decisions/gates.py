@@ -194,8 +194,8 @@ class Gates(BrokerPair):
                     nursery.start_soon(guess)
             await trio.sleep(0.01)
             with trio.move_on_after(AT_ONCE_S) as patience:
-                await self.operator.send("T", b"meanwhile")
-            self.note("a send on a proved connection", "root", refused=patience.cancelled_caught)
+                await self.operator.heartbeat("", producer="p")
+            self.note("a request on a proved connection", "root", refused=patience.cancelled_caught)
             await trio.sleep(SUSPICION_MAX_S)
 
         self.run(send)
