@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import count
 
 import trio
+import trio.testing
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
@@ -192,7 +193,7 @@ class Gates(BrokerPair):
             async with trio.open_nursery() as nursery:
                 for _ in range(HASTY_GUESSES):
                     nursery.start_soon(guess)
-            await trio.sleep(0.01)
+            await trio.testing.wait_all_tasks_blocked()
             with trio.move_on_after(AT_ONCE_S) as patience:
                 await self.operator.heartbeat("", producer="p")
             self.note("a request on a proved connection", "root", refused=patience.cancelled_caught)
