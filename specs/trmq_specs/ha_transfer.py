@@ -87,6 +87,7 @@ class OutlivedLogJudged(FeatureEvent):
     stored_ms: tuple[int, ...]
     expired_ms: int
     is_dropped: bool
+    is_damaged: bool
 
 
 @history_event
@@ -457,9 +458,10 @@ def shared_records_stay(history: History) -> Witnesses:
 @clause(
     "P-HA-12",
     "A former master truncates its diverged tail right after the last record that both logs have. Another slave does so only if the tail"
-    " has nothing but records of progress. If it has a message or a damaged record, the slave keeps it, and waits for the operator.",
+    " has nothing but records of progress. If it has a message or a damaged record, the slave keeps it, and waits for the operator."
+    " Damage before the tail can make it seem longer.",
     source="ref:ha#4.4",
-    mutants=("a_damaged_tail_is_expendable",),
+    mutants=("a_damaged_tail_is_expendable", "damage_hides_the_last_records"),
     upstream="compares logs only under a controller",
     modes=PAIRS,
     faults=("kill", "power", "rot"),
@@ -473,15 +475,17 @@ def only_spare_tails_go(history: History) -> Witnesses:
 @clause(
     "P-HA-13",
     "If a slave's log ends before its master's begins, and may be the only copy, the slave drops it exactly when all its records have"
-    " expired.",
+    " expired. If a record is damaged, it may keep the log for longer, and wait for the operator.",
     source="ref:ha#H1",
-    mutants=("the_first_record_dates_a_log",),
+    mutants=("the_first_record_dates_a_log", "damage_hides_the_last_records"),
     upstream="not compared",
     modes=PAIRS,
+    faults=("kill", "power", "rot"),
 )
 def outlived_logs_expire(history: History) -> Witnesses:
     for one in history.all(OutlivedLogJudged):
-        yield one, one.is_dropped == all(ms <= one.expired_ms for ms in one.stored_ms)
+        has_expired = all(ms <= one.expired_ms for ms in one.stored_ms)
+        yield one, one.is_dropped == has_expired or (one.is_damaged and not one.is_dropped)
 
 
 @clause(

@@ -574,7 +574,7 @@ def failing_voters_give_way(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-22",
-    f"A winner keeps its role while its promotion advances, and otherwise for {QUORUM_S:g} s. The group then commits within"
+    f"A winner keeps its role while its promotion advances, or if that takes under {QUORUM_S:g} s. The group then commits within"
     f" {REPLACED_S:g} election timeouts after the time of that promotion, also after a master has given up its role. If each promotion"
     f" stalls for up to 12 s, it commits within {SLOW_PROMOTIONS_S:g} s.",
     source="ref:ha#7.4",

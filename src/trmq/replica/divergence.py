@@ -78,12 +78,17 @@ class Records:
         return steps
 
     async def last(self) -> int | None:
-        """The start offset of the last record, None for an empty log."""
+        """The start offset of the last record, None for an empty log. Damage can hide the later records: see `is_last`."""
         for segment in self.log.segments[::-1]:
             steps = await self._steps(segment)
             if found := await self._starts(segment, steps[-1], STEP):
                 return found[-1]
         return None
+
+    async def is_last(self, start: int | None) -> bool:
+        """Whether the log has nothing behind the record at `start`. With None, whether it is empty."""
+        end = self.log.min_phy if start is None else start + len(await self.read(start))
+        return all([await self._ends_at(segment, max(end, segment.base)) for segment in list(self.log.segments)])
 
     async def all_from(self, start: int, test: Callable[[StoredMessage], bool]) -> bool:
         """Whether there are records from `start` on, and all pass the test. A damaged record fails it."""

@@ -156,6 +156,8 @@ class SlaveJoin:
         store time of its last record `has_expired`.
         """
         last = await self.records.last()
+        if not await self.records.is_last(last):
+            raise CannotFollow(f"{reason}; a damaged record hides the age of this slave's last messages; to give them up, {RESYNC}")
         if last is not None and not has_expired(await self.records.store_ms(last)):
             raise CannotFollow(
                 f"{reason}; this slave may have the only copy of its messages, so it copies everything again when they have expired "

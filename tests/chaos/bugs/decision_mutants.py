@@ -61,6 +61,11 @@ def a_damaged_tail_is_expendable(patch: Patch) -> None:
     )
 
 
+@bug("P-HA-12", "P-HA-13", stories=("slaves_judge_their_tails",))
+def damage_hides_the_last_records(patch: Patch) -> None:
+    rewrite(patch, Records, "_ends_at", "if at >= min(segment.end, self.log.max_phy):", "if True:")
+
+
 @bug("P-HA-13", stories=("slaves_judge_their_tails",))
 def the_first_record_dates_a_log(patch: Patch) -> None:
     rewrite(patch, Records, "last", "found[-1]", "found[0]")

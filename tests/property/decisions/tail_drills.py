@@ -97,15 +97,18 @@ async def diverge(dice):
 
 @in_trio
 async def be_outlived(dice):
-    """The master's log begins after this one's end."""
+    """The master's log begins after this one's end. In half of the logs, one of the last records is damaged."""
     log = await Log().fill(dice, ["orders"] * dice.randint(0, 20))
+    is_damaged = bool(log.places) and dice.random() < 0.5
+    if is_damaged:
+        log.change_a_byte(dice.choice(log.places[-3:]).phy_offset + dice.choice(list(DAMAGE.values())), dice.choice((1, 64, 128)))
     for expired_ms in log.machine.now_ms - 1, log.machine.now_ms:
         try:
             await SlaveJoin(log.store, was_master=False).new_copy("outlived", partial(int.__ge__, expired_ms))
         except (CannotFollow, Unreadable):
-            yield OutlivedLogJudged(tuple(log.times), expired_ms, is_dropped=False)
+            yield OutlivedLogJudged(tuple(log.times), expired_ms, is_dropped=False, is_damaged=is_damaged)
         else:
-            yield OutlivedLogJudged(tuple(log.times), expired_ms, is_dropped=True)
+            yield OutlivedLogJudged(tuple(log.times), expired_ms, is_dropped=True, is_damaged=is_damaged)
 
 
 @in_trio
