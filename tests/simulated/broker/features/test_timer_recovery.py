@@ -236,6 +236,22 @@ async def test_a_timer_that_an_earlier_release_has_passed_over_comes_once(autoju
             assert await after(lab.broker, 30) == [b"x"]
 
 
+async def test_a_passed_over_timer_whose_record_is_damaged_counts_as_lost(autojump_clock: MockClock) -> None:
+    async with running(world := World(7)) as lab:
+        client = await lab.client()
+        await later(client, 5, b"damaged")
+        await lab.broker.opened.timers.stopped()
+        lab.broker.opened.appender.put(PutRequest(TIMER_TOPIC, 1, b'{"floor":1,"done":[],"owed":[0],"eras":[]}', {}))
+        await lab.broker.opened.commit()
+        body_at = bytes(lab.broker.store.log.read(0, lab.broker.store.max_phy) or b"").index(b"damaged")
+        for _ in range(8):  # a start checks only the last files of the log
+            await client.send("Other", bytes(700_000))
+    world.host("broker").disk.flip(LOG, body_at, 0)
+    async with running(world) as lab:
+        assert await after(lab.broker, 30) == []
+        assert lab.broker.opened.timers.report()["timerLostTotal"] == "1"
+
+
 @pytest.mark.slow
 async def test_more_timers_than_a_block_at_one_time_come_once_and_in_order(autojump_clock: MockClock) -> None:
     async with running(world := World(7)) as lab:

@@ -237,7 +237,7 @@ class Worker:
             for offset in list(owed):
                 await trio.lowlevel.checkpoint()
                 try:
-                    if (message := await self._queue.read(offset)) is not None:
+                    if (message := await self._read(offset)) is not None:
                         await self._open_real_queue(message)
                 except DiskFull:
                     continue
