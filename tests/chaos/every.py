@@ -14,6 +14,7 @@ from chaos.stories import (
     route_scenarios,
     table_scenarios,
     transfer_scenarios,
+    waiting_scenarios,
 )
 from support.seeded import load_bugs
 
@@ -28,6 +29,7 @@ MODULES = (
     transfer_scenarios,
     arrival_scenarios,
     once_scenarios,
+    waiting_scenarios,
 )
 BUGS = {name: bug for name, bug in load_bugs("chaos.bugs").items() if bug.stories}
 

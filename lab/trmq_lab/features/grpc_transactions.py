@@ -10,7 +10,7 @@ import trio
 from trmq.errors import TrmqError
 from trmq.grpc import schema as pb
 from trmq_lab.features.play import Feature
-from trmq_lab.features.transactions import CONFIG, TOPIC, Shop, story
+from trmq_lab.features.transactions import CONFIG, TOPIC, WITHOUT_FAULTS, Shop, story
 from trmq_lab.grpc_client import GrpcClient
 from trmq_specs.features import transactions
 
@@ -50,5 +50,6 @@ class GrpcShop(Shop):
         self.outcomes[id] = bool(self.outcomes[id])
 
 
-FEATURE = Feature(partial(story, kind=GrpcShop), transactions, CONFIG, unused=("P-TXN-4",), excludes=("transactions",), movable=True)
+UNUSED = ("P-TXN-4", *WITHOUT_FAULTS)
 """gRPC has no delay that begins with the commit."""
+FEATURE = Feature(partial(story, kind=GrpcShop), transactions, CONFIG, unused=UNUSED, excludes=("transactions",), movable=True)

@@ -137,4 +137,4 @@ async def story(run: Run) -> None:
         run.note(timer.TimersSettled(tuple(told.copies), len(told.terms)))
 
 
-FEATURE = Feature(story, page=timer, config={"duplicate_window_keys": 10_000})
+FEATURE = Feature(story, page=timer, config={"duplicate_window_keys": 10_000}, unused=("P-TMR-6",))

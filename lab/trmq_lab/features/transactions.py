@@ -17,6 +17,8 @@ TOPIC = "Orders"
 DRAIN_S = 180.0
 QUIET_S = 8.0
 CONFIG = {"transaction_time_out": 1000, "transaction_check_interval": 2000, "transaction_check_max": 1000}
+WITHOUT_FAULTS = ("P-TXN-5", "P-TXN-6", "P-TXN-7")
+"""These clauses need a broker without faults, and producers that note each check."""
 
 
 class Shop:
@@ -92,4 +94,4 @@ async def story(run: Run, kind: type[Shop] = Shop) -> None:
     await trio.sleep(QUIET_S)  # a transaction that is open by mistake gets its check
 
 
-FEATURE = Feature(story, transactions, CONFIG, movable=True)
+FEATURE = Feature(story, transactions, CONFIG, unused=WITHOUT_FAULTS, movable=True)

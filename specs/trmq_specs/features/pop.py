@@ -52,7 +52,8 @@ class JobSent(FeatureEvent):
 class JobReceived(FeatureEvent):
     """A consumer has got a message from a pop.
 
-    `times` counts the message's earlier deliveries. `calm` numbers the periods without faults, and is 0 outside them.
+    `times` counts the message's earlier deliveries. `calm` numbers the periods without faults, and is 0 outside them. `known` is the
+    number of earlier deliveries that this broker must know, as far as the consumer can tell.
     """
 
     at: float
@@ -62,6 +63,7 @@ class JobReceived(FeatureEvent):
     times: int
     calm: int
     by_slave: bool = False
+    known: int = 0
 
 
 @event
@@ -101,7 +103,7 @@ class JobAcked(FeatureEvent):
 class JobsAwaited(FeatureEvent):
     """The group's only waiting pop has waited from `since` until `at`, all within the period without faults that has the number `calm`.
 
-    The events of its messages follow this one.
+    The events of its messages follow this one. With `is_empty` it has got none. A pop that may not wait counts too.
     """
 
     at: float
@@ -110,6 +112,7 @@ class JobsAwaited(FeatureEvent):
     orderly: bool
     retries_max: int
     calm: int
+    is_empty: bool = False
 
 
 @event
@@ -238,7 +241,8 @@ def a_confirmed_ack_is_final(history: History) -> Witnesses:
 
 @clause(
     "P-POP-4",
-    "A group that is not orderly gets a message again at most retryMaxTimes times, as far as its master knows the earlier deliveries.",
+    "A group that is not orderly gets a message again at most retryMaxTimes times, as far as its master knows the earlier deliveries. "
+    "In each group, the retry count of a delivery includes those.",
     source=POP,
     mutants=("attempts_have_no_limit",),
     upstream="has no limit",
@@ -250,6 +254,8 @@ def attempts_are_limited(history: History) -> Witnesses:
     for one in history.all(JobReceived):
         if one.group in limits and one.times:
             yield one, one.times <= limits[one.group]
+        if one.known:
+            yield one, one.times >= one.known
 
 
 @clause(
@@ -309,8 +315,8 @@ def visible_since(jobs: Jobs, wait: JobsAwaited, sent: JobSent) -> float | None:
 @clause(
     "P-POP-7",
     "Without a fault, a waiting pop is answered within half a second after a message has become visible: it was sent, its invisible time "
-    "has ended, or an orderly group has acked the one before. Faults count as in P-POP-2, and so do the first 2 s of a manual master "
-    "that has a slave.",
+    "has ended, or an orderly group has acked the one before. From then on, no pop gets an empty answer. Faults count as in P-POP-2, "
+    "and so do the first 2 s of a manual master that has a slave.",
     source=POP,
     mutants=("a_visible_message_wakes_no_pop",),
     upstream="not compared",
@@ -322,4 +328,5 @@ def a_waiting_pop_is_woken(history: History) -> Witnesses:
         if isinstance(wait, JobsAwaited):
             for sent in jobs.sent:
                 if (since := visible_since(jobs, wait, sent)) is not None:
-                    yield (wait, sent), wait.at <= max(wait.since, since) + LATE_S
+                    due = since if wait.is_empty else max(wait.since, since)
+                    yield (wait, sent), wait.at <= due + LATE_S

@@ -79,6 +79,14 @@ class TimerConsumed(FeatureEvent):
 
 
 @dataclass(frozen=True)
+class TimersCounted(FeatureEvent):
+    """A master has reported its number of pending timers. No wall clock of its group was wrong so far."""
+
+    count: int
+    at: float
+
+
+@dataclass(frozen=True)
 class TimersSettled(FeatureEvent):
     """All timers have long been due. `copies` has the id and the store time of each message in the topic. `terms` counts the terms."""
 
@@ -215,3 +223,19 @@ def delivered_once(history: History) -> Witnesses:
                 if left[id]:
                     repeated.add(store_ms)
             yield sorted(repeated), len(repeated) < event.terms
+
+
+@clause(
+    "P-TMR-6",
+    "While no wall clock was wrong, the number of pending timers that a master reports includes each acknowledged one that is not due, "
+    "unless its producer has tried to recall it.",
+    source=RESTART,
+    modes=("single", "async-pair"),
+    mutants=("the_census_lacks_a_block_of_timers",),
+    upstream="not compared",
+)
+def pending_timers_are_counted(history: History) -> Witnesses:
+    for event, timers in replay(history):
+        if isinstance(event, TimersCounted):
+            pending = [id for id in sorted(timers.owed) if timers.sent[id].due - CLOCK_S > event.at]
+            yield (event, pending), event.count >= len(pending)

@@ -19,7 +19,9 @@ Other sources: `EndTransactionProcessor`, `TransactionalMessageServiceImpl`.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
+from math import inf
 
 from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
 from trmq_specs.history import FeatureEvent, History
@@ -29,6 +31,10 @@ from trmq_specs.history.faults import Faults
 SOURCE = "ref:features#1"
 CLOCK_S = 0.002
 """The tolerance for a due time, because wall clocks count milliseconds."""
+EARLY_S = 0.1
+"""The tolerance for an early check, because requests and answers take time."""
+LATE_S = 1.0
+"""The allowed lateness of a check."""
 
 
 @event
@@ -60,6 +66,110 @@ class TransactionsDrained(FeatureEvent):
 
     within_s: float
     at: float
+
+
+@event
+class TransactionBegan(FeatureEvent):
+    """A half message got SEND_OK at a broker that meets no fault but restarts. P-TXN-5 to P-TXN-7 judge only such transactions.
+
+    `wait_s` is transactionTimeOut, or the wait that the message names. The next fields are transactionTimeOut,
+    transactionCheckInterval, transactionCheckMax and fileReservedTime.
+    """
+
+    id: str
+    wait_s: float
+    timeout_s: float
+    interval_s: float
+    checks_max: int
+    absence_max_s: float
+    at: float
+
+
+@event
+class TransactionChecked(FeatureEvent):
+    """A producer has got a check."""
+
+    id: str
+    at: float
+
+
+@event
+class OutcomeTold(FeatureEvent):
+    """The broker has answered a producer's commit or rollback."""
+
+    id: str
+    at: float
+
+
+@event
+class TransactionDiscarded(FeatureEvent):
+    """The broker has stored the message in TRANS_CHECK_MAX_TIME_TOPIC at `at`. The event may come later."""
+
+    id: str
+    at: float
+
+
+@event
+class ProducersChanged(FeatureEvent):
+    """The group's producers have connected, or all of them leave. A restart of the broker makes them leave."""
+
+    are_connected: bool
+    at: float
+
+
+@event
+class TransactionsCounted(FeatureEvent):
+    """The master has reported its number of open transactions. Each discard up to now has its event."""
+
+    count: int
+    at: float
+
+
+class OpenTransactions:
+    """Model: the transactions that are open, and the checks that they have got."""
+
+    def __init__(self) -> None:
+        self.began: dict[str, TransactionBegan] = {}
+        self.open: set[str] = set()
+        self.checked_at: dict[str, list[float]] = {}
+        self.departures: Counter[str] = Counter()  # how often its producers have left; each time a check may have been under way
+        self.connected_at = inf
+
+    def step(self, event: object) -> None:
+        match event:
+            case TransactionBegan(id=id):
+                self.began[id] = event
+                self.open.add(id)
+                self.checked_at[id] = []
+            case TransactionChecked(id=id) if id in self.began:
+                self.checked_at[id].append(event.at)
+            case OutcomeTold(id=id) | TransactionDiscarded(id=id):
+                self.open.discard(id)
+            case ProducersChanged(are_connected=True):
+                self.connected_at = event.at
+            case ProducersChanged():
+                self.connected_at = inf
+                self.departures.update(self.open)
+
+    def earliest_check(self, id: str) -> float:
+        began = self.began[id]
+        return self.checked_at[id][-1] + began.interval_s if self.checked_at[id] else began.at + began.wait_s
+
+    def latest_check(self, id: str) -> float:
+        """It is `inf` while no producer is connected."""
+        began = self.began[id]
+        if self.checked_at[id]:
+            return max(self.checked_at[id][-1], self.connected_at) + began.interval_s
+        due = began.at + began.wait_s if self.connected_at <= began.at else self.connected_at + max(began.wait_s, began.interval_s)
+        return due + began.timeout_s
+
+
+def checking(history: History) -> Iterator[tuple[object, OpenTransactions]]:
+    """Each event about checks, with the model before it."""
+    model = OpenTransactions()
+    for one in history.of(TransactionBegan, TransactionChecked, OutcomeTold, TransactionDiscarded, ProducersChanged, TransactionsCounted):
+        yield one, model
+        model.step(one)
 
 
 class Outcomes:
@@ -146,3 +256,61 @@ def delayed_from_the_commit(history: History) -> Witnesses:
             work = model.committed.get(one.id)
             if work is not None and work.delay_s and not faults.may_be_early(work.at, one.at):
                 yield one, one.at >= work.at + work.delay_s - CLOCK_S
+
+
+@clause(
+    "P-TXN-5",
+    "Without a fault, the first check of an open transaction comes after transactionTimeOut, or after the wait that its message names. The "
+    "next ones come every transactionCheckInterval, until a producer has told the outcome. No check is early. A check is at most a "
+    "second late, and the first one at most transactionTimeOut more. Exception: when the producers connect, or the broker restarts, the "
+    "wait may begin again, and last at least a check interval.",
+    source=SOURCE,
+    mutants=("the_first_check_does_not_wait",),
+    upstream="not compared",
+    modes=("single",),
+    visible="client",
+)
+def checks_come_at_their_times(history: History) -> Witnesses:
+    for one, model in checking(history):
+        if isinstance(one, TransactionChecked) and one.id in model.began:
+            is_in_time = model.earliest_check(one.id) - EARLY_S <= one.at <= model.latest_check(one.id) + LATE_S
+            yield one, one.id in model.open and is_in_time
+        # A check that never comes shows only at such a look.
+        elif isinstance(one, TransactionsCounted):
+            yield from (((one, id), one.at <= model.latest_check(id) + LATE_S) for id in sorted(model.open))
+
+
+@clause(
+    "P-TXN-6",
+    "A transaction gets at most transactionCheckMax checks, also across restarts. The broker discards it only after that many, or when "
+    "fileReservedTime has passed and its producers were away. A check that was under way when they left counts too.",
+    source=SOURCE,
+    mutants=("an_absence_discards_at_once",),
+    upstream="not compared",
+    modes=("single",),
+    visible="client",
+)
+def discarded_only_after_its_checks(history: History) -> Witnesses:
+    for one, model in checking(history):
+        if isinstance(one, TransactionChecked | TransactionDiscarded) and one.id in model.began:
+            began = model.began[one.id]
+            checks = len(model.checked_at[one.id])
+            if isinstance(one, TransactionChecked):
+                yield one, checks < began.checks_max
+            else:
+                were_away = model.connected_at > began.at
+                has_waited = were_away and one.at >= began.at + began.absence_max_s - EARLY_S
+                yield one, has_waited or checks + model.departures[one.id] >= began.checks_max
+
+
+@clause(
+    "P-TXN-7",
+    "Without a fault, the number of open transactions that a master reports is that of its half messages without an outcome or a discard.",
+    source=SOURCE,
+    mutants=("ended_transactions_are_counted",),
+    upstream="reports no such number",
+    modes=("single",),
+    visible="client",
+)
+def open_transactions_are_counted(history: History) -> Witnesses:
+    return ((one, one.count == len(model.open)) for one, model in checking(history) if isinstance(one, TransactionsCounted))

@@ -45,7 +45,7 @@ class Locks(BrokerPair):
         store=STORES,
         locks_max=st.sampled_from([locks.LOCKS_MAX, FEW_LOCKS]),
     )
-    def start(self, seed, has_slave, store, locks_max):
+    def start(self, seed, has_slave, store, locks_max=locks.LOCKS_MAX):
         self.open(seed, has_slave=has_slave, **store)
         self._trio.stack.enter_context(patch.object(locks, "LOCKS_MAX", locks_max))
         self.queue_ids = QUEUE_IDS
@@ -121,6 +121,27 @@ class Locks(BrokerPair):
     @rule()
     def fill_a_file(self):
         self.run(self.begin_a_new_file)
+
+    @precondition(lambda self: self.slave)
+    @rule(member=MEMBERS, queues=QUEUES, how=CHANGES)
+    def lock_behind_a_blocked_write(self, member, queues, how):
+        """The operating system holds one write of the log for a moment, and the record of the grant has no room behind it."""
+
+        async def block():
+            disk = self.host(self.master).disk
+            other = await self.connect("other")
+            with patch("trmq.log.commitlog.commit_log.HELD_BYTES_MAX", 0):
+                async with trio.open_nursery() as nursery:
+                    disk.hold = lambda: 0.4
+                    nursery.start_soon(other.send, "Other", b"")
+                    await trio.sleep(0.1)
+                    disk.hold = None
+                    await self.ask_for(member, "g", queues, self.master)
+
+        self.run(self.catch_up)
+        self.run(block)
+        self.run(self.copy_the_locks)
+        self.change_the_master(how, "dan", pause_s=0)
 
     @rule(how=CHANGES, rival=MEMBERS, pause_s=st.sampled_from([0, 0, 9, 22]))
     def change_the_master(self, how, rival, pause_s):

@@ -54,29 +54,36 @@ class PopGroup:
                 await pop(machine.client, **fields)
         since = trio.current_time()
         found = await pop(machine.client, pollTime=wait_s * 1000, **fields)
-        if wait_s:
-            machine.events.append(JobsAwaited(trio.current_time(), since, self.label, self.is_orderly, machine.retries_max, machine.calm))
+        if wait_s or (not found and machine.is_calm):
+            self._note_answer(since, is_empty=not found)
         jobs = []
         blocked_queues = set()
         for popped, what in zip(found, work, strict=False):
             if popped.handle.queue_id not in blocked_queues:
                 jobs.append((popped, what))
-                if self.is_orderly and what == "keep":
+                if self.is_orderly and what != "ack":
                     blocked_queues.add(popped.handle.queue_id)
         lent_at = trio.current_time()
         for popped, what in jobs:
-            self._receive(popped, lent_at, invisible_s)
+            self.receive(popped, lent_at, invisible_s)
             if what == "ack":
                 await self.finish(popped)
+            elif what == "give back" and not self.is_orderly and machine.is_calm:
+                await self._give_back(popped)
             else:
                 self._keep(popped)
 
-    def _receive(self, popped, lent_at, invisible_s):
+    def _note_answer(self, since, *, is_empty):
+        machine = self.machine
+        now = trio.current_time()
+        machine.events.append(JobsAwaited(now, since, self.label, self.is_orderly, machine.retries_max, machine.calm, is_empty))
+
+    def receive(self, popped, lent_at, invisible_s):
         id = _id_of(popped)
         times = popped.message.reconsume_times
-        assert times >= self.deliveries[id], f"{id} has come {self.deliveries[id]} times before, but its retry count is {times}"
+        known = self.deliveries[id]
         self.deliveries[id] = times + 1
-        self.note(JobReceived, id, popped.handle.queue_id, times, self.machine.calm, popped.handle.revive_qid >= OF_A_SLAVE)
+        self.note(JobReceived, id, popped.handle.queue_id, times, self.machine.calm, popped.handle.revive_qid >= OF_A_SLAVE, known)
         self.machine.events.append(JobKept(lent_at, self.label, id, invisible_s))
 
     def _keep(self, popped):
@@ -84,6 +91,16 @@ class PopGroup:
         self._note_failure(popped)
         if not self.is_orderly:
             self.kept.append(popped)
+
+    async def _give_back(self, popped):
+        """The consumer has not tried the message, so this delivery is no attempt."""
+        code = RequestCode.CHANGE_MESSAGE_INVISIBLETIME
+        answer = await settle(self.machine.client, popped, code, consumerGroup=self.name, invisibleTime=1000, suspend="true")
+        if answer.code or not self.machine.records_acks:
+            self._note_failure(popped)  # for a master that lacks the change, this attempt has failed
+        if not answer.code:
+            self.deliveries[_id_of(popped)] -= 1
+            self.note(JobKept, _id_of(popped), 1)
 
     def _note_failure(self, popped):
         began = HandlerBegan("member", self.label, self.is_orderly, _id_of(popped), ("a", popped.handle.queue_id), trio.current_time())

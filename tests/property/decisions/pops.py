@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
 from property.decisions.broker_pair import STORES, BrokerPair
+from property.decisions.feature_limits import POP_LIMITS, limited
 from property.decisions.pop_groups import PopGroup
 from property.machine import SEEDS
 from trmq.broker.features.pop.journal import SPAN_LEASES
@@ -30,7 +31,7 @@ QUEUE_IDS = (0, 1)
 INVISIBLE_MAX_S = 12
 INVISIBLE_S = st.sampled_from([5, 1, INVISIBLE_MAX_S])
 PAUSES_S = st.sampled_from([0, 0.1, 2, 6, SNAPSHOT_S + 1])
-WORK = st.lists(st.sampled_from(["ack", "ack", "keep"]), min_size=1, max_size=4)
+WORK = st.lists(st.sampled_from(["ack", "ack", "ack", "keep", "keep", "give back"]), min_size=1, max_size=4)
 """What a consumer does with each message of a pop, in turn. A later step may ack or extend one that it keeps."""
 POP_FIELDS = st.fixed_dictionaries(
     {"initMode": st.sampled_from([FROM_FIRST, FROM_LAST])}, optional={"exp": st.just("job"), "trmqHolder": st.just(7)}
@@ -52,9 +53,19 @@ class Pops(BrokerPair):
     }
     CLAUSES = ("P-POP-1", "P-POP-2", "P-POP-3", "P-POP-4", "P-POP-5", "P-POP-6", "P-POP-7", "P-APP-2")
 
-    @initialize(seed=SEEDS, has_slave=st.booleans(), store=STORES, retries_max=st.sampled_from([16, 2, 1]), pop_fields=POP_FIELDS)
-    def start(self, seed, has_slave, store, retries_max, pop_fields):
+    @initialize(
+        seed=SEEDS,
+        has_slave=st.booleans(),
+        store=STORES,
+        retries_max=st.sampled_from([16, 2, 1]),
+        pop_fields=POP_FIELDS,
+        has_tiny_limits=st.booleans(),
+    )
+    def start(self, seed, has_slave, store, retries_max, pop_fields, has_tiny_limits=False):
         self.open(seed, has_slave=has_slave, **store)
+        self._trio.stack.enter_context(limited(POP_LIMITS if has_tiny_limits else {}))
+        self.is_calm = True
+        """False while a write is blocked, the disk is full, or a slave stands in."""
         self.retries_max = retries_max
         self.pop_fields = pop_fields
         self.ids = count()
@@ -226,6 +237,7 @@ class Pops(BrokerPair):
             disk = self.host(self.master).disk
             disk.fail("write", errno.ENOSPC, path="commitlog/*", times=10_000)
             self.records_acks = False
+            self.is_calm = False
             self.calm += 1
             await self.work_for(seconds, work)
             disk.stop_failing()
@@ -250,6 +262,7 @@ class Pops(BrokerPair):
             disk = self.host(self.master).disk
             other = await self.connect("other")
             await trio.sleep_until(self.serves_at)
+            self.is_calm = False
             self.calm += 1
             with patch("trmq.log.commitlog.commit_log.HELD_BYTES_MAX", 0):
                 async with trio.open_nursery() as nursery:
@@ -260,6 +273,7 @@ class Pops(BrokerPair):
                     nursery.start_soon(trio.sleep, 3.0)  # if another write is the held one, that send is refused at once
                     await self.work_for(0, work)
             await trio.sleep(0.1)
+            self.is_calm = True
             self.calm += 1
 
         self.run(block)
@@ -359,6 +373,7 @@ class Pops(BrokerPair):
         """The broker may not know the last pops and acks."""
         await self.begin_term(node)
         self.records_acks = True
+        self.is_calm = node is None
         self.calm += 1
         for group in self.groups.values():
             group.deliveries.clear()

@@ -16,15 +16,19 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
 from property.decisions.broker_pair import FILE_BYTES, BrokerPair
+from property.decisions.feature_limits import TIMER_LIMITS, limited
 from property.machine import SEEDS
 from simulated.broker.harness import numbers
 from simulated.broker.timed import recall
 from trmq.broker.features.timers.worker import BATCH_MAX, OWED_RETRY_S
 from trmq.common.record import decode_records
 from trmq.errors import ConnectionLost
+from trmq.wire.bodies import decode_body
+from trmq.wire.codes import RequestCode
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PULL_SUSPEND
+from trmq.wire.waiting import WaitingCounts
 from trmq_lab.testbed.nodes import until
-from trmq_specs.features.timer import RecallAccepted, RecallSent, TimerAccepted, TimerConsumed, TimerSent, TimersSettled
+from trmq_specs.features.timer import RecallAccepted, RecallSent, TimerAccepted, TimerConsumed, TimersCounted, TimerSent, TimersSettled
 from trmq_specs.history import FaultBegan, FaultEnded, History
 
 HOUR_MS = 3_600_000
@@ -47,25 +51,33 @@ class Timers(BrokerPair):
         "No timer is lost": ("P-TMR-3",),
         "A recalled timer does not come": ("P-TMR-4",),
         "A new master repeats at most one batch": ("P-TMR-5",),
+        "The master counts the pending timers": ("P-TMR-6",),
     }
-    CLAUSES = ("P-TMR-1", "P-TMR-2", "P-TMR-3", "P-TMR-4", "P-TMR-5")
+    CLAUSES = ("P-TMR-1", "P-TMR-2", "P-TMR-3", "P-TMR-4", "P-TMR-5", "P-TMR-6")
 
     @initialize(
         seed=SEEDS,
         has_slave=st.sampled_from([True, True, False]),
         skew_ms=st.sampled_from([-HOUR_MS, HOUR_MS, -7000]),
         first_timers=FIRST_TIMERS,
+        has_tiny_limits=st.booleans(),
+        flush=st.sampled_from(["ASYNC_FLUSH", "ASYNC_FLUSH", "SYNC_FLUSH"]),
     )
-    def start(self, seed, has_slave, skew_ms, first_timers):
+    def start(self, seed, has_slave, skew_ms, first_timers, has_tiny_limits=False, flush="ASYNC_FLUSH"):
         """`skew_ms` is the error of a wrong clock."""
-        self.open(seed, has_slave=has_slave, mapped_file_size_commit_log=FILE_BYTES, flush_interval_commit_log=60_000)
+        self.begin(seed, has_slave, skew_ms, has_tiny_limits, flush_disk_type=flush)
+        self.send(first_timers, 0.9)
+
+    def begin(self, seed, has_slave, skew_ms, has_tiny_limits, **config):
+        self.open(seed, has_slave=has_slave, mapped_file_size_commit_log=FILE_BYTES, flush_interval_commit_log=60_000, **config)
+        self._trio.stack.enter_context(limited(TIMER_LIMITS if has_tiny_limits else {}))
+        self.clocks_were_right = True
         self.skew_ms, self.wrong, self.time_is_sure, self.all_were_wrong = skew_ms, set(), True, False
         self.numbers, self.term, self.last_due = count(), 0, 0.0
         self.handles, self.owed, self.seen, self.disturbed, self.copies = {}, {}, set(), set(), {}
         self.run(self.begin_term)
         self.run(self.client.send, "T", b"")
         self.run(self.secure)
-        self.send(first_timers, 0.9)
 
     # --- the application
 
@@ -74,6 +86,7 @@ class Timers(BrokerPair):
         for delay_s, fate in timers:
             self.run(self.send_one, delay_s, fate)
         self.run(trio.sleep, pause_s)
+        self.run(self.count_the_pending)
 
     @precondition(lambda self: len(self.owed) < BATCH_MAX // 4)
     @rule(delay_s=DELAYS_S, shape=st.sampled_from([(BATCH_MAX + 2, 0), (8, 40_000)]))
@@ -100,6 +113,7 @@ class Timers(BrokerPair):
     def roll(self, share, pause_s):
         self.broker.opened.timers.roll(int(self.broker.store.max_phy * share))
         self.run(trio.sleep, pause_s)
+        self.run(self.count_the_pending)
 
     @rule()
     def delete_the_old_files(self):
@@ -185,6 +199,7 @@ class Timers(BrokerPair):
             self.time_is_sure = False
             self.disturb()
         self.wrong = nodes
+        self.clocks_were_right &= not nodes
         self.all_were_wrong |= len(nodes) == len(self.nodes)
 
     async def recover(self):
@@ -199,6 +214,11 @@ class Timers(BrokerPair):
         """Only now is it known which timers have met no fault."""
         calm = self.owed.keys() - self.disturbed
         return History(tuple(replace(one, calm=True) if type(one) is TimerSent and one.id in calm else one for one in self.events))
+
+    async def count_the_pending(self):
+        answer = await self.client.ask(RequestCode.TRMQ_COUNT_WAITING)
+        if self.clocks_were_right and not answer.code and not (counts := decode_body(answer.body, WaitingCounts)).uncounted:
+            self.events.append(TimersCounted(counts.timers.get("T", 0), trio.current_time()))
 
     # --- the producer
 

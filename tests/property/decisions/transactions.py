@@ -16,13 +16,14 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
 from property.decisions.broker_pair import STORES, BrokerPair
+from property.decisions.feature_limits import TRANSACTION_LIMITS, limited
 from property.machine import SEEDS
 from simulated.broker.harness import numbers
 from simulated.broker.transacting import COMMIT, ROLLBACK, begin, end
 from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.features.transactions.service import ORPHANS_A_STEP
 from trmq.common.record import decode_records
-from trmq.errors import ConnectionLost
+from trmq.errors import ConnectionLost, DiskFull
 from trmq.message import CHECK_MAX_TOPIC, OP_HALF_TOPIC, encode_host, message_id
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PULL_SUSPEND
@@ -61,9 +62,10 @@ class Transactions(BrokerPair):
     }
     CLAUSES = ("P-TXN-1", "P-TXN-2", "P-TXN-3", "P-TXN-4")
 
-    @initialize(seed=SEEDS, has_slave=st.booleans(), store=STORES, checks=CHECKS)
-    def start(self, seed, has_slave, store, checks):
+    @initialize(seed=SEEDS, has_slave=st.booleans(), store=STORES, checks=CHECKS, has_tiny_limits=st.booleans())
+    def start(self, seed, has_slave, store, checks, has_tiny_limits):
         self.open(seed, has_slave=has_slave, **store, **checks)
+        self._trio.stack.enter_context(limited(TRANSACTION_LIMITS if has_tiny_limits else {}))
         self.numbers = count()
         self.at_work = {}
         """The transactions whose own work has not ended: id -> the answer to the half message, and its delay."""
@@ -195,6 +197,37 @@ class Transactions(BrokerPair):
             await self.begin_term()
 
         self.run(lose)
+
+    @rule(
+        kind=st.sampled_from(["plain", *KINDS]),
+        later_ends=st.integers(0, 2),
+        meanwhile=st.sampled_from(["nothing", "nothing", "the disk is full", "checks come"]),
+        how=st.sampled_from(["kill", "switch"]),
+        changes=st.integers(1, 2),
+    )
+    def refuse_some_op_records(self, kind, later_ends, meanwhile, how, changes):
+        """Two commits fill a file of the log, and the next one cannot be made for their op records. An older transaction stays open."""
+
+        async def refuse():
+            with patch("trmq.broker.features.transactions.half.op_record", side_effect=DiskFull("no room for another file")):
+                await self.finish([(COMMIT, "is told")] * 2, skips=1)
+                # Without the key index, one op record must be able to name all that are missing.
+                if meanwhile == "checks come" and self.config["message_index_enable"]:
+                    await trio.sleep(self.config["transaction_time_out"] / 1000 + 0.5)
+
+        async def change():
+            self.end_term()
+            await self.change_master(how)
+            await self.begin_term()
+            await trio.sleep(0.1)
+
+        self.begin_some(5, kind)
+        self.run(refuse)
+        if meanwhile == "the disk is full":
+            self.fill_the_disk(0, [(COMMIT, "is told")], seconds=0.1, pause_s=1.2)
+        for _ in range(changes):
+            self.finish_some([(COMMIT, "is told")] * later_ends, skips=1, pause_s=0)
+            self.run(change)
 
     @precondition(lambda self: not self.slave)
     @rule(kind=st.sampled_from(["plain", *KINDS]), pause_s=PAUSES_S)

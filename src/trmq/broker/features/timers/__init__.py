@@ -11,5 +11,5 @@ its copy is missing. Only a cut between the two delivers one batch again.
 **There is no wheel on disk.** The queue's units hold the times (`log.timer_code`), and a new master reads them in the background. A pending
 timer takes 8 bytes of memory (`heap`). `wheel` reads and writes Apache's files, for a store that changes hands.
 
-Source: ref:features#2, ref:store#11. Upholds P-TMR-1 to P-TMR-5.
+Source: ref:features#2, ref:store#11. Upholds P-TMR-1 to P-TMR-6.
 """

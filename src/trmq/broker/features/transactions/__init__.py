@@ -13,5 +13,5 @@ seems open (`recovery`). A transaction ends once: a repeated END_TRANSACTION sto
 
 `half` has the records, `ledger` the states and times, and `service` appends and asks.
 
-Source: ref:features#1; `TransactionalMessageServiceImpl`, `EndTransactionProcessor`. Upholds P-TXN-1 to P-TXN-4.
+Source: ref:features#1; `TransactionalMessageServiceImpl`, `EndTransactionProcessor`. Upholds P-TXN-1 to P-TXN-7.
 """

@@ -1,0 +1,32 @@
+"""Scenarios of messages that wait at one broker without faults: open transactions and pending timers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+
+from chaos.scenarios import scenario
+from property.decisions.checks import Checks
+from property.decisions.timers import Timers
+from simulated.broker.transacting import COMMIT
+from trmq_specs.history import History
+
+
+@scenario
+def transactions_stay_open(seed: str, patient: bool) -> Iterator[History]:
+    """One transaction is committed. The others get their checks, with an absence of the producers in between."""
+    state = Checks()
+    with closing(state):
+        state.start(seed=0, times_s=(6, 4), checks_max=3, has_tiny_limits=False, has_key_index=True)
+        state.tell_an_outcome(which=2, outcome=COMMIT, intervals=2.6)
+        for _ in range(2):
+            state.leave_or_return(intervals=6)
+    yield state.history()
+
+
+@scenario
+def timers_are_counted(seed: str, patient: bool) -> Iterator[History]:
+    state = Timers()
+    with closing(state):
+        state.start(seed=0, has_slave=False, skew_ms=0, first_timers=[(9.2, "stays"), (16.0, "is recalled")])
+    yield state.history()

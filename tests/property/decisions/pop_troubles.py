@@ -1,0 +1,244 @@
+"""Pop in rare situations: last attempts, moves of a group and resent messages meet blocked writes, cold reads and slow starts."""
+
+from __future__ import annotations
+
+import errno
+from contextlib import contextmanager
+from unittest.mock import patch
+
+import trio
+from hypothesis import strategies as st
+from hypothesis.stateful import initialize, rule
+
+from property.decisions.plain_steps import without_rules
+from property.decisions.pop_groups import PopGroup
+from property.decisions.pops import GROUPS, INVISIBLE_MAX_S, ORDERLY, PLAIN, POP_FIELDS, RESTARTS, WORK, Pops
+from property.machine import SEEDS
+from simulated.broker.popping import ack, pop
+from trmq.broker.features.pop.journal import Replay
+from trmq.broker.features.pop.snapshots import SNAPSHOT_S
+from trmq.message import PROPERTIES_BYTES_MAX, RETRY_TOPIC
+from trmq.wire.fate import FOR_POPS
+from trmq.wire.headers.pop import FROM_LAST
+from trmq.wire.names import retry_topic
+from trmq_specs.features.pop import RESTATED_S, JobSent
+
+MOVES = st.sampled_from(["a reset", "a lower commit", "a new group"])
+ALL = ["keep"] * 32
+BLOCKED_S = 3.0
+
+
+class PopTroubles(without_rules(Pops)):
+    """A step that moves a group forgives it what it has lost before. So the examples are short, and most steps are followed by none."""
+
+    IN_THE_END = {name: clauses for name, clauses in Pops.IN_THE_END.items() if "P-POP-6" not in clauses}
+
+    @initialize(seed=SEEDS, has_slave=st.sampled_from([False, False, True]), pop_fields=POP_FIELDS, has_tiny_limits=st.booleans())
+    def start_with_one_retry(self, seed, has_slave, pop_fields, has_tiny_limits):
+        self.start(seed, has_slave, {}, 1, pop_fields, has_tiny_limits)
+        self.take(PLAIN, ["ack", "keep"], invisible_s=1, loses_an_answer=False, pause_s=1.1)
+
+    # --- last attempts
+
+    @rule(meanwhile=st.sampled_from(["a write is blocked", "an ack comes", "the group is reset", "the log is cold"]), how=RESTARTS)
+    def give_up(self, meanwhile, how):
+        """Something happens while messages become dead letters. Then the master changes."""
+        self.send([0, 1, 0])
+        self.use_all_attempts(last_invisible_s=1)
+        if meanwhile == "the log is cold":
+            self.run(self.forget_the_pages)
+            self.run(trio.sleep, 2)
+        else:
+            with self.blocked_write():
+                self.run(trio.sleep, 1.5)
+                if meanwhile == "an ack comes" and self.groups[PLAIN].kept:
+                    self.ack_late(back=0)
+                elif meanwhile == "the group is reset":
+                    self.move_a_group(PLAIN, "a reset", share=0)
+        self.change_the_master(how)
+
+    @rule(is_second_time=st.booleans(), how=RESTARTS)
+    def give_up_under_the_next_master(self, is_second_time, how):
+        """That master finds dead letters with the same key: those of other messages, or those from before a reset."""
+        self.send([0, 1])
+        if is_second_time:
+            self.use_all_attempts(last_invisible_s=1)
+            self.run(trio.sleep, 2)
+            self.move_a_group(PLAIN, "a reset", share=0)
+        self.take(PLAIN, ALL, invisible_s=1, loses_an_answer=False, pause_s=1.1)
+        self.take(PLAIN, ["keep"], INVISIBLE_MAX_S, loses_an_answer=False, pause_s=0)
+        self.take(PLAIN, ALL, invisible_s=1, loses_an_answer=False, pause_s=2)
+        self.change_the_master(how)
+        self.run(trio.sleep, INVISIBLE_MAX_S)
+
+    @rule()
+    def give_up_on_large_properties(self):
+        """The message has no room for the properties that a dead letter gets."""
+        self.run(self.send_job, "T", {"TAGS": "job", "large": "x" * (PROPERTIES_BYTES_MAX - 90)})
+        self.use_all_attempts(last_invisible_s=1)
+
+    # --- the operator
+
+    @rule(name=GROUPS, move=MOVES, during=st.sampled_from(["a blocked write", "a full disk", "a slow start"]), how=RESTARTS)
+    def move_a_busy_group(self, name, move, during, how):
+        """The group has acked some messages, and is moved back at a bad moment. Neither this master nor the next may undo that."""
+        self.send([0, 0, 1, 1])
+        self.take(name, ["ack"] * 32, invisible_s=5, loses_an_answer=False, pause_s=0)
+        if during == "a blocked write":
+            self.send([0, 1])
+            with self.blocked_write():
+                self.take(name, ["keep"], invisible_s=1, loses_an_answer=False, pause_s=0)
+                self.move_a_group(name, move, share=0)
+        elif during == "a full disk":
+            with self.full_disk():
+                self.move_a_group(name, "a reset" if move == "a new group" else move, share=0)
+        else:
+            self.start_slowly()
+            self.move_a_group(name, move, share=0)
+            self.run(trio.sleep, 2)
+        self.change_the_master(how)
+
+    @rule(work=WORK, how=st.sampled_from([None, "kill", "switch"]), pops_first=st.booleans())
+    def resend(self, work, how, pops_first):
+        """An operator sends a dead letter to its group again. The master may die before it has saved the group's offsets."""
+        self.take(PLAIN, work, invisible_s=5, loses_an_answer=False, pause_s=0)
+        id = self.run(self.send_job, retry_topic(PLAIN), {"TAGS": "job", FOR_POPS: "true", RETRY_TOPIC: "T"})
+        self.groups[ORDERLY].waive([id])
+        if pops_first:
+            self.take(PLAIN, ["ack"] * 32, invisible_s=5, loses_an_answer=False, pause_s=0)
+        if how is not None:
+            self.change_the_master(how)
+
+    # --- the consumers
+
+    @rule(group=GROUPS, work=WORK)
+    def pop_during_a_slow_start(self, group, work):
+        self.take(group, ["keep", "ack"], INVISIBLE_MAX_S, loses_an_answer=False, pause_s=0)
+        self.start_slowly()
+        self.take(group, work, invisible_s=5, loses_an_answer=False, pause_s=2)
+
+    @rule(group=GROUPS, work=WORK)
+    def pop_from_the_disk(self, group, work):
+        """Messages that come again, and new ones, have left the memory."""
+        self.take(group, ["keep"], invisible_s=1, loses_an_answer=False, pause_s=0)
+        self.send([1, 0, 1])
+        self.run(self.forget_the_pages)
+        self.keep_waiting(group, [work, work], invisible_s=5, send_after_s=0.5)
+
+    @rule(work=WORK, how=RESTARTS)
+    def work_during_snapshots(self, work, how):
+        """Each write takes a moment, so pops and acks come between the steps of a snapshot."""
+        self.send([0] * 12 + [1] * 6)
+        self.take(PLAIN, ["keep"] * 6, INVISIBLE_MAX_S, loses_an_answer=False, pause_s=0)
+        disk = self.host(self.master).disk
+        disk.hold = lambda: 0.02
+        for _ in range(6):
+            self.take(PLAIN, work, INVISIBLE_MAX_S, loses_an_answer=False, pause_s=0.01)
+        disk.hold = None
+        self.change_the_master(how)
+
+    @rule(pause_s=st.sampled_from([0, SNAPSHOT_S + 1]))
+    def ack_out_of_turn(self, pause_s):
+        """An orderly consumer of gRPC acks the second of three messages before the first, and keeps the third."""
+        group = self.groups[ORDERLY]
+
+        async def work():
+            await trio.sleep(INVISIBLE_MAX_S)
+            await self.take_all(group)
+            await self.send_jobs([0, 0, 0])
+            found = await pop(self.client, consumerGroup=ORDERLY, order="true", invisibleTime=5000, **self.pop_fields)
+            lent_at = trio.current_time()
+            for popped in found[1:2]:
+                await ack(self.client, popped, consumerGroup=ORDERLY, trmqStrict="true")
+            for number, popped in enumerate(found):
+                group.receive(popped, lent_at, invisible_s=5)
+                if number < 2:
+                    await group.finish(popped)
+            await trio.sleep(pause_s)
+
+        self.run(work)
+
+    @rule(queue_ids=st.permutations([0, 0, 1, 1, 1]))
+    def start_at_the_end_of_old_queues(self, queue_ids):
+        """A new group first pops one queue. In the other it must get what is sent from then on, although it comes there later."""
+
+        async def start():
+            late = PopGroup(self, f"late-{next(self.lives)}", 0, is_orderly=False)
+            late.waive(self.sent)
+            await trio.sleep(1)
+            await pop(self.client, consumerGroup=late.name, queueId=0, invisibleTime=1, **self.pop_fields)
+            await trio.sleep(1)
+            await self.send_jobs(queue_ids)
+            await self.take_all(late)
+            late.end()
+
+        young = patch("trmq.broker.features.pop.search.YOUNG_BYTES", 0)
+        with young, patch.dict(self.pop_fields, initMode=FROM_LAST):
+            self.run(start)
+
+    # --- helpers
+
+    def use_all_attempts(self, last_invisible_s):
+        self.take(PLAIN, ALL, invisible_s=1, loses_an_answer=False, pause_s=1.1)
+        self.take(PLAIN, ALL, last_invisible_s, loses_an_answer=False, pause_s=0)
+
+    async def send_job(self, topic, properties):
+        """Send one message to queue 0, and return its id."""
+        id = next(self.ids)
+        answer = await self.client.send(topic, b"%d" % id, {"UNIQ_KEY": "K"} | properties)
+        assert not answer.code, answer.remark
+        self.sent.add(id)
+        if topic == "T":
+            self.places[id] = 0, int(answer.ext["queueOffset"])
+        self.events.append(JobSent(trio.current_time(), id, 0))
+        await self.secure()
+        return id
+
+    async def forget_the_pages(self):
+        """The operating system and the broker have only the newest writes in memory."""
+        await self.begin_a_new_file()
+        await self.secure()
+        disk = self.host(self.master).disk
+        for path in disk.paths():
+            if path.startswith(("commitlog", "consumequeue/T")):
+                disk.evict(path)
+
+    def start_slowly(self):
+        """Restart the master. It needs a second for the journal, and the next step comes meanwhile."""
+        read = Replay.read
+
+        async def read_slowly(*args):
+            found = await read(*args)
+            await trio.sleep(1)
+            return found
+
+        with patch.object(Replay, "read", read_slowly):
+            self.change_the_master("close")
+            self.run(trio.sleep, 0.1)
+
+    @contextmanager
+    def blocked_write(self):
+        """The operating system holds one write of the log. No record has room behind it."""
+        disk = self.host(self.master).disk
+        other = self.run(self.connect, "other")
+        self.is_calm = False
+        self.calm += 1
+        with patch("trmq.log.commitlog.commit_log.HELD_BYTES_MAX", 0):
+            disk.hold = lambda: BLOCKED_S
+            self.lab.nursery.start_soon(other.send, "Other", b"")
+            self.run(trio.sleep, 0.1)
+            disk.hold = None
+            yield
+            self.run(trio.sleep, BLOCKED_S)
+        self.is_calm = True
+        self.calm += 1
+
+    @contextmanager
+    def full_disk(self):
+        """The log takes no record. Afterwards the master has time to make up for that."""
+        disk = self.host(self.master).disk
+        disk.fail("write", errno.ENOSPC, path="commitlog/*", times=10_000)
+        yield
+        disk.stop_failing()
+        self.run(trio.sleep, RESTATED_S)
+        self.run(self.begin_term_after_a_loss)

@@ -1,0 +1,131 @@
+"""Timers in rare situations: a store from a master without a group clock, records that are cold, large or damaged, and many dates."""
+
+from __future__ import annotations
+
+import trio
+from hypothesis import strategies as st
+from hypothesis.stateful import initialize, rule
+
+from property.decisions.broker_pair import FILE_BYTES
+from property.decisions.plain_steps import without_rules
+from property.decisions.timers import HOUR_MS, PAUSES_S, Timers
+from property.machine import SEEDS
+from simulated.broker.timed import recall
+from trmq.log.durability import clock_file
+from trmq.wire.codes import RequestCode
+
+SOME_TIMERS = [(2.4, "stays"), (4.0, "is recalled"), (4.0, "stays"), (4.1, "has a twin"), (9.2, "is recalled and sent again")]
+AFTERWARDS = st.sampled_from(["nothing", "a roll", "a restart", "a roll and a restart"])
+
+
+class TimerTroubles(without_rules(Timers)):
+    @initialize(
+        seed=SEEDS,
+        history=st.sampled_from(["none", "none", "a pair", "its clock was ahead", "its clock was ahead for a while"]),
+        has_tiny_limits=st.booleans(),
+    )
+    def start_with_a_history(self, seed, history, has_tiny_limits):
+        """The first timers may come from a master without a group clock, such as Apache's, which stored times in the future."""
+        self.begin(seed, has_slave=history == "a pair", skew_ms=-HOUR_MS, has_tiny_limits=has_tiny_limits)
+        if history.startswith("its clock was ahead"):
+            self.time_is_sure = False
+            self.run(self.restart_without_a_group_clock, HOUR_MS)
+            self.send([(30.0, "stays"), (16.3, "stays")], pause_s=0)
+            self.run(self.restart_without_a_group_clock, 0)
+        if history == "its clock was ahead for a while":
+            self.send([(30.0, "stays")], pause_s=0)
+            self.run(self.restart_without_a_group_clock, 0)
+        self.send(SOME_TIMERS[:3], pause_s=0)
+
+    @rule(afterwards=AFTERWARDS)
+    def wait_in_cold_files(self, afterwards):
+        """The timers and their recalls have left the memory when they are due."""
+
+        async def forget_the_pages():
+            await self.begin_a_new_file()
+            await self.secure()
+            disk = self.host(self.master).disk
+            for path in disk.paths():
+                if path.startswith(("commitlog", "consumequeue")):
+                    disk.evict(path)
+
+        self.send(SOME_TIMERS, pause_s=0)
+        self.run(forget_the_pages)
+        self.go_on(afterwards)
+
+    @rule(trouble=st.sampled_from(["is damaged", "loses its topic", "has a stray recall"]), afterwards=AFTERWARDS)
+    def wait_beside_a_bad_timer(self, trouble, afterwards):
+        """A timer of another topic is due together with others. They must not suffer from it."""
+
+        async def spoil():
+            answer = await self.client.send("Bad", b"a bad timer", {"UNIQ_KEY": "bad", "TIMER_DELAY_MS": "4000"})
+            await self.secure()
+            if trouble == "loses its topic":
+                await self.client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "Bad"})
+            elif trouble == "has a stray recall":
+                for _ in range(2):
+                    await recall(self.client, answer.ext["recallHandle"], "Bad")
+            else:
+                phy = int(answer.ext["msgId"][-16:], 16)
+                file_start = phy - phy % FILE_BYTES
+                path = f"commitlog/{file_start:020d}"
+                await self.begin_a_new_file()
+                await self.secure()
+                self.host(self.master).disk.flip(path, phy - file_start + 4, 0)  # the record's magic number
+                self.host(self.master).disk.evict(path)
+
+        self.send([(4.0, "stays")], pause_s=0)
+        self.run(spoil)
+        self.send(SOME_TIMERS, pause_s=0)
+        self.go_on(afterwards.removesuffix(" and a restart").replace("a restart", "nothing") if trouble == "is damaged" else afterwards)
+
+    @rule(size=st.sampled_from([0, 0, FILE_BYTES * 2 // 3]), pause_s=PAUSES_S, afterwards=AFTERWARDS)
+    def correct_the_clock_under_dates(self, size, pause_s, afterwards):
+        """Timers with dates and delays are stored while all clocks are behind. After the correction the dates are copied."""
+
+        async def store_some():
+            for number in range(9):
+                await self.store(12.0 + number % 3, size=size, is_date=number % 4 != 1)
+            await self.secure()
+
+        self.set_clocks(everywhere=True, pause_s=7, then_rolls=False)
+        self.run(store_some)
+        self.send([(16.3, "is recalled"), (16.3, "names a date")], pause_s=0)
+        self.set_clocks(everywhere=True, pause_s=pause_s, then_rolls=False)
+        self.recall_one(which=0)
+        self.go_on(afterwards)
+
+    @rule(large=st.sampled_from([2, 4]), afterwards=AFTERWARDS)
+    def owe_some_timers(self, large, afterwards):
+        self.send([(4.0, "is recalled"), (16.3, "is recalled"), (16.3, "stays")], pause_s=0)
+        self.run_out_of_files(large, seconds=3, then_dies=afterwards.endswith("restart"))
+        self.go_on(afterwards)
+
+    @rule(share=st.sampled_from([1, 0.5]), afterwards=AFTERWARDS)
+    def recall_between_rolls(self, share, afterwards):
+        self.send([(9.2, "stays"), (9.2, "stays"), (9.2, "names a date"), (16.3, "has a twin")], pause_s=0.9)
+        self.roll(share, pause_s=0.9)
+        self.recall_one(which=0)
+        self.recall_one(which=1)
+        self.delete_the_old_files()
+        self.go_on(afterwards)
+
+    # --- helpers
+
+    def go_on(self, afterwards):
+        if afterwards.startswith("a roll"):
+            self.roll(1, pause_s=0.05)
+        if afterwards.endswith("a restart"):
+            self.lose_the_master("kill", None, tail_s=0, rolls=False, comes_back=True)
+        self.run(trio.sleep, 5)
+
+    async def restart_without_a_group_clock(self, skew_ms):
+        """The next master has only its wall clock, which is wrong by `skew_ms`."""
+        self.end_term()
+        await self.stop_broker(self.master, "close")
+        host = self.lab.world.host(f"broker-{self.master}")
+        for path in filter(host.disk.exists, (clock_file.PATH, f"{clock_file.PATH}.bak")):
+            host.disk.remove(path)
+        host.clock.skew_ms = skew_ms
+        await self.start_broker(self.master)
+        await self.begin_term()
