@@ -16,7 +16,8 @@ from trio.testing import MockClock
 from simulated.broker.harness import BrokerRig, Client, running
 from simulated.broker.limits.large import Reader
 from simulated.broker.popping import STALE, ack, ask, change, fill, misdirect, pop, seen
-from trmq.broker.features.pop.journal import QUEUE_ID, READER, record_at
+from support.patching import wrap
+from trmq.broker.features.pop.journal import QUEUE_ID, READER, Replay, record_at
 from trmq.broker.features.pop.search import Search
 from trmq.broker.tables.deletion import GROUP
 from trmq.common.record import decode_record
@@ -200,6 +201,29 @@ async def test_earlier_acks_and_handles_do_not_count_after_a_new_beginning(autoj
     async with running(world) as lab:
         await trio.sleep(1)
         assert seen(await pop(await lab.client())) == everything
+
+
+async def test_a_group_that_is_deleted_while_the_journal_is_read_leaves_no_acks_to_its_namesake(autojump_clock, monkeypatch) -> None:
+    async with running(world := World(7)) as lab:
+        await fill(client := await lab.client(), 2)
+        for popped in await pop(client):
+            await ack(client, popped)
+    has_read = trio.Event()
+    is_deleted = trio.Event()
+
+    async def read_and_wait(read, *given):
+        found = await read(*given)
+        has_read.set()
+        await is_deleted.wait()
+        return found
+
+    wrap(monkeypatch, Replay, "read", read_and_wait)
+    async with running(world) as lab:
+        client = await lab.client()
+        await has_read.wait()
+        await delete_group(client)
+        is_deleted.set()
+        assert seen(await pop(client)) == [(0, 0), (1, 0)]
 
 
 async def test_a_new_group_that_commits_first_gets_what_its_deleted_namesake_has_acked(autojump_clock):

@@ -230,11 +230,14 @@ class Pops(Feature):
             last_snapshot = self.offsets.query(READER, self.topic, QUEUE_ID) or 0
             await self.give_head_start(READS_OF_A_RECORD * (journal.end - last_snapshot))
         replay = Replay(self.broker, self._stays_kept)
+        last_phy = self.store.max_phy - 1
         found = await replay.read(self.topic, journal.end)
         for place, progress in found.items():
             if self.broker.is_slave and not self._lacks_master():  # the master is back, and its offsets may be newer than the journal
                 break
-            self.states.restore(place, progress, was_lowered=place in lowered, reset_is_done=place in replay.popped_after_rewind)
+            # The group or the topic may have been deleted during the reading. The next one of that name must not inherit these acks.
+            if not self.broker.deleted.covers_offsets(progress.name, last_phy):
+                self.states.restore(place, progress, was_lowered=place in lowered, reset_is_done=place in replay.popped_after_rewind)
             await trio.lowlevel.checkpoint()
         if replay.dropped_kept:  # without a snapshot, a second restart would read those leases as kept again
             self._snapshots.hurry()
