@@ -13,6 +13,7 @@ from hypothesis.stateful import initialize, precondition, rule
 
 from property.decisions.broker_pair import BrokerPair
 from property.decisions.feature_limits import TRANSACTION_LIMITS, limited
+from property.decisions.situations import situation
 from property.machine import SEEDS
 from simulated.broker.harness import Client
 from simulated.broker.transacting import COMMIT, ROLLBACK, begin, end
@@ -60,7 +61,7 @@ class Checks(BrokerPair):
 
     @initialize(
         seed=SEEDS,
-        times_s=st.sampled_from([(6, 30), (6, 4), (20, 4), (6, 60)]),
+        times_s=st.sampled_from([(6, 30), (6, 4), (20, 4)]),
         checks_max=st.sampled_from([2, 3, 15]),
         has_tiny_limits=st.booleans(),
         has_key_index=st.booleans(),
@@ -92,12 +93,22 @@ class Checks(BrokerPair):
         """Id -> the offset message id of the discarded message."""
         self.read_up_to = {"T": 0, CHECK_MAX_TOPIC: 0}
         self.producers = []
-        self.has_waited_an_hour = False
         self.client = self.run(self.connect)
         self.run(self.client.send, "T", b"", queue_id=QUEUE_ID)
         self.run(self.connect_producers)
         self.lab.nursery.start_soon(self.send_heartbeats)
         self.begin_some([None, 2.5, None], intervals=0)
+
+    @staticmethod
+    def draw_settings(rng, step):
+        times_s = (6, 60) if step == "stay_away_for_long" else rng.choice([(6, 30), (6, 4)])
+        return {
+            "seed": rng.getrandbits(32),
+            "times_s": times_s,
+            "checks_max": 3,
+            "has_tiny_limits": rng.random() < 0.5,
+            "has_key_index": True,
+        }
 
     # --- the producers
 
@@ -131,6 +142,7 @@ class Checks(BrokerPair):
         self.run(trio.sleep, 2 * self.first_s)
         self.wait(1.5)
 
+    @situation(first_try=["is checked", "is rolled back", "is committed"], restarts=[False, True])
     @precondition(lambda self: self.producers)
     @rule(first_try=st.sampled_from(["is checked", "is rolled back", "is committed"]), restarts=st.booleans())
     def try_twice(self, first_try, restarts):
@@ -150,16 +162,14 @@ class Checks(BrokerPair):
             self.run(end, self.client, check, ROLLBACK, from_transaction_check=True)
         self.run(self.tell, id, second, COMMIT)
 
-    @rule(intervals=st.sampled_from([1.2, 6, 22]))
+    @rule(intervals=st.sampled_from([1.2, 6]))
     def leave_or_return(self, intervals):
         self.run(self.disconnect_producers if self.producers else self.connect_producers)
         self.wait(intervals)
 
-    @precondition(lambda self: self.interval_s >= 30 and not self.has_waited_an_hour)
-    @rule(share=st.sampled_from([0.7, 0.9, 1.1]))
+    @situation(share=[0.9, 1.05])
     def stay_away_for_long(self, share):
         """The producers return after this share of the longest absence."""
-        self.has_waited_an_hour = True
         self.run(self.disconnect_producers)
         self.begin_some([None, None], intervals=share * HOUR_S / self.interval_s)
         self.leave_or_return(intervals=1.2)
@@ -171,14 +181,13 @@ class Checks(BrokerPair):
         self.run(self.restart_all, how)
         self.wait(intervals)
 
-    @precondition(lambda self: self.producers)
-    @rule(outcome=OUTCOMES)
+    @situation(outcome=[COMMIT, ROLLBACK])
     def restart_slowly(self, outcome):
         """A transaction ends, and another begins, while the broker reads its log."""
 
         async def recover_slowly(*args):
             found = await recover(*args)
-            await trio.sleep(1)
+            await trio.sleep(2)
             return found
 
         id = self.new_id()
@@ -189,10 +198,11 @@ class Checks(BrokerPair):
         self.run(self.tell, id, sent, outcome)
         self.wait(0)
 
-    @precondition(lambda self: self.producers and self.checks_max <= 3)
-    @rule(repeats_at_once=st.booleans(), restarts=st.booleans())
-    def resume_again_and_again(self, repeats_at_once, restarts):
+    @situation(repeats_at_once=[False, True], restarts=[False, True], has_key_index=[False, True])
+    def resume_again_and_again(self, repeats_at_once, restarts, has_key_index):
         """Two transactions are discarded, and then the checker knows that they are committed. An operator resumes each several times."""
+        self.config["message_index_enable"] = has_key_index
+        self.restart_the_broker("close", intervals=0)
         ids = [self.new_id(), self.new_id()]
         for id in ids:
             self.run(begin, self.client, id)

@@ -8,7 +8,8 @@ import trio
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
-from property.decisions.broker_pair import CHANGES, SLAVE_IDS, STORES, BrokerPair
+from property.decisions.broker_pair import CHANGES, FILE_BYTES, SLAVE_IDS, STORES, BrokerPair
+from property.decisions.situations import situation
 from property.machine import SEEDS
 from trmq.broker.tables import locks
 from trmq.wire.bodies import decode_body, encode_body
@@ -52,6 +53,10 @@ class Locks(BrokerPair):
         self.run(self.catch_up)
         self.lock("ann", "g", [0, 1], pause_s=0)
 
+    @staticmethod
+    def draw_settings(rng, step):
+        return {"seed": rng.getrandbits(32), "has_slave": True, "store": {"mapped_file_size_commit_log": FILE_BYTES}}
+
     # --- the members
 
     @rule(member=MEMBERS, group=GROUPS, queues=QUEUES, pause_s=PAUSES_S)
@@ -67,6 +72,7 @@ class Locks(BrokerPair):
         for _ in range(times):
             self.lock(member, "g", queues, every_s)
 
+    @situation(member=["ann"], meanwhile=["others come and go", "the log expires"], every_s=[LEASE_S - 5, RENEWAL_S], how=["promotion"])
     @rule(
         member=MEMBERS,
         meanwhile=st.sampled_from(["others come and go", "the log expires"]),
@@ -122,8 +128,7 @@ class Locks(BrokerPair):
     def fill_a_file(self):
         self.run(self.begin_a_new_file)
 
-    @precondition(lambda self: self.slave)
-    @rule(member=MEMBERS, queues=QUEUES, how=CHANGES)
+    @situation(drawn={"member": ["ann", "bob"]}, queues=[[2], [1, 2]], how=["promotion", "switch", "kill"])
     def lock_behind_a_blocked_write(self, member, queues, how):
         """The operating system holds one write of the log for a moment, and the record of the grant has no room behind it."""
 

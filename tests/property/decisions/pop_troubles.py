@@ -7,40 +7,54 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 import trio
-from hypothesis import strategies as st
-from hypothesis.stateful import initialize, rule
 
-from property.decisions.plain_steps import without_rules
+from property.decisions.broker_pair import FILE_BYTES
 from property.decisions.pop_groups import PopGroup
-from property.decisions.pops import GROUPS, INVISIBLE_MAX_S, ORDERLY, PLAIN, POP_FIELDS, RESTARTS, WORK, Pops
-from property.machine import SEEDS
+from property.decisions.pops import INVISIBLE_MAX_S, ORDERLY, PLAIN, Pops
+from property.decisions.situations import situation
 from simulated.broker.popping import ack, pop
 from trmq.broker.features.pop.journal import Replay
-from trmq.broker.features.pop.snapshots import SNAPSHOT_S
+from trmq.broker.features.pop.snapshots import SNAPSHOT_S, Snapshots
 from trmq.message import PROPERTIES_BYTES_MAX, RETRY_TOPIC
 from trmq.wire.fate import FOR_POPS
-from trmq.wire.headers.pop import FROM_LAST
+from trmq.wire.headers.pop import FROM_FIRST, FROM_LAST
+from trmq.wire.headers.pull import PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION
 from trmq.wire.names import retry_topic
 from trmq_specs.features.pop import RESTATED_S, JobSent
 
-MOVES = st.sampled_from(["a reset", "a lower commit", "a new group"])
+GROUPS = [PLAIN, ORDERLY]
+MOVES = ["a reset", "a lower commit", "a new group"]
+RESTARTS = ["kill", "close", "switch"]
+WORKS = [["ack", "keep"], ["keep", "ack", "ack"], ["keep"], ["ack", "give back", "keep", "ack"]]
 ALL = ["keep"] * 32
 BLOCKED_S = 3.0
+SAVED_S = 8
+"""By then the broker has saved an offset that came with a pull."""
+SLOW_START_S = 1.8
+"""Longer than the rest of a start, and shorter than a request may wait."""
 
 
-class PopTroubles(without_rules(Pops)):
-    """A step that moves a group forgives it what it has lost before. So the examples are short, and most steps are followed by none."""
+class PopTroubles(Pops):
+    """Each example has one situation, because a later move of a group would forgive what that group has lost."""
 
-    IN_THE_END = {name: clauses for name, clauses in Pops.IN_THE_END.items() if "P-POP-6" not in clauses}
+    @staticmethod
+    def draw_settings(rng, step):
+        fields = rng.choice([{}, {}, {"exp": "job"}, {"trmqHolder": 7}])
+        return {
+            "seed": rng.getrandbits(32),
+            "has_slave": step.startswith("stand_in") or rng.random() < 0.2,
+            "pop_fields": fields | {"initMode": FROM_FIRST},
+            "has_tiny_limits": step == "work_during_snapshots" or rng.random() < 0.5,
+        }
 
-    @initialize(seed=SEEDS, has_slave=st.sampled_from([False, False, True]), pop_fields=POP_FIELDS, has_tiny_limits=st.booleans())
-    def start_with_one_retry(self, seed, has_slave, pop_fields, has_tiny_limits):
-        self.start(seed, has_slave, {}, 1, pop_fields, has_tiny_limits)
+    def start(self, seed, has_slave, pop_fields, has_tiny_limits):
+        super().start(seed, has_slave, {"mapped_file_size_commit_log": FILE_BYTES}, 1, pop_fields, has_tiny_limits)
+        self.commits_with_pulls = False
         self.take(PLAIN, ["ack", "keep"], invisible_s=1, loses_an_answer=False, pause_s=1.1)
 
     # --- last attempts
 
-    @rule(meanwhile=st.sampled_from(["a write is blocked", "an ack comes", "the group is reset", "the log is cold"]), how=RESTARTS)
+    @situation(drawn={"how": RESTARTS}, meanwhile=["a write is blocked", "an ack comes", "the group is reset", "the log is cold"])
     def give_up(self, meanwhile, how):
         """Something happens while messages become dead letters. Then the master changes."""
         self.send([0, 1, 0])
@@ -57,7 +71,7 @@ class PopTroubles(without_rules(Pops)):
                     self.move_a_group(PLAIN, "a reset", share=0)
         self.change_the_master(how)
 
-    @rule(is_second_time=st.booleans(), how=RESTARTS)
+    @situation(is_second_time=[False, True], how=["kill", "switch"])
     def give_up_under_the_next_master(self, is_second_time, how):
         """That master finds dead letters with the same key: those of other messages, or those from before a reset."""
         self.send([0, 1])
@@ -71,7 +85,7 @@ class PopTroubles(without_rules(Pops)):
         self.change_the_master(how)
         self.run(trio.sleep, INVISIBLE_MAX_S)
 
-    @rule()
+    @situation()
     def give_up_on_large_properties(self):
         """The message has no room for the properties that a dead letter gets."""
         self.run(self.send_job, "T", {"TAGS": "job", "large": "x" * (PROPERTIES_BYTES_MAX - 90)})
@@ -79,7 +93,9 @@ class PopTroubles(without_rules(Pops)):
 
     # --- the operator
 
-    @rule(name=GROUPS, move=MOVES, during=st.sampled_from(["a blocked write", "a full disk", "a slow start"]), how=RESTARTS)
+    @situation(
+        drawn={"name": GROUPS}, move=MOVES, during=["a blocked write", "a full disk", "a rest", "a slow start"], how=["kill", "close"]
+    )
     def move_a_busy_group(self, name, move, during, how):
         """The group has acked some messages, and is moved back at a bad moment. Neither this master nor the next may undo that."""
         self.send([0, 0, 1, 1])
@@ -92,13 +108,17 @@ class PopTroubles(without_rules(Pops)):
         elif during == "a full disk":
             with self.full_disk():
                 self.move_a_group(name, "a reset" if move == "a new group" else move, share=0)
+        elif during == "a rest":
+            self.run(trio.sleep, 2 * SNAPSHOT_S + 1)
+            self.move_a_group(name, move, share=0)
         else:
             self.start_slowly()
+            self.commits_with_pulls = True
             self.move_a_group(name, move, share=0)
-            self.run(trio.sleep, 2)
+            self.run(trio.sleep, SAVED_S)
         self.change_the_master(how)
 
-    @rule(work=WORK, how=st.sampled_from([None, "kill", "switch"]), pops_first=st.booleans())
+    @situation(drawn={"work": WORKS}, how=[None, "kill", "switch"], pops_first=[False, True])
     def resend(self, work, how, pops_first):
         """An operator sends a dead letter to its group again. The master may die before it has saved the group's offsets."""
         self.take(PLAIN, work, invisible_s=5, loses_an_answer=False, pause_s=0)
@@ -111,13 +131,13 @@ class PopTroubles(without_rules(Pops)):
 
     # --- the consumers
 
-    @rule(group=GROUPS, work=WORK)
+    @situation(drawn={"work": WORKS}, group=GROUPS)
     def pop_during_a_slow_start(self, group, work):
         self.take(group, ["keep", "ack"], INVISIBLE_MAX_S, loses_an_answer=False, pause_s=0)
         self.start_slowly()
         self.take(group, work, invisible_s=5, loses_an_answer=False, pause_s=2)
 
-    @rule(group=GROUPS, work=WORK)
+    @situation(drawn={"work": WORKS}, group=GROUPS)
     def pop_from_the_disk(self, group, work):
         """Messages that come again, and new ones, have left the memory."""
         self.take(group, ["keep"], invisible_s=1, loses_an_answer=False, pause_s=0)
@@ -125,7 +145,7 @@ class PopTroubles(without_rules(Pops)):
         self.run(self.forget_the_pages)
         self.keep_waiting(group, [work, work], invisible_s=5, send_after_s=0.5)
 
-    @rule(work=WORK, how=RESTARTS)
+    @situation(drawn={"how": RESTARTS}, work=WORKS)
     def work_during_snapshots(self, work, how):
         """Each write takes a moment, so pops and acks come between the steps of a snapshot."""
         self.send([0] * 12 + [1] * 6)
@@ -137,7 +157,7 @@ class PopTroubles(without_rules(Pops)):
         disk.hold = None
         self.change_the_master(how)
 
-    @rule(pause_s=st.sampled_from([0, SNAPSHOT_S + 1]))
+    @situation(pause_s=[0, SNAPSHOT_S + 1])
     def ack_out_of_turn(self, pause_s):
         """An orderly consumer of gRPC acks the second of three messages before the first, and keeps the third."""
         group = self.groups[ORDERLY]
@@ -158,7 +178,7 @@ class PopTroubles(without_rules(Pops)):
 
         self.run(work)
 
-    @rule(queue_ids=st.permutations([0, 0, 1, 1, 1]))
+    @situation(queue_ids=[[0, 0, 1, 1, 1], [1, 1, 0]])
     def start_at_the_end_of_old_queues(self, queue_ids):
         """A new group first pops one queue. In the other it must get what is sent from then on, although it comes there later."""
 
@@ -176,11 +196,63 @@ class PopTroubles(without_rules(Pops)):
         with young, patch.dict(self.pop_fields, initMode=FROM_LAST):
             self.run(start)
 
+    # --- faults
+
+    @situation(work=WORKS, group=GROUPS)
+    def die_before_the_next_snapshot(self, work, group):
+        """A full disk refuses the record of a pop. The journal has later ones, and no snapshot closes the gap."""
+
+        async def lose_a_record():
+            disk = self.host(self.master).disk
+            self.records_acks = False
+            self.is_calm = False
+            disk.fail("write", errno.ENOSPC, path="commitlog/*", times=10_000)
+            await self.groups[group].take(["keep"] * 3, invisible_s=1)
+            await trio.sleep(0.1)
+            disk.stop_failing()
+            await trio.sleep(1.5 if group == ORDERLY else 0)
+            for _ in range(3):
+                await self.groups[group].take(work, invisible_s=5)
+            await trio.sleep(0.1)
+            await self.restart(self.master, "kill")
+            await self.begin_term_after_a_loss()
+
+        self.send([0, 1] * 6)
+        with patch.object(Snapshots, "_write_all", lambda _: trio.sleep_forever()):
+            self.run(lose_a_record)
+
+    @situation(before=["nothing", "retention at the slave", "a reset"], work=WORKS[:2])
+    def stand_in_after(self, before, work):
+        """The slave lacks the oldest messages, or has a group's leases from before its reset."""
+
+        async def expire_at_the_slave():
+            await self.begin_a_new_file()
+            await self.secure()
+            slave = self.lab.brokers[self.slave]
+            await slave.opened.store_service.cleaner.clean(slave.now_ms() + (slave.config.file_reserved_time + 1) * 3_600_000, due=True)
+
+        self.send([0, 1, 1])
+        if before == "retention at the slave":
+            self.run(expire_at_the_slave)
+        elif before == "a reset":
+            self.take(PLAIN, ["ack"] * 32, invisible_s=5, loses_an_answer=False, pause_s=0)
+            self.move_a_group(PLAIN, "a reset", share=0)
+        self.send([0, 1])
+        self.let_the_slave_stand_in(work)
+
     # --- helpers
 
     def use_all_attempts(self, last_invisible_s):
         self.take(PLAIN, ALL, invisible_s=1, loses_an_answer=False, pause_s=1.1)
         self.take(PLAIN, ALL, last_invisible_s, loses_an_answer=False, pause_s=0)
+
+    async def commit(self, name, queue_id, offset):
+        """Unlike a request of its own, the commit of a pull does not wait while the journal is read."""
+        if self.commits_with_pulls:
+            sys_flag = PULL_COMMIT_OFFSET | PULL_SUBSCRIPTION
+            await self.client.pull("T", offset, consumer_group=name, queue_id=queue_id, sys_flag=sys_flag, commit_offset=offset)
+        else:
+            await super().commit(name, queue_id, offset)
 
     async def send_job(self, topic, properties):
         """Send one message to queue 0, and return its id."""
@@ -204,12 +276,12 @@ class PopTroubles(without_rules(Pops)):
                 disk.evict(path)
 
     def start_slowly(self):
-        """Restart the master. It needs a second for the journal, and the next step comes meanwhile."""
+        """Restart the master. It is slow to read the journal, and the next step comes meanwhile."""
         read = Replay.read
 
         async def read_slowly(*args):
             found = await read(*args)
-            await trio.sleep(1)
+            await trio.sleep(SLOW_START_S)
             return found
 
         with patch.object(Replay, "read", read_slowly):

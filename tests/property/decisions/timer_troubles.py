@@ -3,41 +3,42 @@
 from __future__ import annotations
 
 import trio
-from hypothesis import strategies as st
-from hypothesis.stateful import initialize, rule
 
 from property.decisions.broker_pair import FILE_BYTES
-from property.decisions.plain_steps import without_rules
-from property.decisions.timers import HOUR_MS, PAUSES_S, Timers
-from property.machine import SEEDS
+from property.decisions.situations import situation
+from property.decisions.timers import HOUR_MS, Timers
 from simulated.broker.timed import recall
 from trmq.log.durability import clock_file
 from trmq.wire.codes import RequestCode
 
 SOME_TIMERS = [(2.4, "stays"), (4.0, "is recalled"), (4.0, "stays"), (4.1, "has a twin"), (9.2, "is recalled and sent again")]
-AFTERWARDS = st.sampled_from(["nothing", "a roll", "a restart", "a roll and a restart"])
+DAMAGED_AT = {"has a damaged head": 4, "has a damaged body": 90}
+AFTERWARDS = ["nothing", "a roll", "a restart", "a roll and a restart"]
 
 
-class TimerTroubles(without_rules(Timers)):
-    @initialize(
-        seed=SEEDS,
-        history=st.sampled_from(["none", "none", "a pair", "its clock was ahead", "its clock was ahead for a while"]),
-        has_tiny_limits=st.booleans(),
-    )
-    def start_with_a_history(self, seed, history, has_tiny_limits):
-        """The first timers may come from a master without a group clock, such as Apache's, which stored times in the future."""
-        self.begin(seed, has_slave=history == "a pair", skew_ms=-HOUR_MS, has_tiny_limits=has_tiny_limits)
-        if history.startswith("its clock was ahead"):
-            self.time_is_sure = False
-            self.run(self.restart_without_a_group_clock, HOUR_MS)
-            self.send([(30.0, "stays"), (16.3, "stays")], pause_s=0)
-            self.run(self.restart_without_a_group_clock, 0)
-        if history == "its clock was ahead for a while":
+class TimerTroubles(Timers):
+    @staticmethod
+    def draw_settings(rng, step):
+        has_slave = step != "inherit_future_times" and rng.random() < 0.3
+        return {"seed": rng.getrandbits(32), "has_slave": has_slave, "has_tiny_limits": rng.random() < 0.5}
+
+    def start(self, seed, has_slave, has_tiny_limits):
+        self.begin(seed, has_slave, -HOUR_MS, has_tiny_limits)
+
+    @situation(after=["nothing", "right times"], afterwards=AFTERWARDS)
+    def inherit_future_times(self, after, afterwards):
+        """A master without a group clock, such as Apache's, has stored timers while its wall clock was ahead."""
+        self.time_is_sure = False
+        self.run(self.restart_without_a_group_clock, HOUR_MS)
+        self.send([(30.0, "stays"), (16.3, "stays")], pause_s=0)
+        self.run(self.restart_without_a_group_clock, 0)
+        if after == "right times":
             self.send([(30.0, "stays")], pause_s=0)
             self.run(self.restart_without_a_group_clock, 0)
         self.send(SOME_TIMERS[:3], pause_s=0)
+        self.go_on(afterwards)
 
-    @rule(afterwards=AFTERWARDS)
+    @situation(afterwards=AFTERWARDS)
     def wait_in_cold_files(self, afterwards):
         """The timers and their recalls have left the memory when they are due."""
 
@@ -53,7 +54,7 @@ class TimerTroubles(without_rules(Timers)):
         self.run(forget_the_pages)
         self.go_on(afterwards)
 
-    @rule(trouble=st.sampled_from(["is damaged", "loses its topic", "has a stray recall"]), afterwards=AFTERWARDS)
+    @situation(trouble=[*DAMAGED_AT, "loses its topic", "has a stray recall"], afterwards=["nothing", "a roll"])
     def wait_beside_a_bad_timer(self, trouble, afterwards):
         """A timer of another topic is due together with others. They must not suffer from it."""
 
@@ -71,15 +72,15 @@ class TimerTroubles(without_rules(Timers)):
                 path = f"commitlog/{file_start:020d}"
                 await self.begin_a_new_file()
                 await self.secure()
-                self.host(self.master).disk.flip(path, phy - file_start + 4, 0)  # the record's magic number
+                self.host(self.master).disk.flip(path, phy - file_start + DAMAGED_AT[trouble], 0)
                 self.host(self.master).disk.evict(path)
 
         self.send([(4.0, "stays")], pause_s=0)
         self.run(spoil)
         self.send(SOME_TIMERS, pause_s=0)
-        self.go_on(afterwards.removesuffix(" and a restart").replace("a restart", "nothing") if trouble == "is damaged" else afterwards)
+        self.go_on(afterwards)
 
-    @rule(size=st.sampled_from([0, 0, FILE_BYTES * 2 // 3]), pause_s=PAUSES_S, afterwards=AFTERWARDS)
+    @situation(drawn={"pause_s": [0.05, 2.5, 6]}, size=[0, FILE_BYTES * 2 // 3], afterwards=AFTERWARDS)
     def correct_the_clock_under_dates(self, size, pause_s, afterwards):
         """Timers with dates and delays are stored while all clocks are behind. After the correction the dates are copied."""
 
@@ -95,19 +96,31 @@ class TimerTroubles(without_rules(Timers)):
         self.recall_one(which=0)
         self.go_on(afterwards)
 
-    @rule(large=st.sampled_from([2, 4]), afterwards=AFTERWARDS)
+    @situation(large=[2, 4], afterwards=AFTERWARDS)
     def owe_some_timers(self, large, afterwards):
         self.send([(4.0, "is recalled"), (16.3, "is recalled"), (16.3, "stays")], pause_s=0)
         self.run_out_of_files(large, seconds=3, then_dies=afterwards.endswith("restart"))
         self.go_on(afterwards)
 
-    @rule(share=st.sampled_from([1, 0.5]), afterwards=AFTERWARDS)
+    @situation(share=[1, 0.5], afterwards=AFTERWARDS)
     def recall_between_rolls(self, share, afterwards):
         self.send([(9.2, "stays"), (9.2, "stays"), (9.2, "names a date"), (16.3, "has a twin")], pause_s=0.9)
         self.roll(share, pause_s=0.9)
         self.recall_one(which=0)
         self.recall_one(which=1)
         self.delete_the_old_files()
+        self.go_on(afterwards)
+
+    @situation(skew_ms=[-HOUR_MS, HOUR_MS], steps=[1, 2, 8], afterwards=["nothing", "a restart"])
+    def copy_timers_of_many_eras(self, skew_ms, steps, afterwards):
+        """The clocks are set again and again, and then retention takes the files. So the copies need clocks of their own."""
+        self.skew_ms = skew_ms
+        for _ in range(steps):
+            self.send([(90.0, "stays"), (90.0, "is recalled")], pause_s=0)
+            self.set_clocks(everywhere=True, pause_s=7, then_rolls=False)
+        for _ in range(2):
+            self.send([(30.0, "stays")], pause_s=0)
+            self.delete_the_old_files()
         self.go_on(afterwards)
 
     # --- helpers

@@ -17,6 +17,7 @@ from hypothesis.stateful import initialize, precondition, rule
 
 from property.decisions.broker_pair import STORES, BrokerPair
 from property.decisions.feature_limits import TRANSACTION_LIMITS, limited
+from property.decisions.situations import situation
 from property.machine import SEEDS
 from simulated.broker.harness import numbers
 from simulated.broker.transacting import COMMIT, ROLLBACK, begin, end
@@ -78,6 +79,16 @@ class Transactions(BrokerPair):
         self.run(self.client.send, "T", b"", queue_id=QUEUE_ID)
         self.begin_some(3, "plain")
         self.begin_some(1, "delayed")
+
+    @staticmethod
+    def draw_settings(rng, step):
+        return {
+            "seed": rng.getrandbits(32),
+            "has_slave": False,
+            "store": {"flush_interval_commit_log": 60_000, "message_index_enable": True},
+            "checks": {"transaction_time_out": 1000, "transaction_check_interval": 2000, "transaction_check_max": ENDLESS},
+            "has_tiny_limits": rng.random() < 0.5,
+        }
 
     # --- the producer
 
@@ -198,14 +209,13 @@ class Transactions(BrokerPair):
 
         self.run(lose)
 
-    @rule(
-        kind=st.sampled_from(["plain", *KINDS]),
-        later_ends=st.integers(0, 2),
-        meanwhile=st.sampled_from(["nothing", "nothing", "the disk is full", "checks come"]),
-        how=st.sampled_from(["kill", "switch"]),
-        changes=st.integers(1, 2),
+    @situation(
+        drawn={"kind": ["plain", "plain", "delayed"], "changes": [1, 2]},
+        later_ends=[0, 1, 2],
+        meanwhile=["nothing", "the disk is full", "checks come"],
+        has_key_index=[False, True],
     )
-    def refuse_some_op_records(self, kind, later_ends, meanwhile, how, changes):
+    def refuse_some_op_records(self, kind, later_ends, meanwhile, changes, has_key_index):
         """Two commits fill a file of the log, and the next one cannot be made for their op records. An older transaction stays open."""
 
         async def refuse():
@@ -217,10 +227,12 @@ class Transactions(BrokerPair):
 
         async def change():
             self.end_term()
-            await self.change_master(how)
+            await self.change_master("kill")
             await self.begin_term()
             await trio.sleep(0.1)
 
+        self.config["message_index_enable"] = has_key_index
+        self.run(change)
         self.begin_some(5, kind)
         self.run(refuse)
         if meanwhile == "the disk is full":
@@ -229,6 +241,7 @@ class Transactions(BrokerPair):
             self.finish_some([(COMMIT, "is told")] * later_ends, skips=1, pause_s=0)
             self.run(change)
 
+    @situation(drawn={"pause_s": [0, 2.5]}, kind=list(KINDS))
     @precondition(lambda self: not self.slave)
     @rule(kind=st.sampled_from(["plain", *KINDS]), pause_s=PAUSES_S)
     def part_a_commit_from_its_op_record(self, kind, pause_s):
