@@ -78,7 +78,12 @@ def clock_ahead_ms(message: StoredMessage) -> int:
 
 def first_offset(message: StoredMessage) -> int | None:
     """The queue offset that a timer or recall had before its first roll. None if a rolled copy does not say it, as Apache's do not."""
-    if TIMER_ROLL_TIMES not in message.properties:
-        return message.queue_offset
-    text = message.properties.get(FIRST_OFFSET, "")
+    return first_offset_in(message.properties, message.queue_offset)
+
+
+def first_offset_in(properties: Mapping[str, str], queue_offset: int) -> int | None:
+    """`first_offset` of the record that has these properties and this queue offset."""
+    if TIMER_ROLL_TIMES not in properties:
+        return queue_offset
+    text = properties.get(FIRST_OFFSET, "")
     return int(text) if text.isdecimal() and len(text) < 19 else None

@@ -3,7 +3,7 @@
 A master has one census for timers and delayed messages, and one for half messages. `serving.reports.waiting` asks them.
 
 The consume queue does not tell a message's target topic: only the record does. So the census reads each waiting record once, on demand,
-and remembers 22 bytes of it. Sends and deliveries do not update the census. It divides each queue into blocks of `BLOCK` offsets, and
+and remembers 30 bytes of it. Sends and deliveries do not update the census. It divides each queue into blocks of `BLOCK` offsets, and
 finds the changes by comparing each block's version with that of the last update.
 
 A *recall* is a record that cancels a timer. A *mark* here is the hash that a timer and its recall have in common (`recall_mark`).
@@ -40,6 +40,7 @@ from trmq.message import (
     decode_properties,
 )
 from trmq.runtime.signals import paced
+from trmq.wire.recall import first_offset_in
 
 BLOCK = 4096
 """The queue offsets in one block, as in the heap of timers."""
@@ -47,6 +48,8 @@ READ_AT_ONCE = 16
 """The records that one call of `_read` reads."""
 RECALLS_AT_ONCE = 32_768
 """About so many marks are compared in one pass. A larger dict would take too long to grow."""
+BEHIND_ALL = 1 << 62
+"""A queue offset beyond all records."""
 NO_TOPIC = 0
 """The topic number of a record that will reach no topic: it is damaged, recalled or a recall, or its topic was deleted."""
 
@@ -62,6 +65,8 @@ class Judged(NamedTuple):
     """The `recall_mark` of a timer or a recall. 0 for other records."""
     is_rolled: bool
     """It is a rolled copy of a timer."""
+    first: int = 0
+    """The queue offset of a timer or a recall before its first roll. A recall cancels only the timers with a lower one."""
 
 
 NOTHING = Judged(NO_TOPIC, 0, 0, is_rolled=False)
@@ -115,6 +120,7 @@ class _Block:
     topics: array[int]
     orders: array[int]
     marks: array[int]
+    firsts: array[int]
     counts: Counter[int] = attrs.Factory(Counter)
     """The number of records, by topic number."""
 
@@ -226,14 +232,14 @@ class Census:
         new = []
         async for offset in paced(sorted(part.offsets())):
             if old is not None and (at := known.get(offset - part.start)) is not None:
-                _append(block, offset, old.topics[at], old.orders[at], old.marks[at])
+                _append(block, offset, old.topics[at], old.orders[at], old.marks[at], old.firsts[at])
             else:
                 new.append(offset)
         async for first in paced(range(0, len(new), READ_AT_ONCE)):
-            for offset, (topic, order, mark, is_rolled) in await self._read_some(part, new[first : first + READ_AT_ONCE]):
-                _append(block, offset, topic, order, mark)
+            for offset, (topic, order, mark, is_rolled, first_offset) in await self._read_some(part, new[first : first + READ_AT_ONCE]):
+                _append(block, offset, topic, order, mark, first_offset)
                 if mark and (part.recalls or is_rolled):
-                    _append(special, offset, topic, order, mark)
+                    _append(special, offset, topic, order, mark, first_offset)
         block.counts = Counter(block.topics)
         if old is not None:
             self._totals.subtract(old.counts)
@@ -263,15 +269,17 @@ class Census:
         for offset in offsets:
             phy, size, code = UNIT.unpack_from(units, (offset - first) * UNIT_SIZE)
             record = read(phy, size) if size > 0 else None
-            found.append((offset, NOTHING if record is None else self._judge(part, record, phy, code)))
+            found.append((offset, NOTHING if record is None else self._judge(part, record, offset, phy, code)))
         return found
 
-    def _judge(self, part: Part, record: memoryview, phy: int, code: int) -> Judged:
+    def _judge(self, part: Part, record: memoryview, offset: int, phy: int, code: int) -> Judged:
         """Find a record's target topic, order and mark. A new topic gets its number here. `code` is the tag code of the unit."""
         properties = decode_properties(properties_of([record])[0])
+        first = first_offset_in(properties, offset)
         # A part of recalls also has rolled copies. They get no mark here, so they cancel nothing.
         if part.recalls:
-            return Judged(NO_TOPIC, 0, recall_mark(properties) if TIMER_DEL_UNIQKEY in properties else 0, is_rolled=False)
+            mark = recall_mark(properties) if TIMER_DEL_UNIQKEY in properties else 0
+            return Judged(NO_TOPIC, 0, mark, is_rolled=False, first=BEHIND_ALL if first is None else first)
         if (topic := properties.get(REAL_TOPIC)) is None or self._deleted.covers(topic, phy):
             return NOTHING
         if topic not in self._numbers:
@@ -282,12 +290,13 @@ class Census:
             return Judged(self._numbers[topic], code if part.topic == SCHEDULE_TOPIC else phy, 0, is_rolled=False)
         if not CODE_MIN <= code <= CODE_MAX:  # Apache's broker has written the unit
             code = timer_code(properties, store_time(record) or 0) or 0
-        return Judged(self._numbers[topic], code >> KIND_BITS, recall_mark(properties), is_rolled=TIMER_ROLL_TIMES in properties)
+        is_rolled = TIMER_ROLL_TIMES in properties
+        return Judged(self._numbers[topic], code >> KIND_BITS, recall_mark(properties), is_rolled, first or 0)
 
     async def _cancel(self, recalls: list[_Block], rolled: list[_Block]) -> None:
         """Stop counting the timers that are recalled. The arguments are the results of `_read_block`, and are emptied.
 
-        A recalled timer stays in its queue until it is due. A new recall cancels the timers with its mark that are earlier in the queue. A
+        A recalled timer stays in its queue until it is due. A new recall cancels the timers with its mark that were sent before it. A
         rolled copy can be later than its recall, so each new copy is compared with all recalls.
         """
         blocks = list(self._blocks.values())
@@ -298,14 +307,14 @@ class Census:
         while copies := await _take_marks(rolled):
             recalled: dict[int, int] = {}
             async for block in paced(block for block in blocks if block.part.recalls):
-                recalled |= {mark: copies[mark] + 1 for mark in copies.keys() & block.marks}
+                _keep_highest(recalled, compress(zip(block.marks, block.firsts, strict=True), map(copies.__contains__, block.marks)))
             async for block in paced(timers if recalled else ()):
                 self._strike(block, recalled)
 
     def _strike(self, block: _Block, below: Mapping[int, int]) -> None:
-        """Stop counting each timer of the block whose mark is in `below`, if its queue offset is less than the value there."""
+        """Stop counting each timer of the block whose mark is in `below`, if its first offset is less than the value there."""
         for at in compress(range(len(block.marks)), map(below.__contains__, block.marks)):
-            if (topic := block.topics[at]) != NO_TOPIC and block.part.start + block.places[at] < below[block.marks[at]]:
+            if (topic := block.topics[at]) != NO_TOPIC and block.firsts[at] < below[block.marks[at]]:
                 block.topics[at] = NO_TOPIC
                 block.counts[topic] -= 1
                 self._totals[topic] -= 1
@@ -328,21 +337,29 @@ def parts_of(topic: str, queue_id: int, offsets: range) -> Iterator[Part]:
 
 
 def _empty(part: Part) -> _Block:
-    return _Block(part, array("H"), array("I"), array("q"), array("q"))
+    return _Block(part, array("H"), array("I"), array("q"), array("q"), array("q"))
 
 
-def _append(block: _Block, offset: int, topic: int, order: int, mark: int) -> None:
+def _append(block: _Block, offset: int, topic: int, order: int, mark: int, first: int) -> None:
     block.places.append(offset - block.part.start)
     block.topics.append(topic)
     block.orders.append(order)
     block.marks.append(mark)
+    block.firsts.append(first)
+
+
+def _keep_highest(highest: dict[int, int], pairs: Iterable[tuple[int, int]]) -> None:
+    """Add pairs of a mark and an offset to `highest`, which has the highest offset of each mark."""
+    for mark, offset in pairs:
+        if offset > highest.get(mark, -1):
+            highest[mark] = offset
 
 
 async def _take_marks(blocks: list[_Block]) -> dict[int, int]:
-    """Remove blocks from the end of the list until they have `RECALLS_AT_ONCE` marks. Returns the queue offset for each mark."""
+    """Remove blocks from the end of the list until they have `RECALLS_AT_ONCE` marks. Returns the highest `first` of each."""
     marks: dict[int, int] = {}
     while blocks and len(marks) < RECALLS_AT_ONCE:
         block = blocks.pop()
-        marks.update(zip(block.marks, map(block.part.start.__add__, block.places), strict=True))
+        _keep_highest(marks, zip(block.marks, block.firsts, strict=True))
         await trio.lowlevel.checkpoint()
     return marks
