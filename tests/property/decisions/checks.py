@@ -13,7 +13,7 @@ from hypothesis.stateful import initialize, precondition, rule
 
 from property.decisions.broker_pair import BrokerPair
 from property.decisions.feature_limits import TRANSACTION_LIMITS, limited
-from property.decisions.situations import situation
+from property.decisions.situations import HIGH_OFFSET, situation
 from property.machine import SEEDS
 from simulated.broker.harness import Client
 from simulated.broker.transacting import COMMIT, ROLLBACK, begin, end
@@ -203,6 +203,8 @@ class Checks(BrokerPair):
         """Two transactions are discarded, and then the checker knows that they are committed. An operator resumes each several times."""
         self.config["message_index_enable"] = has_key_index
         self.restart_the_broker("close", intervals=0)
+        if repeats_at_once and not restarts:
+            self.run(self.roll_back_many)
         ids = [self.new_id(), self.new_id()]
         for id in ids:
             self.run(begin, self.client, id)
@@ -249,6 +251,11 @@ class Checks(BrokerPair):
         if not was_at_work or self.at_work.pop(id, None) is not None:
             self.note(WorkDone, id, outcome == COMMIT, 0)
             self.note(OutcomeTold, id)
+
+    async def roll_back_many(self):
+        """Bring the half queue to high offsets."""
+        for _ in range(HIGH_OFFSET):
+            await end(self.client, await begin(self.client, self.new_id()), ROLLBACK)
 
     async def restart_all(self, how):
         were_connected = bool(self.producers)

@@ -10,8 +10,8 @@ import trio
 
 from property.decisions.broker_pair import FILE_BYTES
 from property.decisions.pop_groups import PopGroup
-from property.decisions.pops import INVISIBLE_MAX_S, ORDERLY, PLAIN, Pops
-from property.decisions.situations import situation
+from property.decisions.pops import INVISIBLE_MAX_S, ORDERLY, PLAIN, QUEUE_IDS, Pops
+from property.decisions.situations import fill_queues, situation
 from simulated.broker.popping import ack, pop
 from trmq.broker.features.pop.journal import Replay
 from trmq.broker.features.pop.snapshots import SNAPSHOT_S, Snapshots
@@ -45,18 +45,22 @@ class PopTroubles(Pops):
             "has_slave": step.startswith("stand_in") or rng.random() < 0.2,
             "pop_fields": fields | {"initMode": FROM_FIRST},
             "has_tiny_limits": step == "work_during_snapshots" or rng.random() < 0.5,
+            "has_high_offsets": not step.startswith(("stand_in", "start_at")) and rng.random() < 0.3,
         }
 
-    def start(self, seed, has_slave, pop_fields, has_tiny_limits):
+    def start(self, seed, has_slave, pop_fields, has_tiny_limits, has_high_offsets):
         super().start(seed, has_slave, {"mapped_file_size_commit_log": FILE_BYTES}, 1, pop_fields, has_tiny_limits)
         self.commits_with_pulls = False
+        if has_high_offsets:
+            self.run(fill_queues, self.broker, "T", QUEUE_IDS, {})
+            self.remove_the_messages("the log expires", [0, 0, 1, 0])
         self.take(PLAIN, ["ack", "keep"], invisible_s=1, loses_an_answer=False, pause_s=1.1)
 
     # --- last attempts
 
-    @situation(drawn={"how": RESTARTS}, meanwhile=["a write is blocked", "an ack comes", "the group is reset", "the log is cold"])
+    @situation(meanwhile=["a write is blocked", "an ack comes", "the group is reset", "the log is cold"], how=[None, "kill"])
     def give_up(self, meanwhile, how):
-        """Something happens while messages become dead letters. Then the master changes."""
+        """Something happens while messages become dead letters. Then the master may change."""
         self.send([0, 1, 0])
         self.use_all_attempts(last_invisible_s=1)
         if meanwhile == "the log is cold":
@@ -69,7 +73,13 @@ class PopTroubles(Pops):
                     self.ack_late(back=0)
                 elif meanwhile == "the group is reset":
                     self.move_a_group(PLAIN, "a reset", share=0)
-        self.change_the_master(how)
+        if how is not None:
+            self.change_the_master(how)
+
+    @situation(seconds=[1, SNAPSHOT_S + 2], how=[None, "kill"])
+    def give_up_while_the_disk_is_full(self, seconds, how):
+        self.send([0, 1, 0])
+        self.fill_the_disk(["keep"], seconds, how, gives_up=True)
 
     @situation(is_second_time=[False, True], how=["kill", "switch"])
     def give_up_under_the_next_master(self, is_second_time, how):

@@ -7,6 +7,19 @@ import random
 from collections import Counter
 from itertools import product
 
+from trmq.broker.services.write.put_hooks import PutRequest
+
+HIGH_OFFSET = 260
+"""Python shares the integers up to 256. Code that compares offsets by identity fails only above that."""
+
+
+async def fill_queues(broker, topic, queue_ids, properties):
+    """Store `HIGH_OFFSET` empty messages for each of these queues."""
+    for queue_id in queue_ids:
+        for _ in range(HIGH_OFFSET):
+            broker.opened.appender.put(PutRequest(topic, queue_id, b"", properties))
+    await broker.opened.commit()
+
 
 def situation(drawn=None, **variants):
     """Mark a step. It is played with each combination of the `variants`, and with one of the values of each argument in `drawn`."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 
 from property.decisions.broker_pair import FILE_BYTES
-from property.decisions.situations import situation
+from property.decisions.situations import fill_queues, situation
 from property.decisions.timers import HOUR_MS, Timers
 from simulated.broker.timed import recall
 from trmq.log.durability import clock_file
@@ -20,10 +20,15 @@ class TimerTroubles(Timers):
     @staticmethod
     def draw_settings(rng, step):
         has_slave = step != "inherit_future_times" and rng.random() < 0.3
-        return {"seed": rng.getrandbits(32), "has_slave": has_slave, "has_tiny_limits": rng.random() < 0.5}
+        sizes = rng.choice(["usual", "tiny limits"] if step == "inherit_future_times" else ["usual", "tiny limits", "high offsets"])
+        return {"seed": rng.getrandbits(32), "has_slave": has_slave, "sizes": sizes}
 
-    def start(self, seed, has_slave, has_tiny_limits):
-        self.begin(seed, has_slave, -HOUR_MS, has_tiny_limits)
+    def start(self, seed, has_slave, sizes):
+        self.begin(seed, has_slave, -HOUR_MS, has_tiny_limits=sizes == "tiny limits")
+        if sizes == "high offsets":
+            self.run(self.client.send, "Other", b"")
+            self.run(fill_queues, self.broker, "Other", [0], {"TIMER_DELAY_MS": "1500"})
+            self.run(trio.sleep, 2)
 
     @situation(after=["nothing", "right times"], afterwards=AFTERWARDS)
     def inherit_future_times(self, after, afterwards):
@@ -109,6 +114,17 @@ class TimerTroubles(Timers):
         self.recall_one(which=0)
         self.recall_one(which=1)
         self.delete_the_old_files()
+        self.go_on(afterwards)
+
+    @situation(rolls_between=[False, True], afterwards=AFTERWARDS)
+    def send_again_for_the_same_time(self, rolls_between, afterwards):
+        """A recall cancels only what was sent before it, also if the next timer has the same key and date."""
+        id = self.run(self.store, 9.5, is_date=True)
+        self.run(self.recall, id)
+        if rolls_between:
+            self.roll(1, pause_s=0.05)
+        self.run(lambda: self.store(self.last_due - trio.current_time(), key=id, is_date=True))
+        self.run(self.secure)
         self.go_on(afterwards)
 
     @situation(skew_ms=[-HOUR_MS, HOUR_MS], steps=[1, 2, 8], afterwards=["nothing", "a restart"])

@@ -146,6 +146,10 @@ def added_at_an_offset(stopped):
     return [moving.GroupAdded((("g", 0, 5),), (stopped,))]
 
 
+def answered_at_once(is_empty):
+    return timeline(pop.JobSent(1, 1, 0), pop.JobsAwaited(5, 5, "g", False, 16, 1, is_empty))
+
+
 EDGES = [
     Edge("P-TMR-1", "35 s after wrong clocks", early(until=66), early(until=64)),
     Edge("P-TMR-4", "35 s after wrong clocks", early(until=66), early(until=64)),
@@ -187,6 +191,7 @@ EDGES = [
     Edge("P-POP-4", "an orderly group", popped_beyond(orderly=True), popped_beyond(orderly=False)),
     Edge("P-POP-6", "a short absence", no_pop_at_the_slave(away_s=9), no_pop_at_the_slave(away_s=11)),
     Edge("P-POP-6", "older messages have expired", no_pop_at_the_slave(may_lack_older=True), no_pop_at_the_slave()),
+    Edge("P-POP-7", "an answer with a message", answered_at_once(is_empty=False), answered_at_once(is_empty=True)),
     Edge("P-RATE-1", "a burst", burst(20), burst(21)),
     Edge("P-RATE-3", "a burst", burst(20), burst(21)),
     Edge("P-RATE-3", "a large batch", singles_after_a_large_batch(0.2), singles_after_a_large_batch(0.19)),
