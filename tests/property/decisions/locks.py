@@ -8,7 +8,8 @@ import trio
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
-from property.decisions.broker_pair import CHANGES, SLAVE_IDS, STORES, BrokerPair
+from property.decisions.broker_pair import CHANGES, FILE_BYTES, SLAVE_IDS, STORES, BrokerPair
+from property.decisions.situations import situation
 from property.machine import SEEDS
 from trmq.broker.tables import locks
 from trmq.wire.bodies import decode_body, encode_body
@@ -45,12 +46,16 @@ class Locks(BrokerPair):
         store=STORES,
         locks_max=st.sampled_from([locks.LOCKS_MAX, FEW_LOCKS]),
     )
-    def start(self, seed, has_slave, store, locks_max):
+    def start(self, seed, has_slave, store, locks_max=locks.LOCKS_MAX):
         self.open(seed, has_slave=has_slave, **store)
         self._trio.stack.enter_context(patch.object(locks, "LOCKS_MAX", locks_max))
         self.queue_ids = QUEUE_IDS
         self.run(self.catch_up)
         self.lock("ann", "g", [0, 1], pause_s=0)
+
+    @staticmethod
+    def draw_settings(rng, step):
+        return {"seed": rng.getrandbits(32), "has_slave": True, "store": {"mapped_file_size_commit_log": FILE_BYTES}}
 
     # --- the members
 
@@ -67,6 +72,7 @@ class Locks(BrokerPair):
         for _ in range(times):
             self.lock(member, "g", queues, every_s)
 
+    @situation(member=["ann"], meanwhile=["others come and go", "the log expires"], every_s=[LEASE_S - 5, RENEWAL_S], how=["promotion"])
     @rule(
         member=MEMBERS,
         meanwhile=st.sampled_from(["others come and go", "the log expires"]),
@@ -121,6 +127,26 @@ class Locks(BrokerPair):
     @rule()
     def fill_a_file(self):
         self.run(self.begin_a_new_file)
+
+    @situation(drawn={"member": ["ann", "bob"]}, queues=[[2], [1, 2]], how=["promotion", "switch", "kill"])
+    def lock_behind_a_blocked_write(self, member, queues, how):
+        """The operating system holds one write of the log for a moment, and the record of the grant has no room behind it."""
+
+        async def block():
+            disk = self.host(self.master).disk
+            other = await self.connect("other")
+            with patch("trmq.log.commitlog.commit_log.HELD_BYTES_MAX", 0):
+                async with trio.open_nursery() as nursery:
+                    disk.hold = lambda: 0.4
+                    nursery.start_soon(other.send, "Other", b"")
+                    await trio.sleep(0.1)
+                    disk.hold = None
+                    await self.ask_for(member, "g", queues, self.master)
+
+        self.run(self.catch_up)
+        self.run(block)
+        self.run(self.copy_the_locks)
+        self.change_the_master(how, "dan", pause_s=0)
 
     @rule(how=CHANGES, rival=MEMBERS, pause_s=st.sampled_from([0, 0, 9, 22]))
     def change_the_master(self, how, rival, pause_s):

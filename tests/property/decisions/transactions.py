@@ -16,13 +16,15 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
 from property.decisions.broker_pair import STORES, BrokerPair
+from property.decisions.feature_limits import TRANSACTION_LIMITS, limited
+from property.decisions.situations import situation
 from property.machine import SEEDS
 from simulated.broker.harness import numbers
 from simulated.broker.transacting import COMMIT, ROLLBACK, begin, end
 from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.features.transactions.service import ORPHANS_A_STEP
 from trmq.common.record import decode_records
-from trmq.errors import ConnectionLost
+from trmq.errors import ConnectionLost, DiskFull
 from trmq.message import CHECK_MAX_TOPIC, OP_HALF_TOPIC, encode_host, message_id
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PULL_SUSPEND
@@ -61,9 +63,10 @@ class Transactions(BrokerPair):
     }
     CLAUSES = ("P-TXN-1", "P-TXN-2", "P-TXN-3", "P-TXN-4")
 
-    @initialize(seed=SEEDS, has_slave=st.booleans(), store=STORES, checks=CHECKS)
-    def start(self, seed, has_slave, store, checks):
+    @initialize(seed=SEEDS, has_slave=st.booleans(), store=STORES, checks=CHECKS, has_tiny_limits=st.booleans())
+    def start(self, seed, has_slave, store, checks, has_tiny_limits):
         self.open(seed, has_slave=has_slave, **store, **checks)
+        self._trio.stack.enter_context(limited(TRANSACTION_LIMITS if has_tiny_limits else {}))
         self.numbers = count()
         self.at_work = {}
         """The transactions whose own work has not ended: id -> the answer to the half message, and its delay."""
@@ -76,6 +79,16 @@ class Transactions(BrokerPair):
         self.run(self.client.send, "T", b"", queue_id=QUEUE_ID)
         self.begin_some(3, "plain")
         self.begin_some(1, "delayed")
+
+    @staticmethod
+    def draw_settings(rng, step):
+        return {
+            "seed": rng.getrandbits(32),
+            "has_slave": False,
+            "store": {"flush_interval_commit_log": 60_000, "message_index_enable": True},
+            "checks": {"transaction_time_out": 1000, "transaction_check_interval": 2000, "transaction_check_max": ENDLESS},
+            "has_tiny_limits": rng.random() < 0.5,
+        }
 
     # --- the producer
 
@@ -196,6 +209,39 @@ class Transactions(BrokerPair):
 
         self.run(lose)
 
+    @situation(
+        drawn={"kind": ["plain", "plain", "delayed"], "changes": [1, 2]},
+        later_ends=[0, 1, 2],
+        meanwhile=["nothing", "the disk is full", "checks come"],
+        has_key_index=[False, True],
+    )
+    def refuse_some_op_records(self, kind, later_ends, meanwhile, changes, has_key_index):
+        """Two commits fill a file of the log, and the next one cannot be made for their op records. An older transaction stays open."""
+
+        async def refuse():
+            with patch("trmq.broker.features.transactions.half.op_record", side_effect=DiskFull("no room for another file")):
+                await self.finish([(COMMIT, "is told")] * 2, skips=1)
+                # Without the key index, one op record must be able to name all that are missing.
+                if meanwhile == "checks come" and self.config["message_index_enable"]:
+                    await trio.sleep(self.config["transaction_time_out"] / 1000 + 0.5)
+
+        async def change():
+            self.end_term()
+            await self.change_master("kill")
+            await self.begin_term()
+            await trio.sleep(0.1)
+
+        self.config["message_index_enable"] = has_key_index
+        self.run(change)
+        self.begin_some(5, kind)
+        self.run(refuse)
+        if meanwhile == "the disk is full":
+            self.fill_the_disk(0, [(COMMIT, "is told")], seconds=0.1, pause_s=1.2)
+        for _ in range(changes):
+            self.finish_some([(COMMIT, "is told")] * later_ends, skips=1, pause_s=0)
+            self.run(change)
+
+    @situation(drawn={"pause_s": [0, 2.5]}, kind=list(KINDS))
     @precondition(lambda self: not self.slave)
     @rule(kind=st.sampled_from(["plain", *KINDS]), pause_s=PAUSES_S)
     def part_a_commit_from_its_op_record(self, kind, pause_s):
