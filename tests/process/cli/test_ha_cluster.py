@@ -6,6 +6,8 @@ import pytest
 import trio
 
 import trmq
+from simulated.broker.pair import Pair
+from simulated.broker.timed import later, recall
 from simulated.client.lab import NAMES, running, take
 from trmq.cli.tools.ha import show_groups
 from trmq.cli.tools.ha_cluster import forget_group
@@ -87,6 +89,24 @@ async def test_an_unfinished_message_is_known_after_a_restart(autojump_clock, mo
         await trio.sleep(40 if case == "found after the start" else 1)
         lab.crash()
         await trio.sleep(1)
+        with pytest.raises(ConfigError, match="was not drained"):
+            await forget_group(mq, "a")
+
+
+@pytest.mark.parametrize("case", ["another is recalled twice", "it is rolled"])
+async def test_a_pending_timer_keeps_its_group_from_being_retired(autojump_clock, case):
+    async with running() as lab, lab.connect() as mq:
+        client = await Pair(lab).client()
+        await later(client, 3600, UNIQ_KEY="pending")
+        if case == "it is rolled":
+            lab.brokers["a"].opened.timers.roll(lab.brokers["a"].store.max_phy)
+        else:
+            handle = await later(client, 3600, UNIQ_KEY="recalled")
+            for _ in range(2):
+                assert (await recall(client, handle)).code == 0
+        await trio.sleep(40)
+        lab.brokers["a"].stop()
+        await trio.sleep(10)
         with pytest.raises(ConfigError, match="was not drained"):
             await forget_group(mq, "a")
 

@@ -66,10 +66,10 @@ async def _has_waiting(opened: OpenStore) -> bool:
     for level in list(opened.delay.levels):
         if await _end_of(opened.store, SCHEDULE_TOPIC, level.queue_id) > level.offset:
             return True
-    timers = () if opened.timers.pending is None else opened.timers.pending.parts()
-    # A `census.Part` describes the waiting records of one block of a queue, and `size` is their number. With `recalls`, they are records
-    # that cancel timers. Each of those is taken to cancel one pending timer: the records are not read to check that.
-    return sum(-part.size if part.recalls else part.size for part in timers) > 0 or any(opened.transactions.parts())
+    # A recalled timer counts until it is due. The recalls cannot be subtracted, because one may be repeated or cancel nothing.
+    pending = opened.timers.pending
+    has_timers = pending is not None and (any(pending.timers.values()) or bool(pending.progress.owed))
+    return has_timers or any(opened.transactions.parts())
 
 
 async def _has_unread(opened: OpenStore, opened_max: int | None) -> bool | None:
