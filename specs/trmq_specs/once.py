@@ -60,9 +60,14 @@ NOTICE_S = 0.1
 
 @recorded
 class CallMade(FeatureEvent):
-    """A program has given trmq's producer a message for one queue. If it gives the same message twice, both calls have its `id`."""
+    """A program has given trmq's producer a message for one queue. If it gives the same message twice, both calls have its `id`.
+
+    `under_way`: so many earlier sends to that broker have not ended, those that wait included. The client's window takes `sends_max`.
+    """
 
     id: str
+    under_way: int = 0
+    sends_max: int = 1024
 
 
 @recorded
@@ -256,9 +261,11 @@ def finds_the_new_master(history: History) -> Witnesses:
     "P-ONCE-6",
     "In a group that elects its master, each send of trmq's producer to a chosen queue is stored at most once, although no broker has a "
     "window. After a success it has a record of its own at the offset of the answer. The queue has the sends in the order of their calls. "
-    "A failed send is not stored unless its error says that it may be. Without a wait for the window, it fails within its timeout. "
+    "A failed send is not stored unless its error says that it may be. It fails within its timeout, not counting retry_in_group "
+    "and the waits for the window, for a route, and for the answer whether a broker honours a delay. "
     "This requires trmq's brokers, faults that the group survives, and a repeat within clientSendTimeoutMs and 1 s of the master's log. "
-    "Concurrent sends can overtake each other if they wait in the client for a route, or for the compression of a large body.",
+    "Concurrent sends can overtake each other if they wait in the client: for a route, for the compression of a large body, or because "
+    "1,024 sends or 4 MiB are under way to their broker.",
     source=SOURCE,
     mutants=("the_producer_marks_no_repeat", "the_producer_repeats_backwards"),
     upstream="a retry can store a second copy",
@@ -266,10 +273,16 @@ def finds_the_new_master(history: History) -> Witnesses:
     visible="client",
 )
 def a_repeat_is_stored_once(history: History) -> Witnesses:
+    """A message has no place in the order if one of its calls may have waited for the window. All else is judged for every call."""
+    calls = Counter(call.id for call in history.all(CallMade))
+    may_have_waited = {call.id for call in history.all(CallMade) if call.under_way >= call.sends_max}
     for queue in history.all(CallsListed):
+        for id, copies in Counter(queue.ids).items():
+            yield f"{copies} copies of {id}", copies <= calls[id]
         later_calls = (call.id for call in history.all(CallMade))
         for offset, id in enumerate(queue.ids):
-            yield f"{id} at offset {offset}", id in later_calls  # this consumes the calls up to the match
+            if id not in may_have_waited:
+                yield f"{id} at offset {offset}", id in later_calls  # this consumes the calls up to the match
         # Each success takes its record out of this table, so two calls cannot share one record.
         unclaimed = dict(enumerate(queue.ids))
         for call in history.all(CallEnded):

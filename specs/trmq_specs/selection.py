@@ -206,10 +206,10 @@ def sends_get_through(history: History) -> Witnesses:
 
 @clause(
     "P-Q-4",
-    "While its timeout lasts, a send of trmq's producer goes on until it is stored, is finally refused, or has had 1 + retries tries. A "
-    "send to a fixed queue has one try, or two if its queue was removed. A try does not count if it met a change of master, a rate limit "
-    "or a moved queue. Connecting leaves each later try an equal share of the time. The outcome is called unknown exactly if a failed try "
-    "may have stored the message.",
+    "While its timeout lasts, a send of trmq's producer without retry_in_group goes on until it is stored, is finally refused, or has had "
+    "1 + retries tries. With retry_not_ok, only SEND_OK counts as stored. A send to a fixed queue has one try, or two if its queue was "
+    "removed. A try does not count if it met a change of master, a rate limit or a moved queue. Connecting leaves each later try an equal "
+    "share of the time. The outcome is called unknown exactly if a failed try may have stored the message.",
     source="org.apache.rocketmq.client.impl.producer.DefaultMQProducerImpl",
     mutants=("a_rate_limit_uses_up_a_try",),
     upstream="each try counts",
@@ -236,7 +236,8 @@ def a_send_has_its_tries(history: History) -> Witnesses:
     "P-Q-5",
     "Each try of trmq's producer goes to a broker that this send has not tried, that is up, and that is not known to be slow. If there is "
     "none, it accepts first a slow broker, then one that is down, and last one that it has tried. A tried broker counts as new if it "
-    "answers while all others are silent.",
+    "answers while all others are silent. That excludes a send to a fixed queue, a repeat that waits for its group's next master, a retry "
+    "with retry_in_group, and a try that finds its broker's window full.",
     source="org.apache.rocketmq.client.latency.MQFaultStrategy",
     mutants=("a_timeout_is_forgotten",),
     upstream="avoids only the broker that failed last",

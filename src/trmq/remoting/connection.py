@@ -286,18 +286,9 @@ class Connection:
     # --- outgoing requests
 
     async def request(
-        self,
-        code: int,
-        fields: Header | Mapping[str, str] | None = None,
-        body: Buffer = b"",
-        *,
-        timeout: float,
-        mark: str | None = None,
-        at_once: bool = False,
+        self, code: int, fields: Header | Mapping[str, str] | None = None, body: Buffer = b"", *, timeout: float, mark: str | None = None
     ) -> Command:
         """Send a request and wait for its answer, with any code. `timeout` in seconds. `mark` is one of `wire.repeat`.
-
-        With `at_once`, it does not wait for room in the outbox, where a later request could pass it. The caller must then limit its bytes.
 
         Raises `RequestTimeout` or `ConnectionLost`, definite if no byte of the request left this host.
         """
@@ -306,7 +297,7 @@ class Connection:
         signed = fields if self.signer is None else self.signer.sign(code, fields_of(fields), body)
         frame = encode_request(code, opaque, signed, body, mark=mark)
         deadline = trio.current_time() + timeout
-        has_room = at_once or (not self._line and self._outbox_bytes <= self._limits.outbox_bytes_high)
+        has_room = not self._line and self._outbox_bytes <= self._limits.outbox_bytes_high
         if not has_room:
             with trio.move_on_at(deadline):
                 await self._room()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from contextlib import contextmanager
 from itertools import count
 from unittest.mock import patch
 
@@ -42,6 +43,8 @@ class RepeatingProducer(SimulatedMachine):
         """Sends beyond `sends_max` wait in the client for their turn."""
         self.events = []
         self.numbers = count()
+        self.under_way = 0
+        """The sends to `QUEUE` that have not ended."""
         self.errors_elsewhere = {}
         """The error of each call to the topic "Other", or ""."""
         self.has_armed_resets = False
@@ -218,9 +221,9 @@ class RepeatingProducer(SimulatedMachine):
     async def call_in_a_hurry(self):
         id = f"m{next(self.numbers)}"
         due = trio.current_time() + SHORT_S
-        self.events.append(CallMade(id))
         try:
-            result = await self.producer.send("T", id, queue=QUEUE, timeout=SHORT_S)
+            with self.calling([id]):
+                result = await self.producer.send("T", id, queue=QUEUE, timeout=SHORT_S)
         except trmq.SendFailed as error:
             self.events.append(CallEnded(id, None, False, str(error), error.unknown, overtime_s=trio.current_time() - due))
         else:
@@ -235,16 +238,26 @@ class RepeatingProducer(SimulatedMachine):
                 await trio.sleep(max(pause_s, 1e-6))  # Trio starts the tasks of one step in any order
 
     async def call(self, ids, is_one_failover, message=None):
-        self.events += [CallMade(id) for id in ids]
         try:
-            if len(ids) > 1:
-                first = await self.producer.send_batch("T", ids, queue=QUEUE)
-            else:
-                first = await self.producer.send(message or self.producer.prepare("T", ids[0]), queue=QUEUE)
+            with self.calling(ids):
+                if len(ids) > 1:
+                    first = await self.producer.send_batch("T", ids, queue=QUEUE)
+                else:
+                    first = await self.producer.send(message or self.producer.prepare("T", ids[0]), queue=QUEUE)
         except trmq.TrmqError as error:
             self.events += [CallEnded(id, None, is_one_failover, str(error)) for id in ids]
         else:
             self.events += [CallEnded(id, offset, is_one_failover) for offset, id in enumerate(ids, first.offset)]
+
+    @contextmanager
+    def calling(self, ids):
+        """Record one send of these messages, and count it as under way during the block."""
+        self.events += [CallMade(id, self.under_way, window.SENDS_MAX) for id in ids]
+        self.under_way += 1
+        try:
+            yield
+        finally:
+            self.under_way -= 1
 
     # --- faults
 

@@ -40,7 +40,6 @@ from trmq.wire.headers import Header
 from trmq.wire.repeat import ORIGINS_MAX, RETURNED_AS, UNIQUE_MARK, client_origin
 
 from .publish_routes import HAND_OVER_S, LOOK_S
-from .turns import Turns
 
 EARLIER_TRIES_S = 2 * LAST_ANSWERS_S
 """How long a backlog waits for the tries that are still open at the former master. By then that connection is reset."""
@@ -110,8 +109,6 @@ class Backlog:
         self._broken = broken
         self.waiting: dict[Carried, None] = {}
         """The requests that wait for a master, as an ordered set. A posted request is not in it."""
-        self.turns = Turns()
-        """The sends to fixed queues that wait for room in the window. They were called after those in `waiting`."""
         self._open: dict[int, str] = {}
         """Call number -> broker address, for the open tries that must stay ahead of later ones."""
         self._address = ""
@@ -219,7 +216,6 @@ class Backlog:
                     await catch_up(request.changed, request.deadline)
         finally:
             self.waiting.pop(request, None)
-            self.turns.leave(request.number)  # a caller that goes on takes this place again, before any other task runs
             if request.post is not None:
                 # The time is over, or the caller is cancelled, while a try is open. The broker may still store the request.
                 self._close(request)
@@ -282,16 +278,15 @@ class Backlog:
     def _post_all(self, address: str, conn: Connection) -> None:
         """Post the waiting requests in the order of their calls, and wake their callers.
 
-        A repeat needs no room in the window, because it has fitted before. So have the sends that an ordered repeat must not overtake. Any
-        other send is posted only if the window has room. If not, it returns to its caller, as does a request whose time is over.
+        A repeat needs no room in the window, because it has fitted before. Any other send is posted only if the window has room. If not, it
+        returns to its caller, as does a request whose time is over.
         """
         now = trio.current_time()
         window = self._instance.windows[self._name]
         requests = sorted((request for request in self.waiting if now < request.master_until), key=attrgetter("number"))
         mark = _mark(self._broken, address, conn, self._instance.client_id)
-        last_repeat = max((request.number for request in requests if request.is_ordered and request.unknown), default=-inf)
         for request in requests:
-            needs_room = request.is_send and not request.unknown and request.number > last_repeat
+            needs_room = request.is_send and not request.unknown
             request.is_in_window = needs_room and window.enter_now(len(request.body))
             if request.is_in_window or not needs_room:
                 request.address = address
@@ -300,8 +295,6 @@ class Backlog:
                 own_mark = mark if request.is_send and request.unknown else None
                 then = partial(self._ended, request, request.post, conn)
                 conn.request_then(request.code, request.fields, request.body, then, mark=own_mark)
-            elif request.is_ordered:
-                self.turns.join(request.number)  # now, because the callers wake in any order
         self._release()
 
     def _release(self) -> None:

@@ -15,8 +15,7 @@ waits while its last master is handing over. It prefers a master that answers, e
 A send that a rate limit refuses (FLOW_CONTROL) has stored nothing. It is tried again after a pause, until its `timeout`. For enqueued
 messages the `Outbox` does the waiting.
 
-`Window` limits the sends in flight to each broker. The other sends wait in line, and that wait does not count for their `timeout`. Sends to
-fixed queues keep the order of their calls meanwhile (`Turns`).
+`Window` limits the sends in flight to each broker. The other sends wait in line, and that wait does not count for their `timeout`.
 """
 
 from __future__ import annotations
@@ -298,20 +297,18 @@ class Sender:
         left = send.deadline - now
         try:
             route, target = await self.choose_queue(message, send.queue, send.selector, send.tries.avoid, left)
-            is_for_backlog = send.fixed_queue and self._must_wait(send, route, target)
-            address = "" if is_for_backlog else self.master_of(route, target)
+            if send.fixed_queue and self._must_wait(send, route, target):
+                return None, target, ""
+            address = self.master_of(route, target)
         except RemoteRefused as error:
             raise SendFailed(f"no route for topic {message.topic!r}: {error}", message.unique_key, unknown=send.tries.unknown) from error
         except NO_ANSWER as error:
             await self._unanswered(send, None, error)
             return None
         window = self.instance.windows[target.broker_name]
-        if not (send.fixed_queue and self.backlogs[target.topic, target.broker_name].turns.waiting):
-            if is_for_backlog:
-                return None, target, ""
-            if window.enter_now(len(message.body)):
-                return window, target, address
-        slot = await (self._wait_in_order(send, route, target) if send.fixed_queue else self._wait_for_window(send, target, address))
+        if window.enter_now(len(message.body)):
+            return window, target, address
+        slot = await self._wait_for_window(send, target, address)
         send.waited = True
         if slot is None:
             send.deadline = trio.current_time() + left  # the time in line does not count
@@ -333,34 +330,8 @@ class Sender:
         has_left = health.is_lost(address) and name in health.elects
         return is_repeat or has_left or self.backlogs[target.topic, name].holds_back(address)
 
-    async def _wait_in_order(self, send: Send, route: TopicRoute, target: MessageQueue) -> _Slot | None:
-        """Wait behind the earlier sends to fixed queues, and then for room in the window, unless the send must join the backlog.
-
-        None: a static topic's queue has lost its master, or the client is closed, so the caller chooses again.
-        """
-        name = target.broker_name
-        size = len(send.message.body)
-        turns = self.backlogs[target.topic, name].turns
-        turns.join(send.number)
-        try:
-            while True:
-                await turns.wait(send.number)
-                route = self.instance.known_route(target.topic) or route
-                if self._must_wait(send, route, target):
-                    return None, target, ""
-                if (address := route.address(name)) is None:
-                    return None
-                window = await self.instance.windows.enter((name,), size)
-                route = self.instance.known_route(target.topic) or route
-                if turns.is_first(send.number) and route.address(name) == address and not self._must_wait(send, route, target):
-                    return window, target, address
-                # During the wait, the master has changed, or earlier sends have returned. A direct try could overtake them.
-                window.leave(size)
-        finally:
-            turns.leave(send.number)
-
     async def _wait_for_window(self, send: Send, target: MessageQueue, address: str) -> _Slot | None:
-        """Wait for room in the window of any broker that is not lost, slow or tried.
+        """Wait for room in a window: at the broker of a fixed queue, and otherwise at any broker that is not lost, slow or tried.
 
         None: the broker has become unusable meanwhile, so the caller chooses again. After its second wait, a send tries a lost or slow
         broker all the same.
@@ -368,8 +339,14 @@ class Sender:
         windows = self.instance.windows
         route = self.instance.known_route(target.topic)
         size = len(send.message.body)
-        if route is None:
-            return await windows.enter((target.broker_name,), size), target, address
+        if send.fixed_queue or route is None:
+            window = await windows.enter((target.broker_name,), size)
+            route = self.instance.known_route(target.topic)
+            # During the wait, the master has changed, or earlier sends have joined the backlog. A direct try could overtake them.
+            if route is not None and (route.address(target.broker_name) != address or self._must_wait(send, route, target)):
+                window.leave(size)
+                return (None, target, "") if send.fixed_queue and not (route.leaders or self.instance.remoting.closed) else None
+            return window, target, address
         bad = self._bad_brokers(route).union(send.tries.avoid)
         names = dict.fromkeys(queue.broker_name for queue in route.targets)
         window = await windows.enter(
@@ -416,7 +393,7 @@ class Sender:
                 if send.fixed_queue and backlog.has_unposted:
                     self.instance.health.probe_now(address)  # a backlog waits while this master counts as lost
                 else:
-                    outcome = await connection.request(send.code, fields, body, timeout=send.deadline - now, at_once=send.fixed_queue)
+                    outcome = await connection.request(send.code, fields, body, timeout=send.deadline - now)
         except NO_ANSWER as error:
             self._note_failure(target.broker_name, address, outcome := error)
         finally:

@@ -328,32 +328,6 @@ async def test_keyed_sends_that_wait_for_the_window_reach_the_next_master(autoju
         assert sorted(int(message.body) for message in await stored(mq) if message.body != b"earlier") == list(range(8))
 
 
-@pytest.mark.parametrize("limit", ["sends", "bytes"])
-@pytest.mark.parametrize("fault", ["none", "reset", "kill"])
-async def test_sends_behind_a_full_window_keep_the_order_of_their_calls(autojump_clock, monkeypatch, limit, fault):
-    """The large bodies also fill the connection's outbox."""
-    monkeypatch.setattr("trmq.client.core.window.SENDS_MAX", 4 if limit == "sends" else 1000)
-    size = 1 if limit == "sends" else 400_000
-    async with two_groups() as (group, mq), mq.producer(compress_over=None) as producer:
-        key, _ = await key_in_a(producer)
-        master = await group.master(but="b")
-        group.world.net.delay = lambda source, target, rng: rng.uniform(0, 0.002)  # so several answers come in one read
-        offsets = {}
-
-        async def send(number):
-            offsets[number] = (await producer.send("T", bytes(size), sharding_key=key)).offset
-
-        async with trio.open_nursery() as nursery:
-            for number in range(40):
-                nursery.start_soon(send, number)
-                await trio.sleep(1e-6 if number < 25 else 0.0003)
-                if number == 25 and fault == "reset":
-                    group.world.net.reset(f"broker-{master}", "client")
-                elif number == 25 and fault == "kill":
-                    group.crash(master)
-        assert sorted(offsets, key=offsets.get) == list(range(40))
-
-
 async def test_a_key_leaves_a_manual_group_within_the_default_timeout(autojump_clock):
     async with running("b") as lab:
         await lab.start_master()
