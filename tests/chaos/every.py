@@ -15,7 +15,6 @@ from chaos.stories import (
     route_scenarios,
     table_scenarios,
     transfer_scenarios,
-    waiting_scenarios,
 )
 from support.seeded import load_bugs
 
@@ -31,7 +30,6 @@ MODULES = (
     arrival_scenarios,
     once_scenarios,
     driver_scenarios,
-    waiting_scenarios,
 )
 BUGS = {name: bug for name, bug in load_bugs("chaos.bugs").items() if bug.stories}
 

@@ -315,8 +315,8 @@ def visible_since(jobs: Jobs, wait: JobsAwaited, sent: JobSent) -> float | None:
 @clause(
     "P-POP-7",
     "Without a fault, a waiting pop is answered within half a second after a message has become visible: it was sent, its invisible time "
-    "has ended, or an orderly group has acked the one before. From then on, no pop gets an empty answer. Faults count as in P-POP-2, "
-    "and so do the first 2 s of a manual master that has a slave.",
+    "has ended, or an orderly group has acked the one before. From then on, no pop that asks for that message gets an empty answer. "
+    "Faults count as in P-POP-2, and so do the first 2 s of a manual master that has a slave.",
     source=POP,
     mutants=("a_visible_message_wakes_no_pop",),
     upstream="not compared",

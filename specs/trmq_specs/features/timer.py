@@ -228,7 +228,7 @@ def delivered_once(history: History) -> Witnesses:
 @clause(
     "P-TMR-6",
     "While no wall clock was wrong, the number of pending timers that a master reports includes each acknowledged one that is not due, "
-    "unless its producer has tried to recall it.",
+    "unless its producer has tried to recall it. This holds once the master's count is complete.",
     source=RESTART,
     modes=("single", "async-pair"),
     mutants=("the_census_lacks_a_block_of_timers",),

@@ -132,7 +132,7 @@ class OpenTransactions:
         self.began: dict[str, TransactionBegan] = {}
         self.open: set[str] = set()
         self.checked_at: dict[str, list[float]] = {}
-        self.departures: Counter[str] = Counter()  # how often its producers have left; each time a check may have been under way
+        self.departures: Counter[str] = Counter()  # how often its producers have left while a check was due, and maybe under way
         self.connected_at = inf
 
     def step(self, event: object) -> None:
@@ -147,9 +147,9 @@ class OpenTransactions:
                 self.open.discard(id)
             case ProducersChanged(are_connected=True):
                 self.connected_at = event.at
-            case ProducersChanged():
+            case ProducersChanged() if self.connected_at < inf:
                 self.connected_at = inf
-                self.departures.update(self.open)
+                self.departures.update(id for id in self.open if event.at >= self.earliest_check(id) - EARLY_S)
 
     def earliest_check(self, id: str) -> float:
         began = self.began[id]
@@ -283,7 +283,8 @@ def checks_come_at_their_times(history: History) -> Witnesses:
 @clause(
     "P-TXN-6",
     "A transaction gets at most transactionCheckMax checks, also across restarts. The broker discards it only after that many, or when "
-    "fileReservedTime has passed and its producers were away. A check that was under way when they left counts too.",
+    "fileReservedTime has passed and its producers were away. A check that was under way when they left counts too. An operator's "
+    "resume begins the count anew. This is judged only across clean restarts and kills.",
     source=SOURCE,
     mutants=("an_absence_discards_at_once",),
     upstream="not compared",

@@ -7,12 +7,15 @@ from functools import partial
 
 import attrs
 
+from chaos.features.waiting_scenarios import timers_are_counted, transactions_stay_open
 from support.seeded import Bug, load_bugs
 from trmq_lab.features.search import FeatureStory
 from trmq_specs.history import History
 
 SEEDS = range(12)
 """For a bug that names none."""
+WRITTEN = {story.__name__: story for story in (transactions_stay_open, timers_are_counted)}
+"""The stories that a bug may name. A bug that names none gets random runs of its feature."""
 
 
 def _feature_of(bug: Bug) -> str:
@@ -21,6 +24,8 @@ def _feature_of(bug: Bug) -> str:
 
 def _with_story(bug: Bug) -> Bug:
     """Bugs with the same seeds get the same story, so that they share its run without a bug."""
+    if bug.stories:
+        return bug
     seeds = bug.seeds or SEEDS
     return attrs.evolve(bug, seeds=seeds, stories=(f"{_feature_of(bug)}/{seeds}",))
 
@@ -31,4 +36,4 @@ def _histories(bug: Bug, _seed: object, _patient: bool) -> Iterator[History]:
 
 
 BUGS = {name: _with_story(bug) for name, bug in load_bugs("chaos.features").items()}
-SCENARIOS = {bug.stories[0]: partial(_histories, bug) for bug in BUGS.values()}
+SCENARIOS = {bug.stories[0]: partial(_histories, bug) for bug in BUGS.values() if bug.stories[0] not in WRITTEN} | WRITTEN

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.features.every import BUGS, SCENARIOS
+from chaos.features.every import BUGS, SCENARIOS, WRITTEN
 from trmq_lab.features.plan import draw
 from trmq_lab.features.play import Feature, Run, play
 from trmq_lab.features.search import FeatureStory, features, judge
@@ -26,9 +26,19 @@ def test_random_faults_break_no_clause(name: str, profile: str, seed: int) -> No
     assert set(+tally.witnesses) == set(features()[name].clauses)
 
 
+@checks("P-TXN-5", "P-TXN-6", "P-TXN-7", "P-TMR-6")
+@pytest.mark.parametrize("name", WRITTEN)
+def test_a_written_story_breaks_no_clause_and_exercises_those_of_its_bugs(name: str) -> None:
+    verdict = Verdict()
+    for history in WRITTEN[name]("pinned", False):
+        verdict.judge(history, FEATURES)
+    assert not verdict.violations
+    assert {id for bug in BUGS.values() if name in bug.stories for id in bug.clauses} <= set(+verdict.witnesses)
+
+
 @pytest.mark.parametrize("name", BUGS)
 def test_a_seeded_bug_is_caught_by_every_clause_that_lists_it(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The test above is the baseline."""
+    """The tests above are the baseline."""
     bug, verdict = BUGS[name], Verdict()
     bug.plant(monkeypatch)
     histories = SCENARIOS[bug.stories[0]](None, True)

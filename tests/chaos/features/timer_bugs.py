@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from support.patching import rewrite
 from support.seeded import Patch, bug
 from trmq.broker.features.dedup.recent_keys import KeyWindow
 from trmq.broker.features.timers import eras, pending, progress, service, worker
@@ -49,3 +50,8 @@ def recall_is_not_rolled(patch: Patch) -> None:
 @bug("P-TMR-5", seeds=range(0, 48, 4))
 def timer_progress_is_forgotten(patch: Patch) -> None:
     patch.setattr(progress.Progress, "add", lambda self, new: None)
+
+
+@bug("P-TMR-6", stories=("timers_are_counted",))
+def the_census_lacks_a_block_of_timers(patch: Patch) -> None:
+    rewrite(patch, pending.Pending, "parts", "for number in agenda.numbers()}", "for number in agenda.numbers() if number}")

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from typing import Any
 
-from support.patching import wrap
+from support.patching import rewrite, wrap
 from support.seeded import Patch, bug
-from trmq.broker.features.transactions import half, recovery
+from trmq.broker.features.transactions import half, recovery, service
 from trmq.broker.features.transactions.ledger import Ledger, State
 from trmq.broker.features.transactions.service import Transactions
 from trmq.broker.serving.handlers.produce import transaction
 from trmq.message import TRANSACTION_ROLLBACK, StoredMessage
 
 SINGLE = range(0, 48, 4)
+STAY_OPEN = ("transactions_stay_open",)
 
 
 @bug("P-TXN-1", seeds=SINGLE)
@@ -49,3 +50,18 @@ def a_new_master_forgets_the_ends(patch: Patch) -> None:
 @bug("P-TXN-4", seeds=SINGLE)
 def a_commit_drops_the_delay(patch: Patch) -> None:
     patch.setattr(half, "RELEASED", {})
+
+
+@bug("P-TXN-5", stories=STAY_OPEN)
+def the_first_check_does_not_wait(patch: Patch) -> None:
+    rewrite(patch, Transactions, "_act", "elif now < due:", "elif False:")
+
+
+@bug("P-TXN-6", stories=STAY_OPEN)
+def an_absence_discards_at_once(patch: Patch) -> None:
+    patch.setattr(service, "away_max_ms", lambda config: 0)
+
+
+@bug("P-TXN-7", stories=STAY_OPEN)
+def ended_transactions_are_counted(patch: Patch) -> None:
+    patch.setattr(Ledger, "open_offsets", lambda self, start, end: list(range(start, end)))

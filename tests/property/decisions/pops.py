@@ -226,9 +226,12 @@ class Pops(BrokerPair):
 
         If a consumer `gives_up`, the last attempts of some messages end meanwhile, so the disk refuses their dead letters.
         """
+        plain = self.groups[PLAIN]
+        before = plain.deliveries.copy()
         if gives_up and self.retries_max <= 2:
             for pause_s in [1.1] * self.retries_max + [0.5]:
                 self.take(PLAIN, ["keep"] * 8, invisible_s=1, loses_an_answer=False, pause_s=pause_s)
+        exhausted = {id for id in plain.deliveries - before if plain.deliveries[id] > self.retries_max}
 
         async def fill():
             disk = self.host(self.master).disk
@@ -239,6 +242,9 @@ class Pops(BrokerPair):
             await self.work_for(seconds, work)
             disk.stop_failing()
             await trio.sleep(RESTATED_S)
+            await self.read_dead_letters()
+            # The next master would write them too, so the end of the run seldom shows that this one has not.
+            assert exhausted <= plain.done | plain.dead, f"not all of {exhausted} are dead letters"
             for group in self.groups.values():
                 for id in group.unsure_acks:
                     group.note(JobAcked, id)

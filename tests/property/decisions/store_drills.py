@@ -15,7 +15,7 @@ from property.decisions.drilled import Drilled
 from trmq.log.base.index_files import CorruptIndex
 from trmq.log.durability import marks
 from trmq_specs import STORE
-from trmq_specs.history import PutAccepted, PutRefused, RecordCorrupted
+from trmq_specs.history import PutAccepted, PutRefused, RecordCorrupted, StoreSnapshot
 from trmq_specs.store.log_format import ExpiredQueueResumed
 from trmq_specs.store.recovery import BacklogSeen, LastStopReported, LifeEnded
 
@@ -126,6 +126,8 @@ def crash_after_retention(dice):
     rig.live([("exactly", "Old", 0, 50)], end="leave")
     yield from rig.events
     first, *_, last = (event for event in rig.events if isinstance(event, PutAccepted))
+    *_, image = (event for event in rig.events if isinstance(event, StoreSnapshot))
+    assert image.min_phy > first.phy_offset, "retention has not taken the first record"
     yield ExpiredQueueResumed(first.queue_offset, last.queue_offset)
 
 

@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing
 
-from chaos.scenarios import scenario
 from property.decisions.checks import Checks
 from property.decisions.timers import Timers
 from simulated.broker.transacting import COMMIT
 from trmq_specs.history import History
 
 
-@scenario
 def transactions_stay_open(seed: str, patient: bool) -> Iterator[History]:
     """One transaction is committed. The others get their checks, with an absence of the producers in between."""
     state = Checks()
@@ -24,7 +22,6 @@ def transactions_stay_open(seed: str, patient: bool) -> Iterator[History]:
     yield state.history()
 
 
-@scenario
 def timers_are_counted(seed: str, patient: bool) -> Iterator[History]:
     state = Timers()
     with closing(state):
