@@ -639,7 +639,7 @@ def a_given_up_send_is_not_repeated(history: History) -> Witnesses:
     "P-PXY-10",
     "Until the proxy ends its connection, an official client gets one answer to each two-way request, and none to a one-way request. The"
     f" answer to a lock comes within {LOCK_TIMEOUT_S:g} s. No request but a poll or a pop waits for a missing broker once it is"
-    f" {TIMEOUT_S:g} s old. An answered request holds no memory.",
+    f" {TIMEOUT_S:g} s old, unless clientSendTimeoutMs is longer. An answered request holds no memory.",
     source="ref:client#3; ref:refusals#4",
     upstream="a request to a dead broker runs into its timeout",
     modes=EVERYWHERE,
