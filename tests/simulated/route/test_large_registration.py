@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import struct
+import threading
 import tracemalloc
 import zlib
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from unittest.mock import Mock
 
@@ -218,8 +220,15 @@ def test_padding_that_would_be_one_long_step_is_refused(form: bytes, piece: byte
     "form", [b'{"x":%b}', b'{"topicConfigSerializeWrapper":{"x":%b,"topicQueueMappingInfoMap":{"T":{"currIdMap":{0:0}}}}}'], ids=str
 )
 def test_nesting_that_is_deeper_than_the_stack_is_refused(form: bytes) -> None:
+    """Newer Pythons limit a recursion by the size of the stack, and the usual 8 MiB hold these levels. So a thread gets a smaller one."""
+    usual = threading.stack_size(1 << 20)
+    try:
+        with ThreadPoolExecutor(1) as thread:
+            decoding = thread.submit(decode_registration, form % (b"[" * 40_000 + b"]" * 40_000), compressed=False)
+    finally:
+        threading.stack_size(usual)
     with pytest.raises(RemoteProtocolError, match="levels deep"):
-        decode_registration(form % (b"[" * 40_000 + b"]" * 40_000), compressed=False)
+        decoding.result()
 
 
 def test_padding_of_few_long_words_is_read_in_steps() -> None:
