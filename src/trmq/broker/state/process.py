@@ -47,6 +47,7 @@ from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.tables.table import Tables
 from trmq.broker.tables.topics import REGISTERED_KEYS, TopicTable
 from trmq.broker.tables.updates import UpdateTable
+from trmq.common.damage_report import DamageReport
 from trmq.config import BrokerConfig, Loaded, updates
 from trmq.config.load import attributes
 from trmq.config.updates import Update
@@ -110,6 +111,7 @@ class BrokerProcess:
     # --- the life cycle
     rounds: Transitions
     reserve: Reserve
+    damage: DamageReport
     lost_tail: LostTail
     forced_tails: OnceStoreIsLoaded[ForcedTails]
 
@@ -179,6 +181,7 @@ class BrokerProcess:
         self._now_ms: Callable[[], int] = self.host.wall_ms
         self._service: StoreService | None = None
         """Of the store that was opened last. None before the first."""
+        self.damage = DamageReport(lambda: host.uptime_ms() / 1000)
         self.zone = zone
         self.budget = budget
         self.group_count = group_count
