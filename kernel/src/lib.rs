@@ -6,6 +6,7 @@
 pub mod answer;
 pub mod append;
 pub mod bytes;
+pub mod checks;
 pub mod gathered;
 pub mod grpc;
 pub mod header;

@@ -209,6 +209,14 @@ def sound_end(data: bytes, base: int, room: int, checked_from: int, phy: int) ->
     """The end of the whole, undamaged records from `phy` on. `data` begins at log offset `base`, and no record ends after `room`. Bodies
     below `checked_from` are compared with their CRC. It may stop before any record."""
 
+def record_checks(data: bytes, at: int, starts: Sequence[int], sizes: Sequence[int], with_bodies: bool) -> tuple[list[int], list[int], int]:
+    """Walk the runs of adjacent records that follow each other from `data[at]` on. `starts` has their log offsets.
+
+    Returns the log offset and the checksum of each consistent record, and the bytes of these records. It may stop before any record."""
+
+def count_among(words: bytes, checks: Sequence[int]) -> int:
+    """As `checksum_lookup.count_among`."""
+
 def checksum_group(start: int, checks: Sequence[int]) -> bytes:
     """As `checksums.encode_group`."""
 

@@ -69,6 +69,10 @@ class NotInMemory(Exception):
         self.offset = offset
         self.size = size
 
+    async def load(self, disk: Disk) -> None:
+        """Wait until the read can be tried again."""
+        await disk.load(self)
+
 
 class WouldBlock(Exception):
     """The system blocks a write, because the disk is slow or a snapshot is being taken. The write continues in the background."""
@@ -112,6 +116,13 @@ class Disk(Protocol):
 
     async def load(self, missing: NotInMemory) -> None:
         """Load the missing bytes into memory, in a thread. Never raises: the next read reports an error."""
+        ...
+
+    async def read_uncached(self, path: str, offset: int, size: int) -> bytes:
+        """Read from the medium itself, in a thread, and leave the page cache as it is. Fewer bytes at the end, none of a missing file.
+
+        Raises `Unreadable`, without a call of `on_unreadable`.
+        """
         ...
 
     def open(self, path: str, size: int = 0) -> File:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from trmq.common.record import BLANK_SIZE_MIN, MAGIC_BLANK
-from trmq.log.commitlog.scan import parse_record
+from trmq.log.commitlog.parse import parse_record
 from trmq.message import decode_properties
 from trmq.wire.transaction import OF_A_COPY
 

@@ -7,6 +7,7 @@ use pyo3::exceptions::PyIndexError;
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyDict, PySet};
 
+use crate::checks::{self, Checked};
 use crate::key_index;
 use crate::properties::Names;
 use crate::record;
@@ -24,6 +25,17 @@ const DIRTY: u8 = 2;
 #[pyfunction]
 pub fn sound_end(data: &[u8], base: i64, room: i64, checked_from: i64, phy: i64) -> i64 {
     Window { data, base, room, checked_from }.sound_end(phy)
+}
+
+#[pyfunction]
+pub fn record_checks(data: &[u8], at: usize, starts: Vec<i64>, sizes: Vec<usize>, with_bodies: bool) -> (Vec<i64>, Vec<u32>, usize) {
+    let checked = Checked::of(data.get(at..).unwrap_or_default(), starts.into_iter().zip(sizes), with_bodies);
+    (checked.starts, checked.checksums, checked.size)
+}
+
+#[pyfunction]
+pub fn count_among(words: &[u8], checks: Vec<u32>) -> usize {
+    checks::count_among(words, &checks)
 }
 
 #[pyclass(frozen)]

@@ -134,6 +134,10 @@ class EventSimDisk:
 
     async def ready(self) -> None: ...
 
+    async def read_uncached(self, path: str, offset: int, size: int) -> bytes:
+        """This disk has no cold files, so it is an ordinary read."""
+        return self.head(path, offset + size)[offset:]
+
     async def load(self, missing: NotInMemory) -> None: ...
 
     def open(self, path: str, size: int = 0) -> File:

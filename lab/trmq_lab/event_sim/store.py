@@ -14,7 +14,7 @@ from trmq.log.base.config import StoreConfig
 from trmq.log.base.results import Put
 from trmq.log.base.scheduling import Scheduling
 from trmq.log.commitlog.commit_log import CommitLog
-from trmq.log.commitlog.scan import parse_record
+from trmq.log.commitlog.parse import parse_record
 from trmq.log.consumequeue.queue_table import QueueIndexSet
 from trmq.log.durability.checkpoint import Checkpoints
 from trmq.log.durability.draining import drain, flush_all

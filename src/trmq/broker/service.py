@@ -31,6 +31,8 @@ from .base.settings import store_config
 from .base.transitions import STOP_GRACE_S, RoleChange
 from .membership.failover.roles import prepare_store
 from .membership.failover.vote import broker_ids, configured_group, forget_vote
+from .membership.mending.at_start import has_members, repair_at_start
+from .membership.mending.mender import Mender
 from .membership.naming.addresses import find_own_ip
 from .membership.roles.loading import load_tables
 from .released import ReleasedBroker
@@ -66,6 +68,8 @@ class Broker(BrokerProcess, ReleasedBroker):
         self.latest_round = Latest[Round]()
         self.role: Role | None = None
         """The role of the last round in which clients could connect. None before the first."""
+        self.mender: Mender | None = None
+        """That of the store that was opened last."""
         self._task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED
 
     @property
@@ -198,7 +202,8 @@ class Broker(BrokerProcess, ReleasedBroker):
         drop_log = self.rounds.drops_log
         self.rounds.drops_log = False
         progress = ProgressLog(trio.current_time)
-        opening = partial(open_store, self.host, store_config(self.config, self.store_host), drop_log=drop_log)
+        repair = partial(repair_at_start, self) if has_members(self) else None
+        opening = partial(open_store, self.host, store_config(self.config, self.store_host), drop_log=drop_log, repair=repair)
         try:
             service = await unless(self.rounds.stopping, opening)
         except* Unreadable as group:
@@ -209,16 +214,10 @@ class Broker(BrokerProcess, ReleasedBroker):
             with stopping_at_a_failed_read(service, self.rounds.stop):
                 progress.tell("starting: the store is open, and has %d queues", len(service.store.indexes))
                 opened = await self._attach(service)
-                await prepare_store(opened)
-                if not self.is_slave and (refusal := opened.replica.refusal_to_lead):
-                    raise StoreMismatch(refusal)
-                if (loaded := await load_tables(opened)) is None:
-                    service.durability.stays_unclean = opened.last_stop != "clean"  # the next start must still learn of a crash
-                    return
-                progress.tell("starting: %d topics and %d groups are loaded", len(self.topics.table), len(self.groups.table))
+                self.mender = Mender(opened, self.latest_round)
                 async with trio.open_nursery() as nursery:
-                    await nursery.start(opened.clock_keeper.follow)
-                    await Rounds(loaded, self.latest_round, self._begin_round, self._round_started).run()
+                    await nursery.start(self.mender.run)
+                    await self._load_and_serve(opened, self.mender, progress)
                     nursery.cancel_scope.cancel()
         except* ReopenNeeded as group:
             logger.warning("the store is opened again: %s", first_cause(group))
@@ -226,3 +225,19 @@ class Broker(BrokerProcess, ReleasedBroker):
             with trio.CancelScope(shield=True, deadline=trio.current_time() + STOP_GRACE_S) as grace:
                 await service.close(grace)
             self.rounds.store_closed()
+
+    async def _load_and_serve(self, opened: OpenStore, mender: Mender, progress: ProgressLog) -> None:
+        """Load the tables of a store that was just opened, and serve rounds until it must be closed."""
+        await prepare_store(opened)
+        if not self.is_slave and (refusal := opened.replica.refusal_to_lead):
+            raise StoreMismatch(refusal)
+        if (loaded := await load_tables(opened)) is None:
+            opened.store_service.durability.stays_unclean = opened.last_stop != "clean"  # the next start must still learn of a crash
+            return
+        progress.tell("starting: %d topics and %d groups are loaded", len(self.topics.table), len(self.groups.table))
+        async with trio.open_nursery() as nursery:
+            await nursery.start(opened.clock_keeper.follow)
+            nursery.start_soon(mender.scrub)
+            await Rounds(loaded, self.latest_round, self._begin_round, self._round_started).run()
+            nursery.cancel_scope.cancel()
+        await mender.save()

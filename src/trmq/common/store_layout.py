@@ -154,6 +154,7 @@ PARTS = (
         if_forgotten="the broker gives up the damaged records, and can be elected without them",
     ),
     # --- trmq's files about the disk
+    Part("trmq/damage.json", "the damaged places of the log, and the scrubber's position", Backup.SKIPS, Resync.MOVES),
     Part("trmq/abort", "the room for `abort` while no broker runs", Backup.COPIES, Resync.MOVES),
     Part("trmq/reserve", "room for an election on a full disk", Backup.SKIPS, Resync.MOVES),
     Part("trmq/unreadable", "the last read that the disk has refused", Backup.SKIPS, Resync.MOVES),

@@ -138,6 +138,8 @@ class BrokerConfig(MachineConfig):
     disk_space_warning_level_ratio: int = f.whole(90, "percent above which sends are refused", 1, 100)
     clean_file_forcibly_enable: bool = f.flag(True, "delete files before they expire when the disk is nearly full")
     clean_resource_interval: int = f.whole(10_000, "ms between checks for files to delete", 1)
+    scrub_bytes_per_second: int = f.whole(2 << 20, "rate at which the scrubber reads the store to find damage; 0 switches it off", 0)
+    scrub_pause_ms: int = f.whole(600_000, "ms between two passes of the scrubber", 1000)
     # --- topics, groups, offsets
     auto_create_topic_enable: bool = f.flag(True, "create a topic on its first send")
     auto_create_topic_max: int = f.whole(100_000, "automatic creation stops at this number of topics", 1)

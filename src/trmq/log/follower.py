@@ -1,6 +1,6 @@
 """`Follower`: writes a store whose log is copied from another broker's, byte for byte. It has two steps:
 
-    append    writes whole records as they came, at once, and moves the log's end
+    append    writes whole records as they came, with their checksums, and moves the log's end
     dispatch  reads the log from `confirm` on, checks each record, and builds queues and key index, some 100 KiB at a time
 
 The steps are separate because an acknowledgement waits only for the first, and because a slave that catches up receives bytes much faster
@@ -11,23 +11,28 @@ Source: `DefaultHAClient#dispatchReadRequest`, `CommitLog#appendData`, `ReputMes
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 
-from trmq.errors import CorruptRecord, DiskFull
-from trmq.host import WouldBlock
+from trmq.errors import CorruptRecord, DiskFull, Unreadable
 from trmq.log.base.cold_reads import read_nowait
+from trmq.log.base.damage import Damaged
+from trmq.log.base.index_files import CorruptIndex
 from trmq.log.commitlog.segment import Segment
 from trmq.log.index.key_index import Indexed
 from trmq.log.recovery.reused_offsets import drop_reused
 from trmq.log.store import Queue, Store
 from trmq.log.unit_gatherer import UnitGatherer, UnitRun
 
-CHECKS_MAX = 200
-"""Checksums of records are collected, and written when there are more than this."""
+REMEMBERED_BYTES_MAX = 4 << 20
+"""The limit for the checksums of undispatched records in memory. Dispatch compares the records beyond it with the checksum files."""
 WINDOW_SLACK = 64 * 1024
 """Dispatch reads this many extra bytes, so that its last record is usually complete."""
+
+
+def _packed(checks: list[int]) -> bytes:
+    return array("I", checks).tobytes()
 
 
 class Follower:
@@ -48,8 +53,9 @@ class Follower:
         """Under an elected master: the end of the committed records, where dispatch stops. None means no such limit."""
         self.damage: CorruptRecord | None = None
         """The last `CorruptRecord` that `dispatch` has raised."""
-        self._checks: list[int] = []  # unwritten checksums of the dispatched records in [_checks_from, _checks_end)
-        self._checks_from = self._checks_end = store.confirm
+        self._checks = bytearray()  # the checksums of the undispatched records from log offset `_checks_from` on, packed
+        self._checks_from = store.log.max_phy
+        self._checks_end = store.log.max_phy
         self._gatherer = UnitGatherer(store, former)
 
     @property
@@ -89,24 +95,34 @@ class Follower:
             self.store.flushed = self.store.confirm = offset
         assert offset == log.max_phy
         try:
-            log.place_raw(records)
+            checks = log.place_raw(records)
         except DiskFull:  # no next segment: the bytes gathered before it will arrive again
             log.rollback()
             raise
         if offset < self._gatherer.checked_from:
             self._gatherer.checked_from = offset
+        self._remember(offset, log.next_phy, checks)
         end = log.commit()
         if self.store.on_commit is not None:
             self.store.on_commit(end)
         return end
+
+    def _remember(self, start: int, end: int, checks: list[int]) -> None:
+        """Keep the checksums of the copied records in [start, end), so that dispatch notices if the disk gives other bytes back."""
+        # The last write was refused, the log has begun elsewhere, or the slave is far behind.
+        if start != self._checks_end or len(self._checks) > REMEMBERED_BYTES_MAX:
+            self._checks.clear()
+            self._checks_from = start
+        self._checks += _packed(checks)
+        self._checks_end = end
 
     # --- dispatch
 
     def dispatch(self, bytes_max: int) -> bool:
         """Index the records of the next `bytes_max` bytes or a little more; True if there is more to do.
 
-        Raises `CorruptRecord` if the network or the disk damaged a record, `CorruptIndex` if a queue contradicts the log, `DiskFull` if a
-        queue cannot be opened now, or `WouldBlock` while checksums, a queue or the log wait for the disk. `confirm` stays then.
+        Raises `CorruptRecord` for damage that no member can repair, `CorruptIndex` if a queue contradicts the log, `DiskFull` if a
+        queue cannot be opened now, or `WouldBlock` while a queue or the log waits for the disk or a repair. `confirm` stays then.
         """
         store = self.store
         log = self.store.log
@@ -119,13 +135,9 @@ class Follower:
             return False
         segment = log.segment_at(at)
         assert segment is not None
-        # The waiting checksums must be of consecutive records of one segment. So they are also written before a gap or a new segment.
-        if self._checks and (len(self._checks) > CHECKS_MAX or self._checks_end != at or at == segment.base):
-            with suppress(DiskFull):
-                self._write_checks()
-            if self._checks_end != at or at == segment.base:
-                self._checks = []  # if there was no space, these records stay without checksums
-        self._dispatch_part(segment, min(limit, segment.end), bytes_max)  # the checksums of one segment at a time
+        # A part has either only records with a remembered checksum, or none.
+        border = self._checks_from if at < self._checks_from else limit
+        self._dispatch_part(segment, min(limit, border, segment.end), bytes_max)
         return store.confirm < limit or (store.index is not None and bool(store.index.waiting))
 
     def _dispatch_part(self, segment: Segment, limit: int, bytes_max: int) -> None:
@@ -136,19 +148,31 @@ class Follower:
         try:
             end = self._gather(segment, start, min(limit, start + bytes_max), limit, keyed, checks)
         except CorruptRecord as error:
+            if not isinstance(error, CorruptIndex | Unreadable):
+                self._check(start, min(limit, start + bytes_max))
             self.damage = error
             raise
         # After an error, the gathered units are dropped. The next call gathers the same records again.
         finally:
             runs = self._gatherer.take_runs()
+        packed = _packed(checks)
+        is_remembered = start >= self._checks_from and self._checks.startswith(packed)
+        if not is_remembered:
+            self._check(start, end)
         touched = self._extend(runs)
-        if checks:
-            if not self._checks:
-                self._checks_from = start
-            self._checks += checks
-            self._checks_end = end
+        if end > self._checks_from:
+            del self._checks[: len(packed)]
+            self._checks_from = end
         self.store.confirm = end
         self._hand_over(touched, keyed)
+
+    def _check(self, start: int, end: int) -> None:
+        """Check these bytes of the log. Raises `WouldBlock` while damage is being repaired, and `CorruptRecord` if that has failed."""
+        try:
+            read_nowait(self.store.disk, partial(self.store.log.checked.check, start, end))
+        except Damaged as damaged:
+            self.damage = CorruptRecord(self.store.log.damage.describe(damaged.place))
+            raise self.damage from None
 
     def _gather(self, segment: Segment, at: int, stop: int, limit: int, keyed: list[Indexed], checks: list[int]) -> int:
         """Walk the records that begin in [at, stop) and return their end. It reads nothing beyond `limit`."""
@@ -164,24 +188,13 @@ class Follower:
 
     def _read_nowait(self, segment: Segment, at: int, size: int) -> memoryview:
         """Raises `WouldBlock` if the bytes are no longer in the page cache."""
-        return read_nowait(self.store.disk, partial(segment.file.read_at, at - segment.base, size))
-
-    def write_checksums(self) -> int:
-        """Write the waiting checksums. Returns the offset below which every record has one. That is less than `confirm` if the disk is full
-        or the write is delayed. Checksums may lag, because recovery checks a record without one by its own fields."""
-        log = self.store.log
-        with suppress(DiskFull, WouldBlock):
-            if log.checksums is not None:
-                log.checksums.settle()
-            self._write_checks()
-        if log.checksums is not None and log.checksums.blocked is not None:
-            return log.checksums.blocked.start
-        return self._checks_from if self._checks else self.store.confirm
-
-    def _write_checks(self) -> None:
-        if self._checks:
-            self.store.log.write_checksums(self._checks_from, self._checks)
-            self._checks = []
+        try:
+            view = read_nowait(self.store.disk, lambda: segment.file.read_at(at - segment.base, size))
+        except Damaged as damaged:
+            raise CorruptRecord(str(damaged)) from None
+        if len(view) < size:
+            raise CorruptRecord(f"{segment.path} was truncated")
+        return view
 
     def _extend(self, runs: list[UnitRun]) -> dict[Queue, None]:
         """Add the gathered units to their queues, and return those queues."""

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
-from trmq.errors import DiskFull, StoreMismatch
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+
+import attrs
+
+from trmq.errors import CorruptRecord, DiskFull, StoreMismatch
 from trmq.host import Disk, Host
 from trmq.log.base.config import StoreConfig
 from trmq.log.base.scheduling import Scheduling
+from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.dropping import begin_drop, finish_drop
 from trmq.log.durability.checkpoint import ABORT_PATH, LOCK_PATH, SPARE_PATH, Marks, disown_if_foreign
 from trmq.log.durability.durability import Durability
-from trmq.log.recovery.recovery import Recovered, Recovery
+from trmq.log.mending.lost_files import accept_lost_start, restore_lost_files
+from trmq.log.recovery.recovery import DamagedLog, Recovered, Recovery
 from trmq.log.service import TRIO_SCHEDULING, StoreService
 from trmq.runtime.progress_log import ProgressLog
 
@@ -17,8 +24,14 @@ FOLDERS = ("consumequeue", "index", "config", "trmq")
 """Folders that are written only later. The start checks that no file has their name."""
 
 
-async def open_store(host: Host, config: StoreConfig, *, drop_log: bool = False) -> StoreService:
+Repair = Callable[[CommitLog, CorruptRecord, int], Awaitable[int | None]]
+"""Repairs a log that recovery has refused with this error, from this log offset on. It may return an offset at which the log must end."""
+
+
+async def open_store(host: Host, config: StoreConfig, *, drop_log: bool = False, repair: Repair | None = None) -> StoreService:
     """Lock, load and recover the store; return when all of it is durable. With `drop_log`, its log and its indexes are removed first.
+
+    With `repair`, lost files of the log come back as damaged places, and damage does not prevent the start.
 
     Raises `StoreLocked`, `StoreMismatch`, `CorruptRecord`."""
     disk = host.disk
@@ -36,12 +49,33 @@ async def open_store(host: Host, config: StoreConfig, *, drop_log: bool = False)
         if drop_log:
             begin_drop(disk)
         await finish_drop(disk, config.commit_log_path)
+        if repair is None:
+            accept_lost_start(disk, config)
+        has_lost_files = repair is not None and await restore_lost_files(disk, config)
         await disown_if_foreign(disk)
-        recovered = await recover(Recovery(disk, config, host.wall_ms), TRIO_SCHEDULING)
+        recovered = await _recover_with_repairs(host, config, repair)
+        if has_lost_files:
+            recovered.report = attrs.evolve(recovered.report, has_cut_bytes=True)
         return StoreService(host, await begin_use(recovered, host.process_id, TRIO_SCHEDULING), recovered.report)
     except BaseException:
         disk.unlock(LOCK_PATH)
         raise
+
+
+async def _recover_with_repairs(host: Host, config: StoreConfig, repair: Repair | None) -> Recovered:
+    """Run recovery, and again after each repair of a damaged record that has stopped it."""
+    ends_at = None
+    while True:
+        recovery = Recovery(host.disk, config, host.wall_ms, ends_at=ends_at)
+        try:
+            return await recover(recovery, TRIO_SCHEDULING)
+        except DamagedLog as damaged:
+            if repair is None:
+                raise
+            with closing(recovery.log) as log:
+                log.max_phy = damaged.durable_end
+                if (new_end := await repair(log, damaged, damaged.at)) is not None:
+                    ends_at = new_end
 
 
 async def recover(recovery: Recovery, scheduling: Scheduling) -> Recovered:

@@ -19,14 +19,14 @@ from math import ceil
 
 from trmq import kernel
 from trmq.common.message_filter import FILTER_COST_MAX, Filter
-from trmq.common.record import STORE_TIME_END, decode_record, store_time
+from trmq.common.record import decode_record, store_time
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import NotInMemory
 from trmq.log.base.config import StoreConfig
+from trmq.log.base.damage import Damaged
 from trmq.log.base.dispatch import INNER_MARK, TAGS_KEY_PREFIX
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
-from trmq.log.base.results import FRONT_SIZE, Pull, PullStatus, record_front
-from trmq.log.commitlog.checksums import check_at, record_check
+from trmq.log.base.results import Pull, PullStatus
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.segment import Segment
 from trmq.log.consumequeue.queue_index import LostUnit, QueueIndex
@@ -172,7 +172,18 @@ class StoreReader:
 
         The result has at most `max_messages` and `max_bytes`, but its first message may be larger. Its `next_offset` is where to go on,
         also when nothing was found. If the consumer `unpacks` inner batches, the first record may hold more than `max_messages`.
+
+        Raises `Damaged` if the first message is damaged.
         """
+        try:
+            return self._pull(topic, queue_id, offset, max_messages, max_bytes, wanted, unpacks)
+        except Damaged:
+            # No member may have a sound copy. The consumer must still get the messages before the damaged one.
+            return self._pull(topic, queue_id, offset, 1, max_bytes, wanted, unpacks)
+
+    def _pull(
+        self, topic: str, queue_id: int, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None, unpacks: bool
+    ) -> Pull:
         queue = self.find_queue(topic, queue_id)
         if queue is None:
             return Pull(PullStatus.NO_MATCHED_LOGIC_QUEUE, 0, 0, 0, [], 0, 0, -1)
@@ -317,51 +328,35 @@ class StoreReader:
     # --- by physical offset
 
     def record(self, phy_offset: int, size: int | None = None) -> memoryview | None:
-        """The dispatched record that starts at `phy_offset` (and has `size` bytes, if given), or None.
+        """The dispatched record that starts at `phy_offset` (and has `size` bytes, if given), or None. Raises `Damaged`.
 
         An offset into the middle of a record gives None, because the bytes there do not name that offset as their own.
         """
-        view = self.stored(phy_offset, size)
-        if view is None:
+        if phy_offset >= self.confirm:
             return None
-        try:
-            decode_record(view, check_crc=False)
-        except CorruptRecord:
-            return None
-        return view
+        view = self.log.checked.record(phy_offset, size)
+        return None if view is None or phy_offset + len(view) > self.confirm else view
 
-    def stored(self, phy_offset: int, size: int | None = None) -> memoryview | None:
-        """Like `record`, but it checks only the record's head. The caller decodes the bytes, and so does the full check."""
-        front = self.log.read(phy_offset, FRONT_SIZE)
-        found = None if front is None else record_front(front, phy_offset)
-        if found is None or (size is not None and found != size) or phy_offset + found > self.confirm:
-            return None
-        if size is None and found > self.config.record_bytes_max:  # bytes in a body may look like the head of a huge record
-            return None
-        return self.log.read(phy_offset, found)
+    stored = record
 
     def is_damaged(self, phy: int) -> bool:
-        """Whether a record begins at this log offset, and contradicts its own lengths or its checksums."""
-        view = self.stored(phy)
-        segment = self.log.segment_at(phy)
-        if view is None or segment is None:
-            return False
+        """Whether the log is damaged at this offset."""
         try:
-            decode_record(view)
-        except CorruptRecord:
+            self.log.checked.record(phy)
+        except Damaged:
             return True
-        return check_at(self.log.disk, segment, phy) not in (None, record_check(view))
+        return False
 
     def time_at(self, phy: int) -> int | None:
-        """Store time (ms since the epoch) of the record at log offset `phy`, None if there is none."""
-        front = self.log.read(phy, STORE_TIME_END)
-        return None if front is None else store_time(front)
+        """Store time (ms since the epoch) of the record at log offset `phy`, None if there is none. Raises `Damaged`."""
+        view = self.log.checked.record(phy)
+        return None if view is None else store_time(view)
 
     def stored_before_ms(self, mark: int) -> int:
         """A time (ms since the epoch) before the store time of all records from log offset `mark` on. 0 if it is unknown."""
         if mark >= self.log.max_phy:
             return self.last_store_ms
-        with suppress(Unreadable):
+        with suppress(Unreadable, Damaged):
             return max(0, (self.time_at(mark) or 0) - 1)
         return 0
 
@@ -373,17 +368,20 @@ class StoreReader:
     def begun_ms(self, segment: Segment, now_ms: int) -> int | None:
         """The store time of a segment's first record, which is then cached in the segment.
 
-        If that record is unreadable, the result is a future time. `ages` then uses the time of the next segment.
+        If that record is unreadable or damaged, the result is a future time. `ages` then uses the time of the next segment.
         """
         try:
             segment.begun_ms = segment.begun_ms or self.time_at(segment.base)
-        except Unreadable:
+        except (Unreadable, Damaged):
             return 2 * now_ms  # beyond any correction of the clock
         return segment.begun_ms
 
     def earliest_ms(self) -> int:
-        """Store time (ms since the epoch) of the oldest record kept, -1 if there is none."""
-        found = self.time_at(self.log.min_phy)
+        """Store time (ms since the epoch) of the oldest record kept, -1 if there is none or it is damaged."""
+        try:
+            found = self.time_at(self.log.min_phy)
+        except Damaged:
+            return -1
         return -1 if found is None else found
 
     # --- by time

@@ -10,7 +10,7 @@ from trmq.common.record import BLANK_SIZE_MIN, MAGIC_BLANK
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.log.base.dispatch import INNER_TAGS, UNINDEXED, UNQUEUED, tags_and_keys, walker
 from trmq.log.base.index_files import UNIT, UNIT_SIZE, CorruptIndex
-from trmq.log.commitlog.scan import HEAD_SIZE, Scanned, parse_record
+from trmq.log.commitlog.parse import HEAD_SIZE, Scanned, parse_record
 from trmq.log.commitlog.segment import BLANK, Segment
 from trmq.log.index.key_index import Indexed
 from trmq.log.store import Queue, Store

@@ -31,6 +31,7 @@ from .os_errors import REFUSED, raise_translated, translated_errors
 from .positional import calls
 from .probe import probe
 from .threads import SYNCS_MAX, DiskThreads, unless_no_thread
+from .uncached import read_uncached
 from .writes import WriteScheduler
 
 SYNC_ALL_MIN = 64
@@ -65,6 +66,19 @@ class RealDisk:
         file = cast("RealFile", missing.file)
         await self._threads.run_in_pool(partial(file.load, missing.offset, missing.size), self._threads.load_limiter)
         self.meter.note_bulk(1 + missing.size // PIECE_BYTES)
+
+    async def read_uncached(self, path: str, offset: int, size: int) -> bytes:
+        found: list[bytes] = []
+        full_path = self._full(path)
+        try:
+            await self._threads.run_in_pool(lambda: found.append(read_uncached(full_path, offset, size)), self._threads.load_limiter)
+        except FileNotFoundError:
+            return b""
+        except OSError as error:
+            if error.errno in (errno.EMFILE, errno.ENFILE):
+                raise_translated(error, f"open {path}", self.root)
+            raise Unreadable(f"the disk cannot read {size} bytes at {offset} of {path}: {error.strerror}", span=(offset, size)) from error
+        return found[0]
 
     @cached_property
     def _probing(self) -> trio.CapacityLimiter:

@@ -9,6 +9,7 @@ Source: docs/en/controller/design.md of Apache RocketMQ, "Truncation algorithm" 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
 import trio
@@ -16,6 +17,7 @@ import trio
 from trmq.common.record import FIXED_SIZE, MAGIC_BLANK, MAGIC_V1, MAGIC_V2, decode_record
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.log.base.cold_reads import loaded
+from trmq.log.base.damage import Damaged
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.segment import BLANK, Segment
 from trmq.message import StoredMessage
@@ -36,7 +38,17 @@ class Records:
 
     async def read(self, start: int) -> bytes:
         """The record at `start`. Raises `Unreadable` if it has expired."""
+        await self._await_repair(start, start + 1)
         return await self._bytes(start, int.from_bytes(await self._bytes(start, 4), "big"))
+
+    async def _await_repair(self, start: int, end: int) -> None:
+        """Have any damage in [start, end) repaired. It stays if no member has a copy, as in a diverged tail."""
+
+        def check() -> None:
+            self.log.checked.check(max(start, self.log.min_phy), min(end, self.log.max_phy))
+
+        with suppress(Damaged):
+            await loaded(self.log.disk, check, is_patient=False)
 
     async def store_ms(self, start: int) -> int:
         """The store time of the record at `start`. Raises `Unreadable`."""
@@ -56,6 +68,15 @@ class Records:
 
     async def _starts(self, segment: Segment, at: int, count: int) -> list[int]:
         """The start offsets of up to `count` records of a segment, from `at` on."""
+        found = await self._unchecked_starts(segment, at, count)
+        # The walk has ended with the segment or the log, or a damaged header has ended it.
+        if len(found) < count:
+            last_end = found[-1] + int.from_bytes(await self._bytes(found[-1], 4), "big") if found else at
+            await self._await_repair(found[-1] if found else at, min(last_end + 1, segment.end))
+            found = await self._unchecked_starts(segment, at, count)
+        return found
+
+    async def _unchecked_starts(self, segment: Segment, at: int, count: int) -> list[int]:
         found: list[int] = []
         end = min(segment.end, self.log.max_phy)
         while at + FIXED_SIZE <= end and len(found) < count:

@@ -16,6 +16,7 @@ from typing import Literal
 
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
+from trmq.log.base.damage import Damaged
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.store import Store
 from trmq.message import StoredMessage
@@ -39,15 +40,19 @@ EXPIRED = ResponseCode.PULL_OFFSET_MOVED
 
 
 def tail_digest(log: CommitLog, end: int, size: int) -> str:
-    """SHA-256 of the `size` log bytes before `end`."""
+    """SHA-256 of the `size` log bytes before `end`. Raises `Damaged` during a repair, so that damage does not pass for another log."""
     digest = hashlib.sha256()
     at = end - size
     while at < end:
-        segment = log.segment_at(at)
-        assert segment is not None
-        stop = min(end, segment.end)
-        digest.update(segment.file.read_at(at - segment.base, stop - at))
-        at = stop
+        try:
+            part = bytes(log.checked.run(at, end - at)[: end - at])
+        except Damaged as damaged:
+            if not damaged.is_lasting:
+                raise
+            # No member has these bytes, so they may be a diverged tail, which the comparison must find.
+            part = log.checked.raw(at, end - at)
+        digest.update(part)
+        at += len(part)
     return digest.hexdigest()
 
 

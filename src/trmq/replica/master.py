@@ -22,6 +22,7 @@ from trmq.errors import DiskFailed
 from trmq.host import Address, Host
 from trmq.log import StoreService
 from trmq.log.base.cold_reads import loaded
+from trmq.log.base.damage import Damaged
 from trmq.replica.transfer import MasterEnd
 from trmq.runtime.nursery import first_cause, name_task_after
 from trmq.runtime.signals import Broadcast, Signal
@@ -128,6 +129,8 @@ class _SlaveConnection:
                 return
         except (trio.BrokenResourceError, PeerRefused) as error:
             self.drop(str(error))
+        except Damaged:
+            pass  # the writer waits for the repair
         self._busy = True
         self._wake_writer.set()
 

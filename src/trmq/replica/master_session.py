@@ -20,7 +20,7 @@ import attrs
 
 from trmq.config import BrokerConfig
 from trmq.errors import TooManyFiles
-from trmq.host import Address, Buffer, NotInMemory
+from trmq.host import Address, Buffer
 from trmq.log.commitlog.commit_log import CommitLog
 
 from .quorum import Replicas
@@ -36,6 +36,7 @@ SHOW_TOKEN_S = 3.0
 SLAVES_MAX = 64
 """The limit for slaves that have a token, connected or not yet."""
 TOO_MANY = f"{SLAVES_MAX} slaves follow this master already, which is the limit"
+NO_BYTES = memoryview(b"")
 STALLED_SILENCES = 3
 """The master drops a slave whose disk hangs after this many times the silence limit, because consumers wait for a connected slave. The time
 is long because a large message takes long on a slow network."""
@@ -78,6 +79,8 @@ class MasterSession:
         """`end.next_offset` at the last call of `MasterSessions.needed_from`. -1 if the slave had not begun by then."""
         self._config = config
         self._log = log
+        self._unsent = -1, NO_BYTES
+        """The log offset and the checked bytes of the rest of a record that is larger than a frame."""
         self._progress_at = now
         """When the slave last reported a new offset, or had all that was sent."""
 
@@ -105,7 +108,7 @@ class MasterSession:
     def next_frame(self, now: float) -> tuple[bytes, memoryview] | None:
         """Header and body of the next frame, which now counts as sent. None if the slave has been sent the whole log.
 
-        Raises `PeerRefused` if the log cannot be read there, and `NotInMemory` if the caller must load it and ask again.
+        Raises `PeerRefused` if the log cannot be read there, and `NotInMemory` if the caller must wait for it and ask again.
         """
         log = self._log
         found = self.end.next_slice(log.max_phy, log.segment_size)
@@ -113,22 +116,26 @@ class MasterSession:
             return None
         offset, size = found
         body = log.blocks.just_written(offset, size) or self._read(offset, size)
-        self.bytes_sent += size
+        self.bytes_sent += len(body)
         self.heartbeat_at = now + self.heartbeat_s
-        return self.end.header(offset, size), body
+        return self.end.header(offset, len(body)), body
 
     def _read(self, offset: int, size: int) -> memoryview:
-        try:
-            view = self._log.read(offset, size)
-        except NotInMemory:
-            # `next_slice` has counted the frame as sent. Undo that, so that the next call asks for it again.
-            self.end.next_offset = offset
-            raise
-        except TooManyFiles as error:
-            raise PeerRefused(f"it needs a segment that is closed, and this master {error}") from error
-        if view is None:
+        """Read and check up to `size` bytes for the next frame, and count only those as sent."""
+        # `next_slice` has counted the whole frame. After an error, the next call must ask for it again.
+        self.end.next_offset = offset
+        if offset < self._log.min_phy:
             raise PeerRefused(f"it needs offset {offset}, which has expired: this master's log begins at {self._log.min_phy}; {NEW_COPY}")
-        return view
+        start, checked = self._unsent
+        if start != offset or not checked:
+            try:
+                checked = self._log.checked.run(offset, size)
+            except TooManyFiles as error:
+                raise PeerRefused(f"it needs a segment that is closed, and this master {error}") from error
+        body = checked[:size]
+        self.end.next_offset += len(body)
+        self._unsent = self.end.next_offset, checked[size:] or NO_BYTES
+        return body
 
     def heartbeat(self, now: float) -> bytes:
         """An empty frame if one is due, else no bytes. A peer gets none before its first report."""

@@ -25,7 +25,7 @@ from typing import Literal
 import trio
 
 from trmq.common.disk_meter import TABLES, TimedCall, Work
-from trmq.errors import DiskFailed, DiskFull, StoreLocked
+from trmq.errors import DiskFailed, DiskFull, StoreLocked, Unreadable
 from trmq.host import File, NotInMemory, WouldBlock, Write
 from trmq.sim.device import Call, Dead, SimDevice, text_of
 from trmq.sim.file import SimFile
@@ -120,6 +120,17 @@ class SimDisk(SimDevice):
         node = self._platter.names.get(missing.file.path)
         if node is not None:
             node.cold = False
+
+    async def read_uncached(self, path: str, offset: int, size: int) -> bytes:
+        """Read a file without bringing it into the page cache. It takes no time, and no planned fault counts it as a call."""
+        await trio.lowlevel.checkpoint()
+        self._need_handle(path)
+        node = self._platter.names.get(path)
+        if node is None:
+            return b""
+        if any(start < offset + size and offset < end for start, end in node.unreadable or ()):
+            raise Unreadable(f"the disk cannot read {size} bytes at {offset} of {path}", span=(offset, size))
+        return bytes(node.cache.read(offset, size))
 
     async def probe(self, log_folder: str) -> bool:
         """Wait for the present delay of each kind of disk work, so that `meter` measures it. See `Host.probe_disk`.

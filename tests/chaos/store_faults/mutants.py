@@ -23,7 +23,8 @@ from trmq.log.base.results import Put
 from trmq.log.batch import Batch
 from trmq.log.commitlog import commit_log, scan
 from trmq.log.commitlog.commit_log import CommitLog
-from trmq.log.commitlog.scan import Scan, Scanned
+from trmq.log.commitlog.parse import Scanned
+from trmq.log.commitlog.scan import Scan
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.durability import checkpoint
 from trmq.log.durability.durability import Durability, Truncation

@@ -14,7 +14,7 @@ from simulated.log.store_world import BORN, SMALL, Machine, everything, put, run
 from trmq.common.record import encode_record
 from trmq.errors import CorruptRecord, DiskFull
 from trmq.log import StoreConfig, StoreService, index_keys, open_store
-from trmq.log.commitlog.scan import parse_record
+from trmq.log.commitlog.parse import parse_record
 from trmq.log.follower import Follower
 from trmq.message import decode_properties, tags_code
 from trmq.replica.transfer import MasterEnd, PeerRefused, SlaveEnd, encode_header, encode_report

@@ -33,7 +33,7 @@ from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.tables.topics import TopicTable
 from trmq.config import BrokerConfig
 from trmq.log import Put, Store, StoreService
-from trmq.log.commitlog.scan import Scanned
+from trmq.log.commitlog.parse import Scanned
 from trmq.remoting import Connection
 from trmq.replica.standing.group_file import GroupFile
 

@@ -128,7 +128,7 @@ class OpenStore:
         broker.lost_tail.damaged_at = None
         broker.forced_tails.load()
         self.duplicates = Duplicates(broker.config, service) if broker.config.duplicate_window_keys else None
-        self.fitness = FitnessCheck(broker.host, self.store, broker.metadata, broker.registration, broker.rounds)
+        self.fitness = FitnessCheck(broker.host, self.store, broker.metadata, broker.registration, broker.rounds, broker.damage)
         self.put_hooks = PutHooks()
         self.appender = Appender(service, self.put_hooks, broker.topics, broker.stats)
         self.latest_acks = Latest()
@@ -211,7 +211,13 @@ class OpenStore:
 
     def _new_failover(self) -> Failover:
         """Make the state of the elections, from what the last stop may have taken from the log."""
-        loss = loss_at_start(self.identity, self.last_stop, self.broker.host.boot_id, sync_flush=self.store.config.sync_flush)
+        loss = loss_at_start(
+            self.identity,
+            self.last_stop,
+            self.broker.host.boot_id,
+            sync_flush=self.store.config.sync_flush,
+            has_cut_bytes=self.store_service.report.has_cut_bytes,
+        )
         self.identity.catches_up = loss is not Loss.NOTHING  # saved with the new boot id, before a port is opened
         return Failover(self.store, self.replica, self.broker.rounds.restart_role, loss)
 

@@ -1,4 +1,7 @@
-"""Reads data that may not be in the page cache, without blocking the event loop on the disk."""
+"""Reads data that may not be in the page cache, without blocking the event loop on the disk.
+
+A read of a damaged place of the log waits in the same way, for the repair.
+"""
 
 from __future__ import annotations
 
@@ -9,33 +12,41 @@ from typing import TypeVar
 import trio
 
 from trmq.host import Disk, NotInMemory, WouldBlock
+from trmq.log.base.damage import Damaged
 
 T = TypeVar("T")
 LOADS_MAX = 64
 """Attempts of one read. The last one blocks the event loop if it must. A pull needs two or three."""
 
 
-def read_in_steps(disk: Disk, read: Callable[[], T]) -> Generator[Callable[[], Awaitable[None]], None, T]:
+def read_in_steps(disk: Disk, read: Callable[[], T], *, is_patient: bool = True) -> Generator[Callable[[], Awaitable[None]], None, T]:
     """Return the result of `read`. Yield each load that the caller must await before the next attempt.
 
     During an attempt, the disk raises `NotInMemory` where it would wait. `read` then runs again from its start, so it must be safe to
-    repeat.
+    repeat. If no member has a sound copy of a damaged place, a patient reader waits on, and another gets `Damaged`.
     """
-    for number in range(LOADS_MAX):
-        disk.memory_only = number + 1 < LOADS_MAX
+    loads = 0
+    load: Callable[[], Awaitable[None]]
+    while True:
+        disk.memory_only = loads + 1 < LOADS_MAX
         try:
             return read()
+        except Damaged as damaged:
+            if not damaged.is_watched or (damaged.is_lasting and not is_patient):
+                raise
+            load = damaged.repaired if is_patient else partial(damaged.load, disk)
+            loads = 0
         except NotInMemory as missing:
-            load = partial(disk.load, missing)
+            load = partial(missing.load, disk)
+            loads += 1
         finally:
             disk.memory_only = False
         yield load
-    raise AssertionError("the last attempt waits for the disk")
 
 
-async def loaded(disk: Disk, read: Callable[[], T]) -> T:
-    """Return the result of `read`, and await the loads that it needs."""
-    steps = read_in_steps(disk, read)
+async def loaded(disk: Disk, read: Callable[[], T], *, is_patient: bool = True) -> T:
+    """Return the result of `read`, and await the loads that it needs. See `read_in_steps`."""
+    steps = read_in_steps(disk, read, is_patient=is_patient)
     while True:
         try:
             load = next(steps)
@@ -49,11 +60,16 @@ async def loaded(disk: Disk, read: Callable[[], T]) -> T:
 
 
 def read_nowait(disk: Disk, read: Callable[[], T]) -> T:
-    """Return the result of `read` without waiting. Raises `WouldBlock` if it needs the disk: wait for that, then call again."""
+    """Return the result of `read` without waiting. Raises `WouldBlock` if it needs the disk: wait for that, then call again.
+
+    Raises `Damaged` if no member has a sound copy.
+    """
     disk.memory_only = True
     try:
         return read()
     except NotInMemory as missing:
-        raise WouldBlock(partial(disk.load, missing)) from None
+        if isinstance(missing, Damaged) and missing.is_lasting:
+            raise
+        raise WouldBlock(partial(missing.load, disk)) from None
     finally:
         disk.memory_only = False

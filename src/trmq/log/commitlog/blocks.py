@@ -1,7 +1,8 @@
 """`Blocks`: reads the records of a pull from the log, with few system calls.
 
 The messages of several queues alternate in the log, and their consumers read at similar offsets. So other consumers soon need the bytes
-between one queue's records. Whole blocks are read, and the latest are cached. Only a truncation changes bytes of the log.
+between one queue's records. Whole blocks are read, and the latest are cached. Only a truncation and a repair change bytes of the log.
+What was read from a file is checked each time, also if it was cached. The newest writes were never on the disk, and need no check.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from typing import TYPE_CHECKING
 from trmq import kernel
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import Buffer
+from trmq.log.base.damage import Damaged
+from trmq.log.commitlog.checked import CheckedLog
 
 if TYPE_CHECKING:
     from trmq._kernel import RecentWrites
@@ -35,8 +38,9 @@ class Blocks:
     `read(start, size)` reads from the log. It returns None for a range that the log does not have.
     """
 
-    def __init__(self, read: Callable[[int, int], memoryview | None], segment_size: int) -> None:
+    def __init__(self, read: Callable[[int, int], memoryview | None], checked: CheckedLog, segment_size: int) -> None:
         self._read = read
+        self._checked = checked
         self._segment_size = segment_size
         self.recent: RecentWrites | None = None
         """The newest writes, for consumers that keep up and for commits. It exists after `keep_recent_writes`."""
@@ -45,7 +49,7 @@ class Blocks:
         """The log offset and the bytes of the last write. Replication reads them next."""
 
     def clear(self) -> None:
-        """Call this after a truncation."""
+        """Call this after a truncation or a repair."""
         self._kept.clear()
         self.last_write = -1, b""
         if self.recent is not None:
@@ -73,15 +77,33 @@ class Blocks:
     def records(self, starts: Sequence[int], sizes: Sequence[int], total: int, log_end: int, *, merged: bool = True) -> list[memoryview]:
         """Return the records at these log offsets, in order. `total` is the sum of `sizes`.
 
-        With `merged`, neighbours may share one slice. Raises `CorruptRecord` for an offset where no record can be.
+        With `merged`, neighbours may share one slice. Raises `Damaged`, and `CorruptRecord` for an offset where no record is.
         """
-        first = starts[0]
         count = len(starts)
-        span = starts[-1] + sizes[-1] - first
         if self.recent is not None and count < MANY:
             recent = [memoryview(one) for start, size in zip(starts, sizes, strict=True) if (one := self.recent.get(start, size))]
             if len(recent) == count:
                 return recent
+        found = self._from_files(starts, sizes, total, log_end, merged=merged)
+        data = b"".join(found)
+        if self._checked.are_sound(data, starts, sizes):
+            return [memoryview(data)] if merged else found
+        self._kept.clear()
+        return [self._checked_run(start, size) for start, size in zip(starts, sizes, strict=True)]
+
+    def _checked_run(self, start: int, size: int) -> memoryview:
+        """Read adjacent records again, to find out what is wrong with them."""
+        self._checked.check(start, start + size)
+        found = self._checked.run(start, size)
+        if len(found) != size or self._checked.record(start) is None:
+            raise CorruptRecord(f"a queue unit points to {size} bytes at {start}, which are no record; run `trmq store check`")
+        return found
+
+    def _from_files(self, starts: Sequence[int], sizes: Sequence[int], total: int, log_end: int, *, merged: bool) -> list[memoryview]:
+        """Read the bytes for `records`, with as few calls as their distances allow."""
+        first = starts[0]
+        count = len(starts)
+        span = starts[-1] + sizes[-1] - first
         # The records are adjacent or close to each other, so one read gets them all.
         if span == total or span <= min(BLOCK_BYTES, count * NEAR_BYTES):
             view = self._try_read(first, span)
@@ -97,7 +119,7 @@ class Blocks:
             # each group by itself.
             if 0 < len(cuts) < count // 2:
                 runs = [(starts[a:b], sizes[a:b]) for a, b in pairwise([0, *cuts, count])]
-                return [view for at, its in runs for view in self.records(at, its, sum(its), log_end, merged=merged)]
+                return [view for at, its in runs for view in self._from_files(at, its, sum(its), log_end, merged=merged)]
         return self._scattered(starts, sizes, log_end, in_blocks=count >= MANY and span <= count * SPARSE_BYTES)
 
     def _scattered(self, starts: Sequence[int], sizes: Sequence[int], log_end: int, *, in_blocks: bool) -> list[memoryview]:
@@ -141,5 +163,5 @@ class Blocks:
         """
         try:
             return self._read(start, size)
-        except Unreadable:
+        except (Unreadable, Damaged):
             return None

@@ -9,7 +9,8 @@ Each segment has a companion `trmq/checksums/<segment name>`, which Apache ignor
 everything else in the group. Together they cover every byte of a record at the price of hashing some 200 bytes.
 
 A group is written just before its records, so a kill leaves no record without a checksum. A flush does not sync the file, which would cost
-50 % more. The exception is a truncated file: its old groups must not come back and contradict new records. So a checksum may be missing
+50 % more. The exception is a truncated file: its old groups must not come back and contradict new records. Otherwise only a checkpoint
+syncs it. So the newest checksums may be missing
 after a power cut. Recovery then checks the record's fields, its body CRC, and that its text has no lost sector. A record that contradicts
 its checksum is bad. Each group names its start, so a reader needs no index. The checkpoint holds a position to read from.
 """
@@ -27,7 +28,7 @@ from typing import NamedTuple
 from trmq import kernel
 from trmq.common.record import HEADS, SYS_FLAG_AT
 from trmq.errors import DiskFull, Unreadable
-from trmq.host import Disk, File, WouldBlock
+from trmq.host import Disk, File
 from trmq.log.commitlog.segment import Segment, segment_name
 from trmq.message import BORN_HOST_V6, STORE_HOST_V6
 
@@ -70,13 +71,9 @@ def encode_group(start: int, checks: Sequence[int]) -> bytes:
     return head + zlib.crc32(crcs, zlib.crc32(head)).to_bytes(4, "big") + crcs
 
 
-class BlockedWrite(NamedTuple):
-    """A write of checksums that goes on in a thread."""
-
-    write: WouldBlock
-    start: int
-    """The log offset of its first record."""
-    size: int
+def checksum_path(base: int) -> str:
+    """The checksum file of the segment at log offset `base`."""
+    return f"{FOLDER}/{segment_name(base)}"
 
 
 class ChecksumFile:
@@ -85,14 +82,14 @@ class ChecksumFile:
     Appends go to `position`. Earlier bytes are never rewritten.
     """
 
-    __slots__ = ("_disk", "_file", "base", "blocked", "lent", "path", "position", "stale")
+    __slots__ = ("_disk", "_file", "base", "lent", "path", "position", "stale")
 
     def __init__(self, disk: Disk, base: int, position: int | None = None) -> None:
         """Without a `position`, appends go to the file's end."""
         self._disk = disk
         self._file: File | None = None
         self.base = base
-        self.path = f"{FOLDER}/{segment_name(base)}"
+        self.path = checksum_path(base)
         if position is None:
             position = disk.size_of(self.path) if disk.exists(self.path) else 0
         self.position = position
@@ -100,7 +97,6 @@ class ChecksumFile:
         """The file was truncated, and a power cut could undo that. Sync it before new records count as durable."""
         self.lent = False
         """The file was given to a flush, which may be about to sync it. So it must stay open."""
-        self.blocked: BlockedWrite | None = None
 
     @property
     def file(self) -> File:
@@ -109,37 +105,10 @@ class ChecksumFile:
         return self._file
 
     def append(self, start: int, checks: Sequence[int]) -> None:
-        """Append a group for the records from log offset `start` on. Unlike `write`, this blocks while the disk is slow."""
+        """Append a group for the records from log offset `start` on. This blocks while the disk is slow."""
         group = encode_group(start, checks)
         self.file.write_at(self.position, group)
         self.position += len(group)
-
-    def write(self, start: int, checks: Sequence[int]) -> None:
-        """Append a group without waiting for a slow disk. Call `settle` before any other use of the file."""
-        assert self.blocked is None
-        group = encode_group(start, checks)
-        try:
-            self._disk.write([(self.file, self.position, group)])
-        except WouldBlock as blocked:
-            self.blocked = BlockedWrite(blocked, start, len(group))
-        else:
-            self.position += len(group)
-
-    def settle(self) -> None:
-        """Finish the blocked write. On a full disk its records get no checksums. Raises `WouldBlock` while the write is running."""
-        if self.blocked is None:
-            return
-        blocked = self.blocked.write
-        size = self.blocked.size
-        if not blocked.done:
-            raise blocked
-        self.blocked = None
-        if blocked.error is None:
-            self.position += size
-        elif isinstance(blocked.error, DiskFull):
-            self.cut(self.position)
-        else:
-            raise blocked.error
 
     def cut(self, position: int) -> None:
         """Drop everything from `position` on. Raises `DiskFull`."""
@@ -172,18 +141,18 @@ def read_groups(disk: Disk, base: int, position: int = 0) -> Iterator[Group]:
 
 def _read_some(disk: Disk, base: int, position: int) -> list[Group]:
     """Read up to `_GROUPS_AT_ONCE` groups from `position` on. An invalid group or a read error ends the list."""
-    path = f"{FOLDER}/{segment_name(base)}"
+    path = checksum_path(base)
     found: list[Group] = []
     if disk.exists(path):
         with closing(disk.open_read(path)) as file, suppress(Unreadable):  # later records are checked by their own fields
             size = file.size
-            while len(found) < _GROUPS_AT_ONCE and (group := _group_at(file, size, position)) is not None:
+            while len(found) < _GROUPS_AT_ONCE and (group := group_at(file, size, position)) is not None:
                 found.append(group)
                 position += _GROUP.size + 4 * len(group[2])
     return found
 
 
-def _group_at(file: File, size: int, position: int) -> Group | None:
+def group_at(file: File, size: int, position: int) -> Group | None:
     """Read the group at `position` of a file of `size` bytes. Returns None if it is incomplete or fails its own check."""
     if position + _GROUP.size > size:
         return None
@@ -221,7 +190,7 @@ def files_of(disk: Disk, bases: Iterable[int]) -> list[File]:
     Recovery syncs them together with the records that are not proven durable. A killed process may have replaced older groups, and a power
     cut would bring those back.
     """
-    paths = [f"{FOLDER}/{segment_name(base)}" for base in bases]
+    paths = [checksum_path(base) for base in bases]
     return [disk.open(path) for path in paths if disk.exists(path)]
 
 
@@ -241,16 +210,6 @@ def checks_until(disk: Disk, segment: Segment | None, phy: int) -> KeptChecksums
     return KeptChecksums(position + _GROUP.size + 4 * len(checks), phy, [])
 
 
-def check_at(disk: Disk, segment: Segment, phy: int) -> int | None:
-    """The saved checksum of the record at `phy`, None if there is none."""
-    _, at, checks = group_before(disk, segment, phy)
-    for check in checks:
-        if at >= phy:
-            return check if at == phy else None
-        at += int.from_bytes(segment.file.read_at(at - segment.base, 4), "big")
-    return None
-
-
 def group_before(disk: Disk, segment: Segment, phy: int) -> Group:
     """The last group that starts at `phy` or before it. Without one, an empty group at the segment's start."""
     groups = list(takewhile(lambda group: group[1] <= phy, read_groups(disk, segment.base, _position_before(disk, segment, phy))))
@@ -259,7 +218,7 @@ def group_before(disk: Disk, segment: Segment, phy: int) -> Group:
 
 def _position_before(disk: Disk, segment: Segment, phy: int) -> int:
     """The position of a group that starts shortly before `phy`, or 0. It bisects the file, which may hold millions of groups."""
-    path = f"{FOLDER}/{segment_name(segment.base)}"
+    path = checksum_path(segment.base)
     low = 0
     high = disk.size_of(path) if disk.exists(path) else 0
     if high > _SEARCH_BYTES:
@@ -276,6 +235,6 @@ def _next_group(file: File, segment: Segment, position: int) -> Group | None:
     """The first group shortly after `position`. Groups begin at multiples of 4, and their CRC tells them from other bytes."""
     data = file.read_at(position, _SEARCH_BYTES)
     for at in range(0, len(data) - _GROUP.size, 4):
-        if segment.base <= _HEAD.unpack_from(data, at)[0] < segment.end and (group := _group_at(file, file.size, position + at)):
+        if segment.base <= _HEAD.unpack_from(data, at)[0] < segment.end and (group := group_at(file, file.size, position + at)):
             return group
     return None

@@ -25,8 +25,10 @@ from trmq.errors import DiskFailed, DiskFull, MessageIllegal, Unreadable
 from trmq.host import Disk, File, WouldBlock, Write
 from trmq.log.base.retention import too_small
 from trmq.log.commitlog.blocks import Blocks
-from trmq.log.commitlog.checksums import ChecksumFile, KeptChecksums, encode_group
-from trmq.log.commitlog.segment import OpenSegments, Segment, blank, zero_again, zero_out
+from trmq.log.commitlog.checked import CheckedLog
+from trmq.log.commitlog.checksums import ChecksumFile, KeptChecksums, checksum_path, encode_group
+from trmq.log.commitlog.segment import OpenSegments, Segment, blank, removed_meanwhile, zero_again, zero_out
+from trmq.log.commitlog.walk import walk_records
 
 ZEROED_AT_ONCE = 4 << 20
 """Bytes that one step of a truncation overwrites with zeros."""
@@ -57,9 +59,15 @@ class CommitLog:
         self.folder = folder
         self.segment_size = segment_size
         self.segments = segments
-        self.blocks = Blocks(self.read, segment_size)
         self.min_phy = segments[0].base if segments else 0
         self.max_phy = self.min_phy
+        self.checked = CheckedLog(self)
+        self.damage = self.checked.damage
+        self.blocks = Blocks(self.read, self.checked, segment_size)
+        self.shrinks = 0
+        """Counts the steps of truncations, so that a task can tell whether the bytes that it knows may have been replaced."""
+        for segment in segments:
+            segment.if_missing = self._missing
         self.new_names = False
         self.open = OpenSegments(disk, segments)
         self.write_limit = 1 << 62
@@ -76,6 +84,7 @@ class CommitLog:
         self._checks_before: tuple[int, int] | None = None  # base and position of the checksum file before the last commit
         self._checks_begun = False  # checksums may be written for records that are not in the log
         self._stale_checks: list[File] = []  # checksum files out of use, which the next flush syncs and closes
+        self._unsynced_checks: set[int] = set()  # the bases of the checksum files that were left since the last checkpoint
         self._chunks: list[Chunk] = []  # the gathered records of the segments before `_segment`
         self.parts: list[bytes | bytearray | memoryview] = []
         self.checks: list[int] = []
@@ -108,13 +117,12 @@ class CommitLog:
         phy = self.next_phy
         return phy if phy + size <= self.room else self._roll(size)
 
-    def place_raw(self, data: memoryview) -> None:
-        """Gather whole records and blanks of another log, from `next_phy` on. Raises `DiskFull` if a segment cannot be created. The bytes
-        before that segment stay gathered."""
-        if self.next_phy + len(data) <= self.room:
-            self.parts.append(data)
-            self.next_phy += len(data)
-            return
+    def place_raw(self, data: memoryview) -> list[int]:
+        """Gather whole, checked records and blanks of another log, from `next_phy` on, and return the checksums of the records.
+
+        Raises `DiskFull` if a segment cannot be created. The bytes before that segment stay gathered.
+        """
+        checks: list[int] = []
         at = 0
         while at < len(data):
             segment = self.segment_at(self.next_phy) or self._new_segment(self.next_phy)
@@ -122,10 +130,14 @@ class CommitLog:
                 if self._segment is not None:
                     self._close_chunk(self._segment)
                 self._enter(segment, self.next_phy)
-            size = min(len(data) - at, segment.end - self.next_phy)
-            self.parts.append(data[at : at + size])
-            self.next_phy += size
-            at += size
+            part = data[at : at + segment.end - self.next_phy]
+            of_part = walk_records(bytes(part), self.next_phy, segment.end, with_bodies=False).checks
+            self.parts.append(part)
+            self.checks += of_part
+            checks += of_part
+            self.next_phy += len(part)
+            at += len(part)
+        return checks
 
     def begin_at(self, base: int) -> None:
         """Let an empty log begin at `base`, and remove its unused segment. A new slave does this to skip its master's older log.
@@ -143,16 +155,6 @@ class CommitLog:
         self.write_limit += base - self.max_phy
         self.min_phy = self.max_phy = base
         self.rollback()
-
-    def write_checksums(self, phy: int, checks: list[int]) -> None:
-        """Write the checksums of consecutive records of one segment from `phy` on, after `place_raw` and `commit` wrote the records.
-        Recovery checks a record without a checksum by its own fields. A delayed write does not block this call, but the next call raises
-        `WouldBlock` until it ends. Also raises `DiskFull`, `DiskFailed`."""
-        if self.checksums is not None:
-            self.checksums.settle()
-        segment = self.segment_at(phy)
-        if segment is not None:  # else retention has removed the records meanwhile
-            self._checksums_of(segment, 0 if phy == segment.base else None).write(phy, checks)
 
     def must_fit(self, size: int) -> None:
         """Raises `MessageIllegal` if no segment can hold a record or batch of `size` bytes."""
@@ -193,6 +195,7 @@ class CommitLog:
         """Make the next segment. Raises `DiskFull`."""
         segment = Segment(self.disk, self.folder, base, self.segment_size)
         segment.on_open = self.open.add
+        segment.if_missing = self._missing
         segment.make()
         self.new_names = True
         self.segments.append(segment)
@@ -351,10 +354,12 @@ class CommitLog:
                 self._leave(checksums)
                 self.checksums = checksums = ChecksumFile(self.disk, base, position)
             checksums.cut(position)
+            self.checked.saved.forget()
         self._checks_begun = False
 
     def _leave(self, checksums: ChecksumFile) -> None:
         """Stop using a checksum file. If it needs a sync, or a flush may be using it, the next flush closes it."""
+        self._unsynced_checks.add(checksums.base)
         if checksums.stale or checksums.lent:
             self._stale_checks.append(checksums.file)
         else:
@@ -373,6 +378,25 @@ class CommitLog:
         checksums.stale = False
         checksums.lent = True
         return [checksums.file], left
+
+    def take_unsynced_checks(self) -> list[int]:
+        """Give a checkpoint the bases of the segments whose checksum files may have been written since the last call."""
+        bases = self._unsynced_checks | ({self.checksums.base} if self.checksums is not None else set())
+        self._unsynced_checks = set()
+        return sorted(bases)
+
+    @property
+    def is_between_writes(self) -> bool:
+        """Whether the checksum files have exactly the checksums of the records below `max_phy`, as far as they have any."""
+        return self.blocked is None and not self._checks_begun
+
+    def checksums_replaced(self, base: int) -> None:
+        """Go on with a new checksum file of the segment at `base`. It ends with the last record, and the log `is_between_writes`."""
+        self.checked.saved.forget()
+        self._unsynced_checks.add(base)
+        if self.checksums is not None and self.checksums.base == base:
+            self._leave(self.checksums)
+            self.checksums = ChecksumFile(self.disk, base)
 
     def rollback(self) -> None:
         """Drop the records gathered since the last commit, except a blocked group. A segment created for them stays, empty."""
@@ -425,7 +449,10 @@ class CommitLog:
         return self.segments[index] if 0 <= index < len(self.segments) else None
 
     def read(self, phy: int, size: int) -> memoryview | None:
-        """The `size` bytes from `phy`, or None unless all of them are in one segment and between `min_phy` and `max_phy`."""
+        """The `size` bytes from `phy`, or None unless all of them are in one segment and between `min_phy` and `max_phy`.
+
+        The bytes are not checked: `checked` reads records. Raises `Damaged` if the file has lost them.
+        """
         if phy < self.min_phy or phy + size > self.max_phy or size <= 0:
             return None
         segment = self.segment_at(phy)
@@ -433,8 +460,14 @@ class CommitLog:
             return None
         view = segment.file.read_at(phy - segment.base, size)
         if len(view) != size:
-            raise DiskFailed(f"{segment.path}: {len(view)} of {size} bytes at {phy - segment.base}; the file was cut while in use")
+            raise self.damage.error(phy + len(view))
         return view
+
+    def _missing(self, segment: Segment) -> Exception:
+        """The error for a segment without a file. That is damage, unless retention or a truncation has removed the segment."""
+        if self.segment_at(segment.base) is segment and segment.base < self.max_phy:
+            return self.damage.error(segment.base)
+        return removed_meanwhile(segment)
 
     # --- upkeep
 
@@ -456,6 +489,8 @@ class CommitLog:
 
         Returns whether to call again. `truncate` must follow.
         """
+        self.shrinks += 1
+        self.damage.keep_between(self.min_phy, at)
         if self._partial_end is not None:
             self._zero_partial_write(self._partial_end)
         last = self.segments[-1]
@@ -475,6 +510,7 @@ class CommitLog:
         while self.shrink(at):
             pass
         self.blocks.clear()
+        self.checked.saved.forget()
         self.segments[-1].begun_ms = None
         if self.checksums is not None:
             self._leave(self.checksums)
@@ -485,9 +521,12 @@ class CommitLog:
             self._checksums_of(self.segments[-1], kept.position).keep(kept)
 
     def _remove(self, segment: Segment) -> None:
+        """Remove a segment's files. The checksums go first, because a start takes them as the sign of a segment that has vanished."""
         segment.close()
+        self.checked.saved.forget()
+        self._unsynced_checks.discard(segment.base)
+        self.disk.remove(checksum_path(segment.base))
         self.disk.remove(segment.path)
-        self.disk.remove(ChecksumFile(self.disk, segment.base, 0).path)
 
     def drop_first(self) -> Segment:
         """Remove the oldest segment. The last segment is never removed."""
@@ -495,9 +534,11 @@ class CommitLog:
         segment = self.segments.pop(0)
         self.min_phy = self.segments[0].base
         self._remove(segment)
+        self.damage.keep_between(self.min_phy, self.max_phy)
         return segment
 
     def close(self) -> None:
+        self.checked.saved.forget()
         for segment in self.segments:
             segment.close()
         for file in self._stale_checks:

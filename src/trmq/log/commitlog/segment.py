@@ -38,7 +38,7 @@ def segment_name(base: int) -> str:
 class Segment:
     """One segment, with the log offsets [base, end). The file is opened when it is first needed."""
 
-    __slots__ = ("_disk", "_file", "base", "begun_ms", "dirty", "end", "on_open", "path", "size")
+    __slots__ = ("_disk", "_file", "base", "begun_ms", "dirty", "end", "if_missing", "on_open", "path", "size")
 
     def __init__(self, disk: Disk, folder: str, base: int, size: int) -> None:
         self._disk = disk
@@ -52,16 +52,17 @@ class Segment:
         self.dirty = False
         """Something was written since the last sync began."""
         self.on_open: Callable[[Segment], None] = lambda _segment: None
+        self.if_missing: Callable[[Segment], Exception] = removed_meanwhile
 
     @property
     def file(self) -> File:
         """The segment's file, opened if necessary.
 
-        Raises `Unreadable` for a removed segment. Opening it would create an empty file, which would prevent every start.
+        Raises the error of `if_missing` for a removed file. Opening it would create an empty one.
         """
         if self._file is None:
             if not self._disk.exists(self.path):
-                raise Unreadable(f"{self.path} was removed meanwhile")
+                raise self.if_missing(self)
             self._file = self._disk.open(self.path)
             self.on_open(self)
         return self._file
@@ -77,6 +78,10 @@ class Segment:
         if self._file is not None:
             self._file.close()
             self._file = None
+
+
+def removed_meanwhile(segment: Segment) -> Exception:
+    return Unreadable(f"{segment.path} was removed meanwhile")
 
 
 class OpenSegments:

@@ -109,7 +109,7 @@ class Unpacker:
         if code != INNER_TAGS:
             unwanted = wanted is not None and wanted.codes is not None and code not in wanted.codes
             return None if unwanted else self._bytes(phy, size), 1
-        head = bytes(self._bytes(phy, HEAD_V4.size))
+        head = bytes(self._log.read(phy, HEAD_V4.size) or b"").ljust(HEAD_V4.size)  # unchecked: each branch below checks the record
         if whole and HEAD_V4.unpack_from(head)[5] == offset:
             record = self._bytes(phy, size)
             count = inner_count(INNER_BATCH, offset, properties_of([record])[0])
@@ -121,9 +121,9 @@ class Unpacker:
         return memoryview(batch.record(number)) if number < len(batch) else None, 1
 
     def _bytes(self, phy: int, size: int) -> memoryview:
-        """Return these bytes of the log. Raises `CorruptRecord` if the log does not have them."""
+        """Return the record at this log offset. Raises `Damaged`, and `CorruptRecord` if the log has no such record."""
         log = self._log
-        return log.read(phy, size) or log.blocks.records([phy], [size], size, log.max_phy)[0]  # `records` raises the error
+        return log.blocks.records([phy], [size], size, log.max_phy)[0]
 
     def _decode(self, head: bytes, phy: int, size: int) -> InnerBatch | None:
         """Decode a batch, and keep it for later pulls. None if it is damaged."""

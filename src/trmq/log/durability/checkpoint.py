@@ -52,6 +52,8 @@ _MAGIC = b"trmqckp2"
 _SLOT = struct.Struct(">8sQIIQQQQQQQIIII")
 _SLOT_POSITIONS = (0, 4096)
 _OWN_SIZE = 8192
+DISOWNED = range(4)
+"""A slot with one of these as both CRCs is invalid: see `Checkpoints.disown`."""
 
 
 class ApacheMarks(Struct, frozen=True):
@@ -175,7 +177,11 @@ class Checkpoints:
 
     def foreign(self) -> bool:
         """Whether there are no valid `marks`: they are missing, or another program, usually Apache's broker, wrote the store since."""
-        if self.marks is None or self.apache.crc not in (self.marks.apache_old, self.marks.apache_new):
+        if self.marks is None or self.marks.apache_old == self.marks.apache_new in DISOWNED:
+            return True
+        # Apache's broker leaves times in its checkpoint if the log has records. Without them, the file was lost or zeroed.
+        is_lost = self.apache == ApacheMarks() and self.marks.flushed > 0
+        if not is_lost and self.apache.crc not in (self.marks.apache_old, self.marks.apache_new):
             return True
         return self._disk.exists(ABORT_PATH) and not self.abort_is_ours()
 
@@ -209,7 +215,7 @@ class Checkpoints:
     async def _save_disowned(self, marks: Marks) -> None:
         """Save `marks` durably with CRCs that match no known content of Apache's checkpoint, so that `foreign` stays true."""
         taken = (self.apache.crc, marks.apache_old, marks.apache_new)
-        unused = next(crc for crc in range(4) if crc not in taken)
+        unused = next(crc for crc in DISOWNED if crc not in taken)
         slot = await self._write(replace(marks, clean=False, apache_old=unused, apache_new=unused))
         assert self._own is not None
         await self._own.sync()

@@ -26,7 +26,7 @@ from trmq.log.base.config import StoreConfig
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.base.retention import DiskVerdict, Pressure, count_expired, deletable, pressure
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
-from trmq.log.commitlog.segment import segment_name
+from trmq.log.commitlog.segment import Segment, segment_name
 from trmq.log.consumequeue.queue_starts import Starts, encode_starts, read_starts, remove_other_starts, starts_path
 from trmq.log.durability.clock_file import ClockFile
 from trmq.log.durability.durability import Durability
@@ -51,6 +51,8 @@ class Cleaner:
         """How full the disk was in the last round."""
         self.unindexed: tuple[int, str] | None = None
         """Set while the indexes have no disk space: the log offset below which they are durable, and the error text."""
+        self.on_round: Callable[[], None] = lambda: None
+        """Called at the start of each periodic round."""
         self._host = host
         self._durability = durability
         self._store = durability.store
@@ -63,6 +65,7 @@ class Cleaner:
         """Run a round every `clean_interval_s`, until cancelled. Also remove the files of deleted topics, and save the clock."""
         while True:
             with suppress(DiskFull, ConfigError):  # no space, descriptor or permission: the next round tries again
+                self.on_round()
                 await self.clear_removed()
             await self.policy.before_round()
             with suppress(DiskFull):  # on some file systems even an overwrite needs space: the next round tries again
@@ -178,6 +181,19 @@ class Cleaner:
                 await self.policy.on_removed(start, max(0, gone - expired))
             await self.follow_min()
         return gone
+
+    async def drop_lost(self, segment: Segment) -> bool:
+        """Let the log begin after `segment`, whose records nobody has any more. Returns False unless it is the oldest one, and full."""
+        log = self._store.log
+
+        def is_first() -> bool:
+            return log.segments[0] is segment and segment.end < min(self._store.flushed, self._store.confirm)
+
+        async with self._cleaning:
+            await self._durability.marks.save()  # the log must not begin above the durable flush mark
+            if is_dropped := is_first() and await self._remove_oldest(is_first):
+                await self.follow_min()
+        return is_dropped
 
     async def _not_held(self, count: int) -> int:
         """How many of the oldest `count` segments are held by no topic's own retention rule."""

@@ -8,7 +8,6 @@ from contextlib import suppress
 from trmq.errors import CorruptRecord, DiskFull
 from trmq.host import WouldBlock
 from trmq.log.base.index_files import UNUSABLE
-from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.entries import LogDispatcher
 from trmq.log.store import Store
 
@@ -22,15 +21,6 @@ async def settle_writes(store: Store) -> None:
         await blocked.over()
         with suppress(WouldBlock):  # another task waited, too, and has written more
             store.commit()
-    await settle_checksums(store.log)
-
-
-async def settle_checksums(log: CommitLog) -> None:
-    """Wait for a blocked write of checksums. If there is none, it returns without letting another task run."""
-    while log.checksums is not None and log.checksums.blocked is not None:
-        await log.checksums.blocked.write.over()
-        with suppress(WouldBlock):
-            log.checksums.settle()
 
 
 async def flush_all(store: Store, flush: Callable[[], Awaitable[object]]) -> None:
@@ -54,7 +44,8 @@ async def finish_dispatch(store: Store, end: int, pause: Callable[[], Awaitable[
     The store accepts appends afterwards, unless copied records are left undispatched. Then `store.follows` stays true."""
     if (follower := store.follower) is not None and follower.released:
         await _dispatch_copied(store, follower, end, pause)
-        await _detach(store, follower)
+        store.follower = None
+        store.follows = store.confirm < store.max_phy
     while not store.follows and store.confirm < store.flushed:
         store.confirm_limit = None
         store.set_confirm(store.flushed)
@@ -71,12 +62,3 @@ async def _dispatch_copied(store: Store, follower: LogDispatcher, end: int, paus
             except WouldBlock as blocked:
                 await blocked.over()
             await pause()
-
-
-async def _detach(store: Store, follower: LogDispatcher) -> None:
-    """Write the follower's last checksums, and take it off the store. `store.follows` stays true if records are left undispatched."""
-    await settle_checksums(store.log)
-    follower.write_checksums()
-    await settle_checksums(store.log)  # the next commit writes its checksums after these
-    store.follower = None
-    store.follows = store.confirm < store.max_phy

@@ -1,7 +1,7 @@
 """`Durability`: what a store syncs, and in which order. It has no task and no clock: its driver decides when.
 
     flush       stale checksums ─ segments ─ their names ─ `flushed` ─ marks
-    checkpoint  queues ─ key index ─ marks
+    checkpoint  queues ─ key index ─ checksums ─ marks
     truncate    marks ─ queues ─ key index ─ log and checksums
     close       flush ─ queue ends ─ checkpoint ─ `abort` is removed
 
@@ -20,7 +20,7 @@ Source: `GroupCommitService`, `FlushRealTimeService`; ref:store#5, #6.4.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import NamedTuple
 
 from trmq.errors import DiskFailed, DiskFull, OffsetOutOfRange
@@ -28,10 +28,10 @@ from trmq.host import File
 from trmq.log.base.index_files import UNIT_SIZE, UNUSABLE, ToSync
 from trmq.log.base.scheduling import Scheduling, no_wait
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
-from trmq.log.commitlog.checksums import checks_until
+from trmq.log.commitlog.checksums import checks_until, files_of
 from trmq.log.consumequeue.queue_ends import QueueEnds, write_ends
 from trmq.log.durability.checkpoint import ABORT_PATH, LOCK_PATH, SPARE_PATH, Checkpoints
-from trmq.log.durability.draining import finish_dispatch, settle_checksums, settle_writes
+from trmq.log.durability.draining import finish_dispatch, settle_writes
 from trmq.log.durability.index_truncation import queues_of_tail, remove_indexes, truncate_keys, truncate_queues
 from trmq.log.durability.marks import MarkKeeper, Position
 from trmq.log.store import Store
@@ -167,7 +167,6 @@ class Durability:
         """
         while True:
             async with self._writing_back:
-                await settle_checksums(self.store.log)
                 target = self.marks.write_back_target()
                 # A truncation waits for the lock. Let it run, then begin again with a new target.
                 if write_back and not await self._write_queues(target[0]):
@@ -175,7 +174,16 @@ class Durability:
                 if write_back and self.store.index is not None:
                     for step in self.store.index.write_back():
                         await self._sync_step(step)
+                if write_back:
+                    await self._sync_checksums()
                 return await self.marks.save_indexed(target, clean=clean)
+
+    async def _sync_checksums(self) -> None:
+        """Make the checksums durable. Otherwise a power cut would leave records whose headers can change unnoticed."""
+        for base in self.store.log.take_unsynced_checks():
+            for file in files_of(self._disk, [base]):
+                with closing(file):
+                    await file.sync()
 
     async def save_queues(self, below: int) -> None:
         """Make the queue units of flushed and dispatched records below this log offset durable. Raises `DiskFull`."""

@@ -32,14 +32,9 @@ class MarkKeeper:
         self._flushed = self._dispatched = self.indexed = self.position()
 
     def position(self) -> Position:
-        """Return the end of the records whose checksums are written.
-
-        On a slave, this first writes the checksums of the dispatched records.
-        """
-        store = self._store
+        """Return the end of the log and of its checksums."""
         log = self._store.log
-        unfollowed_end = store.confirm if store.follows else log.max_phy
-        end = unfollowed_end if store.follower is None else store.follower.write_checksums()
+        end = log.max_phy
         segment = log.segment_at(end)
         if segment is None or log.checksums is None or log.checksums.base != segment.base:
             return end, 0
@@ -58,7 +53,7 @@ class MarkKeeper:
     def write_back_target(self) -> Position:
         """The last position that is both flushed and dispatched."""
         store = self._store
-        if (store.follows and store.confirm <= store.flushed) or not store.behind:  # dispatch went on since the flush
+        if not store.behind:  # dispatch went on since the flush
             self._flushed = self.position()
         if store.confirm >= self._flushed[0]:
             self._dispatched = self._flushed

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 
 from trmq.errors import DiskFull
 from trmq.log.base.index_files import ToSync
-from trmq.log.commitlog.scan import Scanned, ScannedRun
+from trmq.log.commitlog.parse import Scanned
+from trmq.log.commitlog.scan import ScannedRun
 from trmq.log.consumequeue.queue_table import QueueIndexSet
 from trmq.log.durability.checkpoint import Checkpoints, Marks
 from trmq.log.index.key_index import KeyIndex

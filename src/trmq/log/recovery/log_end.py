@@ -9,7 +9,7 @@ from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.commitlog.checksums import ChecksumFile, files_of
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.scan import Scan
-from trmq.log.commitlog.segment import zero_again, zero_out
+from trmq.log.commitlog.segment import BLANK, zero_again, zero_out
 from trmq.log.durability.checkpoint import Marks
 
 _COPY_BYTES = 4 << 20
@@ -28,6 +28,8 @@ class LogEnd:
         self.foreign = foreign
         self.files: dict[str, File] = {}
         self.folders: dict[str, None] = {}
+        self.has_cut_bytes = False
+        """Whether anything but zeros has followed the log's end."""
 
     def make_final(self, scan: Scan, rewrite_from: int | None) -> None:
         """End the log where `scan` ended, and write it again from the log offset `rewrite_from`. That is None after a clean stop."""
@@ -56,6 +58,7 @@ class LogEnd:
         log = self.log
         while len(log.segments) > 1 and log.segments[-1].base >= end and log.segments[-2].end >= end:
             segment = log.segments.pop()
+            self.has_cut_bytes = self.has_cut_bytes or any(self.disk.head(segment.path, BLANK.size))
             segment.close()
             self.disk.remove(segment.path)
             self.folders[log.folder] = None
@@ -63,7 +66,7 @@ class LogEnd:
         start = max(0, end - last.base)
         # Nothing was written beyond the saved write limit. Without a limit, stale bytes may be anywhere in the segment.
         stop = min(last.size, max(0, self.marks.write_limit - last.base)) if self.marks.write_limit else last.size
-        zero_out(last.file, start, stop)
+        self.has_cut_bytes = zero_out(last.file, start, stop) or self.has_cut_bytes
         surely = min(stop, start + _COPY_BYTES)
         # After a refused put or a failed sync, bytes may read as zero only in the page cache. Write them again, so that the sync covers
         # them.

@@ -29,6 +29,7 @@ from contextlib import suppress
 from itertools import takewhile
 
 import attrs
+from msgspec.structs import replace
 
 from trmq.common.inner_batch import inner_count
 from trmq.common.remedies import NEW_COPY
@@ -39,7 +40,8 @@ from trmq.log.base.deleted_topics import read_deleted_topics
 from trmq.log.base.dispatch import INNER_TAGS, UNINDEXED, UNQUEUED, tags_and_keys
 from trmq.log.base.index_files import UNIT, UNIT_SIZE, CorruptIndex
 from trmq.log.commitlog.commit_log import CommitLog
-from trmq.log.commitlog.scan import Scan, Scanned, ScannedRun, good_after, parse_record
+from trmq.log.commitlog.parse import Scanned, parse_record
+from trmq.log.commitlog.scan import Scan, ScannedRun, good_after
 from trmq.log.commitlog.segment import load_segments
 from trmq.log.consumequeue.batch_queues import batch_queue_ends
 from trmq.log.consumequeue.queue_ends import Ends, distance, first_file, read_ends
@@ -74,6 +76,19 @@ class RecoveryReport:
     rebuilt_queues: tuple[tuple[str, int], ...]
     replaced: int = 0
     """Messages that are in no queue, because a later record has their queue offset. See `reused_offsets`."""
+    has_cut_bytes: bool = False
+    """Something followed the log's end. That is a torn write, or damage among records that were flushed after the last durable mark."""
+    has_lost_durable: bool = False
+    """The log ends before records that were proven durable."""
+
+
+class DamagedLog(CorruptRecord):
+    """Recovery has met a damaged record at log offset `at`, and the log is known to go on to `durable_end`."""
+
+    def __init__(self, text: str, at: int, durable_end: int) -> None:
+        super().__init__(text)
+        self.at = at
+        self.durable_end = durable_end
 
 
 @attrs.define
@@ -98,7 +113,8 @@ class Recovery(Slices):
     methods, `queues_from` and `index_from` are the log offsets from which queue units and key index entries are built again.
     """
 
-    def __init__(self, disk: Disk, config: StoreConfig, now_ms: Callable[[], int]) -> None:
+    def __init__(self, disk: Disk, config: StoreConfig, now_ms: Callable[[], int], *, ends_at: int | None = None) -> None:
+        """`ends_at` lets the log end at a damaged record below the proven mark."""
         files_max = min(config.open_files_max, disk.files_max // 4)
         self.indexes = QueueIndexSet(disk, QUEUE_FOLDER, config.queue_units, open_files_max=files_max)
         self.disk = disk
@@ -111,6 +127,13 @@ class Recovery(Slices):
         self.checkpoints = Checkpoints(disk)
         self.foreign = self.checkpoints.foreign()
         self.marks = self.checkpoints.marks if self.checkpoints.marks is not None and not self.foreign else Marks()
+        self.ends_at = ends_at
+        if ends_at is not None and not self.foreign:
+            marks = self.marks
+            # After a crash, the next start must meet the damage again, because queue files may still have units beyond it.
+            self.void = replace(marks, clean=False, queues=0, index=min(marks.index, ends_at))
+            queues = min(marks.queues, ends_at)
+            self.marks = replace(self.void, flushed=ends_at, queues=queues, checksum_position=0)
         self.dirty_stop = disk.exists(ABORT_PATH)
         self.ends = read_ends(disk)
         self.deleted = read_deleted_topics(disk)
@@ -264,6 +287,9 @@ class Recovery(Slices):
         self._may_end(scan)
         if self.index is not None:
             self.index.truncate(scan.end)
+        if self.ends_at is not None:
+            yield from self.save_void()
+            self.indexes.truncate(scan.end)
         yield from self._check_deleted()
         if self.broken:
             yield from self._rebuild(scan.end)
@@ -319,7 +345,8 @@ class Recovery(Slices):
         log = self.log
         marks = self.marks
         if self.foreign:
-            self.log_end.forget_checksums(start)
+            # Apache's broker may have truncated the log anywhere, and the old checksums would contradict its records.
+            self.log_end.forget_checksums(start if self.checkpoints.marks is None else 0)
             self.indexes.truncate(queues_from)
             return Scan(log, start)
         if self.index is not None:
@@ -455,16 +482,20 @@ class Recovery(Slices):
         where = f"{segment.path}: damaged at byte {end - segment.base} (log offset {end}): {scan.reason or 'no record'}"
         remedy = f"so nothing is cut away; run `trmq store check`; {NEW_COPY}"
         if not self.foreign and end < self.marks.flushed:
-            raise CorruptRecord(f"{where}; everything below log offset {self.marks.flushed} was proven durable, {remedy}")
-        if self.foreign and (found := good_after(log, end, self.checkpoints.apache.log_ms)) is not None:
-            raise CorruptRecord(f"{where}; a durable record follows at log offset {found}, {remedy}")
+            text = f"{where}; everything below log offset {self.marks.flushed} was proven durable, {remedy}"
+            raise DamagedLog(text, end, self.marks.flushed)
+        if self.foreign and end != self.ends_at and (found := good_after(log, end, self.checkpoints.apache.log_ms)) is not None:
+            later = log.segment_at(found)
+            assert later is not None
+            size = int.from_bytes(later.file.read_at(found - later.base, 4), "big")
+            raise DamagedLog(f"{where}; a durable record follows at log offset {found}, {remedy}", end, found + size)
 
     def _rebuild(self, end: int) -> Generator[Step, None, None]:
         """Build the broken queues again from the first record kept."""
         again = self.broken
         self.broken = set()
         self.rebuilds(self.marks.index)
-        scan = Scan(self.log, self.log.min_phy, check_body=False)
+        scan = Scan(self.log, self.log.min_phy, checksum_position=None if self.foreign else 0, check_body=False)
         for records in self.sliced(takewhile(lambda record: record.phy < end, scan)):
             for record in records:
                 if (record.topic, record.queue_id) in again:
@@ -496,7 +527,17 @@ class Recovery(Slices):
         self.log_end.make_final(scan, rewrite_from)
         store = Store(self.disk, self.config, self.now_ms, log, self.indexes, self.index)
         store.last_store_ms = scan.last_store_ms or self.marks.last_store_ms
-        report = RecoveryReport(how, start, end, scan.records, scan.reason, self.rebuilt, self.replaced)
+        report = RecoveryReport(
+            how,
+            start,
+            end,
+            scan.records,
+            scan.reason,
+            self.rebuilt,
+            self.replaced,
+            has_cut_bytes=self.log_end.has_cut_bytes,
+            has_lost_durable=self.ends_at is not None,
+        )
         return Recovered(store, self.checkpoints, list(self.log_end.files.values()), list(self.folders | self.log_end.folders), report)
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from trmq.common.inner_batch import inner_count
 from trmq.log.commitlog.commit_log import CommitLog
-from trmq.log.commitlog.scan import parse_record
+from trmq.log.commitlog.parse import parse_record
 from trmq.log.consumequeue.queue_index import QueueIndex
 
 

@@ -128,7 +128,7 @@ class Failover:
         """The newest assignment. Its epoch never falls."""
         self.serving = self.assignment
         """The assignment with which the present round began."""
-        self.epochs = _load(store.disk)
+        self.epochs = load_epochs(store.disk)
         """Always durable. A slave's list is its master's, so it can name epochs beyond the slave's log."""
         self.marks = CommittedMarks(store, lambda phy: self.epochs.at(phy).number, self.committed)
         self.spent_epoch = self.epochs.last_number
@@ -357,13 +357,13 @@ class Failover:
 async def forget_epochs(disk: Disk) -> bool:
     """Remove the epochs of a store that is used without elections: its next records belong to none. Returns whether it had the file."""
     await remove_file(disk, NEWCOMER_PATH)
-    # The backup goes first. After a crash between the two steps, `_load` would otherwise find old epochs in it.
+    # The backup goes first. After a crash between the two steps, `load_epochs` would otherwise find old epochs in it.
     if disk.exists(PATH):
         disk.remove(f"{PATH}.bak")
     return await remove_file(disk, PATH)
 
 
-def _load(disk: Disk) -> EpochList:
+def load_epochs(disk: Disk) -> EpochList:
     try:
         # Apache's broker removes the file before it renames the new one. If it crashed in between, only the backup is there.
         content = read_file(disk, PATH) or read_file(disk, f"{PATH}.bak")

@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from trmq.common.remedies import forget
 from trmq.errors import DiskFull, StoreMismatch, Unreadable
+from trmq.host import Disk
 from trmq.log import Store
 from trmq.runtime.durable_file import read_file, replace_file
 
@@ -42,6 +43,14 @@ class Known(msgspec.Struct, frozen=True, rename="camel"):
     master_end: int = 0
     lacks_tables: bool = False
     knows_all_queues: bool = False
+
+
+def has_had_slaves(disk: Disk) -> bool:
+    """Whether the store has had a slave or a master. A damaged file counts as a yes, because a lone broker rarely has one."""
+    try:
+        return msgspec.json.decode(read_file(disk, PATH) or b"{}", type=Known).slaves > 0
+    except (ValueError, Unreadable):
+        return True
 
 
 class GroupFile:

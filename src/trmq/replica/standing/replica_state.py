@@ -112,8 +112,15 @@ class Loss(Enum):
     """All that was not flushed. The log is `REBOOTED` too."""
 
 
-def loss_at_start(identity: Identity, last_stop: str, boot_id: str, *, sync_flush: bool) -> Loss:
-    """Judge the last stop. `last_stop` is recovery's word for it, and `boot_id` the machine's present one, or "" if it has none."""
+def loss_at_start(identity: Identity, last_stop: str, boot_id: str, *, sync_flush: bool, has_cut_bytes: bool = False) -> Loss:
+    """Judge the last stop. `last_stop` is recovery's word for it, and `boot_id` the machine's present one, or "" if it has none.
+
+    `has_cut_bytes` says that recovery has removed something after the log's end.
+    """
+    only_killed = boot_id != "" and identity.boot_id == boot_id
+    # A power cut takes the newest flush mark along. So damage among the last flushed records looks like a torn write.
+    if has_cut_bytes and not only_killed and last_stop not in CLEAN:
+        return Loss.PAGE_CACHE
     # Recovery finds no log, but role.json shows that the store has served: a power cut took a log that was never flushed.
     log_vanished = last_stop == "new" and bool(identity.role)
     clean = last_stop in CLEAN and not log_vanished
@@ -121,7 +128,6 @@ def loss_at_start(identity: Identity, last_stop: str, boot_id: str, *, sync_flus
     if (clean or sync_flush) and not identity.catches_up:
         return Loss.NOTHING
     # If the machine had rebooted before the last start, the marker `rebooted` says so.
-    only_killed = boot_id != "" and identity.boot_id == boot_id
     return Loss.PROCESS_MEMORY if only_killed or sync_flush else Loss.PAGE_CACHE
 
 

@@ -5,6 +5,8 @@ A slave joins before it opens its HA connection, because the HA protocol can nei
 
 from __future__ import annotations
 
+from typing import Literal
+
 from .base import Header, Int32, Int64
 
 
@@ -105,3 +107,26 @@ class TransferMaster(Header):
     """
 
     broker_id: Int64
+
+
+class ReadLog(Header):
+    """TRMQ_READ_LOG (31006), between two members of a group. It asks for about `size` bytes of records from log offset `offset` on."""
+
+    cluster_name: str
+    broker_name: str
+    offset: Int64
+    size: Int64
+
+
+class ReadLogResponse(Header):
+    """Answer to TRMQ_READ_LOG (31006). The `verdict` is one of these:
+
+    copy      the body has sound records of one segment, all of this `epoch` (0 without elections)
+    expired   the member has deleted these records
+    lacks     the member has not got them
+    damaged   its own copy is damaged
+    """
+
+    verdict: Literal["copy", "expired", "lacks", "damaged"]
+    epoch: Int64 = 0
+    is_master: bool = False

@@ -17,7 +17,7 @@ from trmq.broker.serving.handlers.produce import send
 from trmq.common.key_window import KeyWindow
 from trmq.common.record import decode_records, encode_record
 from trmq.log import Store
-from trmq.log.commitlog.scan import HEAD_SIZE
+from trmq.log.commitlog.parse import HEAD_SIZE
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import RequestCode, ResponseCode

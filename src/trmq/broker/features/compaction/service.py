@@ -108,7 +108,7 @@ class Compaction(Feature):
             # A request may raise `NotInMemory` only a few times, and then reads on the event loop. So after progress, wait with
             # `WouldBlock` instead.
             if has_read:
-                raise WouldBlock(partial(self._store.disk.load, missing)) from None
+                raise WouldBlock(partial(missing.load, self._store.disk)) from None
             raise
 
     def pull(self, topic: str, queue_id: int, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None, unpacks: bool) -> Pull:

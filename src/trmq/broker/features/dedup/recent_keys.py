@@ -24,7 +24,7 @@ from trmq.errors import CorruptRecord
 from trmq.log import Store
 from trmq.log.base.results import FRONT_SIZE, record_front
 from trmq.log.commitlog.checksums import group_before
-from trmq.log.commitlog.scan import HEAD_SIZE
+from trmq.log.commitlog.parse import HEAD_SIZE
 from trmq.message import (
     BORN_HOST_V6,
     HOSTS_V6,

@@ -32,7 +32,7 @@ from trmq.common.record import decode_record, record_size
 from trmq.errors import MessageIllegal, RemoteProtocolError
 from trmq.log.base.dispatch import level_of
 from trmq.log.commitlog.commit_log import CommitLog
-from trmq.log.commitlog.scan import Scanned
+from trmq.log.commitlog.parse import Scanned
 from trmq.message import DELAY, HOST_V6_SIZE, REAL_TOPIC, SCHEDULE_TOPIC, TIMERS, TRANSACTION_MASK, StoredMessage, encode_properties
 from trmq.runtime.signals import paced
 from trmq.wire.bodies import decode_body, encode_body

@@ -33,7 +33,7 @@ from trmq.host import WouldBlock
 from trmq.log import Put
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNIT, UNUSABLE
-from trmq.log.commitlog.scan import Scanned
+from trmq.log.commitlog.parse import Scanned
 from trmq.message import (
     CHECK_MAX_TOPIC,
     HALF_TOPIC,

@@ -202,7 +202,7 @@ class Joining:
         """
         since = 0
         while True:
-            join = await loaded(self._broker.host.disk, partial(self._request, since))
+            join = await loaded(self._broker.host.disk, partial(self._request, since), is_patient=False)
             answer = await self.client.request(self.master, RequestCode.TRMQ_JOIN, join, timeout=ASK_S)
             told = answer.header(JoinResponse) if answer.code == ResponseCode.SUCCESS else None
             if told is None or told.verdict != "shorter tail" or told.min_offset <= since:

@@ -63,7 +63,8 @@ async def load_tables(opened: OpenStore) -> LoadedStore | None:
         return None
     await _fit_topics(opened, adopt=not had_topics or how not in ("clean", "new"))
     succeeds_apache = broker.topics.copied is not None and not broker.is_slave  # Apache's offsets can be beyond its own queues
-    await _lower_offsets(opened, "all" if how == "trmq" and opened.identity.offsets_follow_log and not succeeds_apache else "none")
+    log_has_offsets = how == "trmq" and opened.identity.offsets_follow_log and not opened.store_service.report.has_lost_durable
+    await _lower_offsets(opened, "all" if log_has_offsets and not succeeds_apache else "none")
     await take_over_pops(opened.store, broker.offsets, broker.metadata, from_apache=from_apache)
     await _save_delay(opened)
     _warn_of_replaced(opened)

@@ -18,7 +18,8 @@ from trmq.broker.tables.metadata import Metadata
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.log import Store
 from trmq.log.base.index_files import UNUSABLE
-from trmq.log.commitlog.scan import Scan, Scanned, ScannedRun
+from trmq.log.commitlog.parse import Scanned
+from trmq.log.commitlog.scan import Scan, ScannedRun
 from trmq.log.consumequeue.queue_table import UNKNOWN_END, QueueIndexSet
 from trmq.runtime.signals import paced
 

@@ -28,7 +28,8 @@ from trmq.log.base.dispatch import UNQUEUED
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.commitlog.checksums import checks_until
 from trmq.log.commitlog.commit_log import CommitLog
-from trmq.log.commitlog.scan import Scan, Scanned, good_after
+from trmq.log.commitlog.parse import Scanned
+from trmq.log.commitlog.scan import Scan, good_after
 from trmq.log.durability.durability import ReopenNeeded
 from trmq.log.durability.index_truncation import queues_of_tail
 from trmq.log.truncate import remove_tail, save_tail

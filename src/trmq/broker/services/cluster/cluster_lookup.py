@@ -95,15 +95,20 @@ async def has_run(client: RemotingClient, config: BrokerConfig) -> bool:
     return any(found)
 
 
-async def member_runtimes(client: RemotingClient, config: BrokerConfig) -> dict[str, dict[str, str]]:
-    """The runtime info of each registered broker of this broker's group, by address. It is empty for one that does not answer."""
+async def member_addresses(client: RemotingClient, config: BrokerConfig) -> list[str]:
+    """The addresses of the brokers of this broker's group that any name server lists."""
     addresses: set[str] = set()
     for name_server in config.namesrv_addresses:
         info = await cluster_info(client, name_server)
         group = info.broker_addr_table.get(config.broker_name) if info is not None else None
         if group is not None and group.cluster == config.broker_cluster_name:
             addresses.update(group.broker_addrs.values())
-    return {address: await _runtime_info(client, address) for address in sorted(addresses)}
+    return sorted(addresses)
+
+
+async def member_runtimes(client: RemotingClient, config: BrokerConfig) -> dict[str, dict[str, str]]:
+    """The runtime info of each registered broker of this broker's group, by address. It is empty for one that does not answer."""
+    return {address: await _runtime_info(client, address) for address in await member_addresses(client, config)}
 
 
 async def broker_config(client: RemotingClient, address: str) -> dict[str, str]:

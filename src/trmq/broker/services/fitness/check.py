@@ -24,6 +24,7 @@ from trmq.broker.base.reading_rule import unreadable_file
 from trmq.broker.base.transitions import Transitions
 from trmq.broker.services.cluster.registration import Link, Registration
 from trmq.broker.tables.metadata import Metadata
+from trmq.common.damage_report import DamageReport
 from trmq.common.disk_meter import Work
 from trmq.errors import TrmqError
 from trmq.host import Host
@@ -41,6 +42,9 @@ TICK_S = 0.1
 """During a probe, the delay of the event loop is measured at this interval."""
 LATE_MIN_S = min(LIMITS_S.values())
 """No call to the disk is late if it takes less than this."""
+
+REPAIR_S = 2.0
+"""A damaged master keeps its role for this long. Most repairs take less time than a hand-over."""
 
 QUICK_S = 1.0
 """A name server is *proven* if it answers within this time."""
@@ -75,7 +79,10 @@ class Pings:
 class FitnessCheck:
     """Measures this broker, and remembers its recent moves of the role. It lives as long as the store is open."""
 
-    def __init__(self, host: Host, store: Store, metadata: Metadata, registration: Registration, rounds: Transitions) -> None:
+    def __init__(
+        self, host: Host, store: Store, metadata: Metadata, registration: Registration, rounds: Transitions, damage: DamageReport
+    ) -> None:
+        self._damage = damage
         self._host = host
         self._store = store
         self._metadata = metadata
@@ -91,7 +98,7 @@ class FitnessCheck:
         self.invited_until = -inf
         """Until this time the slave accepts the role whatever its ailments, because the master has found it better than itself.
 
-        Only a full or unreadable disk still keeps it from the role.
+        Only a full or unreadable disk, or damage, still keeps it from the role.
         """
         self._unreadable = unreadable_file(self._store.disk)
         """The file that has stopped this broker, if this start could not read it either."""
@@ -120,6 +127,7 @@ class FitnessCheck:
             has_unsaved_tables=self._metadata.full,
             lacks_room=self.lacks_room(),
             is_unreadable=self._is_unreadable(),
+            is_damaged=bool(self._damage.findings),
         )
 
     def is_in_doubt(self) -> bool:
@@ -198,6 +206,8 @@ class FitnessCheck:
         must be fit, because it would depose a sound master. Any slave that lacks descriptors is unfit too, unless a master has invited it.
         """
         if self._is_unreadable() or self.lacks_room():
+            return True
+        if self._damage.findings and (not is_master or self._damage.age_s() >= REPAIR_S):
             return True
         if is_master or trio.current_time() < self.invited_until:
             self.gave_way_for = frozenset()

@@ -48,13 +48,14 @@ class Ailment(StrEnum):
     UNSAVED_TABLES = "unsaved_tables"
     NO_ROOM = "no_room"
     UNREADABLE = "unreadable"
+    DAMAGED = "damaged"
 
 
 SLOW = {Work.WRITE: Ailment.SLOW_WRITE, Work.FLUSH: Ailment.SLOW_FLUSH, Work.READ: Ailment.SLOW_READ, Work.SAVE: Ailment.SLOW_SAVE}
 OF_NAME_SERVERS = frozenset({Ailment.NO_NAME_SERVER, Ailment.FEWER_NAME_SERVERS})
 OUTAGES = frozenset({Ailment.NO_NAME_SERVER, Ailment.NO_DESCRIPTORS, Ailment.HANGING_DISK})
 """Any other ailment is better than one of these."""
-CERTAIN = frozenset({Ailment.NO_ROOM, Ailment.UNREADABLE})
+CERTAIN = frozenset({Ailment.NO_ROOM, Ailment.UNREADABLE, Ailment.DAMAGED})
 """These need no probe, and do not move with the role. Heartbeats report them, and the elector itself hands over to a broker that is free of
 them."""
 
@@ -88,6 +89,7 @@ class Measures(msgspec.Struct, frozen=True, omit_defaults=True):
     has_unsaved_tables: bool = False
     lacks_room: bool = False
     is_unreadable: bool = False
+    is_damaged: bool = False
 
 
 def ailments(measures: Measures) -> frozenset[Ailment]:
@@ -99,6 +101,7 @@ def ailments(measures: Measures) -> frozenset[Ailment]:
         Ailment.UNSAVED_TABLES: measures.has_unsaved_tables,
         Ailment.NO_ROOM: measures.lacks_room,
         Ailment.UNREADABLE: measures.is_unreadable,
+        Ailment.DAMAGED: measures.is_damaged,
     }
     for work, timing in measures.timings.items():
         is_mostly_late = measures.late_s >= MOSTLY_LATE_S and timing.usual_late_s > 0
@@ -208,6 +211,7 @@ def reasons(measures: Measures) -> dict[Ailment, str]:
         Ailment.UNSAVED_TABLES: "it cannot save its tables: free some space for the folder config",
         Ailment.NO_ROOM: "its disk is too full: free some space",
         Ailment.UNREADABLE: "its disk cannot read a file: its log names the file and the remedy",
+        Ailment.DAMAGED: "its store is damaged: its log names the file and the state of the repair",
     }
     for work, timing in measures.timings.items():
         what = "to save a table" if work is Work.SAVE else f"for a {work}"

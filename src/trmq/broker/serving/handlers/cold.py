@@ -51,7 +51,7 @@ def after_load(handler: Handler, round_: Round, conn: Connection, command: Comma
     """Return the job that loads the `missing` data and runs the handler again. Raises `Crowded` if the connection has too many jobs."""
     # The traceback's frames will refer to the job. That cycle would keep all requests of the same socket read in memory.
     missing.__traceback__ = None
-    job = Job(lambda: run_after(partial(round_.opened.store.disk.load, missing), handler, round_, conn, command))
+    job = Job(lambda: run_after(partial(missing.load, round_.opened.store.disk), handler, round_, conn, command))
     if len(conn.jobs) >= WAITING_MAX:
         raise Crowded(conn, job)
     command.body = b""  # the body is not needed, and the wait may be long
@@ -72,7 +72,7 @@ async def run_after(
     await trio.lowlevel.checkpoint_if_cancelled()  # as in `loaded`: the connection may have closed during the wait
     while True:
         try:
-            answer = await loaded(disk, partial(handler, round_, conn, command))
+            answer = await loaded(disk, partial(handler, round_, conn, command), is_patient=False)
             break
         except WouldBlock as blocked:  # the log has paused during the read, for a deletion or a transfer
             await blocked.over()

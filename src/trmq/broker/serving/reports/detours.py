@@ -19,6 +19,7 @@ from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord
 from trmq.host import NotInMemory
 from trmq.log import Store
+from trmq.log.base.damage import Damaged
 from trmq.log.base.dispatch import delivery_ms
 from trmq.log.base.timer_code import KIND_BITS, timer_code
 from trmq.log.reader import KeySearch
@@ -56,9 +57,11 @@ def search_waits(store: Store, search: KeySearch) -> Iterator[Wait]:
             missing = ""
             again = False
         except NotInMemory as error:
+            if isinstance(error, Damaged) and error.is_lasting:
+                raise
             again = str(error) == missing
             missing = str(error)
-            wait = partial(disk.load, error)
+            wait = partial(error.load, disk)
         finally:
             disk.memory_only = False
         yield wait

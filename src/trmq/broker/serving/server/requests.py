@@ -18,6 +18,7 @@ from trmq.broker.serving.handlers.admin import (
     fate,
     group,
     lite_admin,
+    log_copy,
     purge,
     query,
     relay,
@@ -84,7 +85,7 @@ from trmq.wire.headers.pull import (
     UpdateConsumerOffset,
     ViewMessage,
 )
-from trmq.wire.headers.replica import ChangeRole, ChangeVoters, Join, SwitchVoters, TransferMaster
+from trmq.wire.headers.replica import ChangeRole, ChangeVoters, Join, ReadLog, SwitchVoters, TransferMaster
 from trmq.wire.headers.send import ConsumerSendMsgBack, EndTransaction, RecallMessage, ResumeCheckHalfMessage, SendMessage, SendMessageV2
 from trmq.wire.keeping import KeepLeases
 from trmq.wire.lite import GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo, GetParentTopicInfo, PopLiteMessage, TriggerLiteDispatch
@@ -227,6 +228,7 @@ TABLE = (
     Request(Code.DELETE_EXPIRED_COMMITLOG, None, admin.delete_expired_log, "any", "Update", "cluster"),
     Request(Code.GET_BROKER_RUNTIME_INFO, None, runtime_info.runtime_info, "any", "Get", "cluster"),
     Request(Code.TRMQ_JOIN, Join, replica.join, "any", "Update", "super"),
+    Request(Code.TRMQ_READ_LOG, ReadLog, log_copy.read_log, "any", "Get", "super"),
     Request(Code.TRMQ_CHANGE_ROLE, ChangeRole, replica.change_role, "any", "Update", "cluster"),
     Request(Code.TRMQ_CHANGE_VOTERS, ChangeVoters, failover.change_voters, "master", "Update", "cluster"),
     Request(Code.TRMQ_GET_SITE_STATE, None, failover.site_state, "any", "Get", "cluster"),

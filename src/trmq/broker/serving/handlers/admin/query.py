@@ -14,6 +14,7 @@ from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.round import Round
 from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNIT
 from trmq.log.reader import KeySearch
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
@@ -35,10 +36,13 @@ def view_message(round_: Round, conn: Connection, command: Command) -> Answer:
     header = command.header(ViewMessage)
     # A slave compares its log with this one. The record at that offset may be of any topic, also a hidden one.
     compares_logs = bool(header.checked) and not round_.broker.guard.limits(command)
-    if compares_logs and opened.store.is_damaged(header.offset):
-        remark = "it is damaged: stop this broker and run `trmq store check` on its store, or make an undamaged broker the master"
-        raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
-    view = permitted_record(opened, conn, command, header.offset, "Get", "Sub", also_hidden=compares_logs)
+    try:
+        view = permitted_record(opened, conn, command, header.offset, "Get", "Sub", also_hidden=compares_logs)
+    except Damaged as damaged:
+        # With the usual code of an error, the slave would conclude that the logs have diverged.
+        if compares_logs and damaged.is_lasting:
+            raise RemoteProtocolError(f"it is damaged: {damaged}", ResponseCode.SERVICE_NOT_AVAILABLE) from None
+        raise
     if view is None:
         raise RemoteProtocolError(f"can not find message by the offset, {header.offset}", ResponseCode.SYSTEM_ERROR)
     return encode_response(command, ResponseCode.SUCCESS, body=view)

@@ -1,0 +1,104 @@
+"""`LogRepair`: fetches the damaged places of a log from the other members, in any mode and in any role.
+
+The logs of a group are equal byte for byte, but a member's tail may have diverged. So a copy is written only with a proof that it is this
+log's own record. Any of three is enough:
+
+1. The record agrees with the checksum that this broker has saved for it.
+2. The member has the sound record that follows the damage. Equal records have equal logs before them.
+3. The member's log has the same epoch at that offset.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from trmq.common.damage_report import DamageReport, Finding
+from trmq.log.base.damage import Place
+from trmq.log.commitlog.checked import PIECE_BYTES
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.mending.patch import Patch
+from trmq.replica.epochs import EpochList
+
+from .members import Copy, Members
+
+_KEY = "log "
+NO_COPY = "no member that answers has a sound copy: start the other members, or run `trmq ha give-up` to lose these records"
+
+
+class LogRepair:
+    """Repairs the places of one log, and keeps the broker's `report` in line with them."""
+
+    def __init__(self, log: CommitLog, members: Members, report: DamageReport, epochs: Callable[[], EpochList]) -> None:
+        self._log = log
+        self._members = members
+        self._report = report
+        self._epochs = epochs
+        self._keys: dict[Place, str] = {}
+
+    def update_report(self) -> None:
+        """Give each damaged place a finding, and withdraw the findings of the places that are gone."""
+        damage = self._log.damage
+        self._keys = {place: self._keys.get(place) or f"{_KEY}{place.start}" for place in damage.places}
+        for key in [key for key in self._report.findings if key.startswith(_KEY) and key not in self._keys.values()]:
+            self._report.withdraw(key)
+        for place, key in self._keys.items():
+            then = NO_COPY if place.is_lasting else "the broker looks for a sound copy in its group"
+            self._report.note(key, Finding(damage.path_of(place), f"{damage.describe(place)}; {then}", place.is_lasting))
+
+    async def attempt(self, place: Place) -> list[Copy] | None:
+        """Try to repair a place. Returns None after a success, and else each member's answer for the first record that stays damaged.
+
+        Raises `Obsolete`, `DiskFull` and `DiskFailed`.
+        """
+        patch = Patch(self._log, place)
+        if not await patch.measure():
+            self._close(place, "without a copy: its records are sound")
+            return None
+        self.update_report()
+        addresses = await self._members.addresses()
+        while True:
+            start = place.start
+            refusals = []
+            for address in addresses:
+                refusal = await self._copy_from(address, patch)
+                if refusal is None:
+                    self._close(place, f"from the copy at {address}")
+                    return None
+                refusals.append(refusal)
+            # Otherwise one member had a part, and an earlier one may have the next.
+            if place.start == start:
+                return refusals
+
+    def note_lasting(self, place: Place) -> None:
+        """Tell the operator and the waiting readers that the place has no sound copy."""
+        place.is_lasting = True
+        self.update_report()
+        self._log.damage.changed.notify_all()
+
+    async def _copy_from(self, address: str, patch: Patch) -> Copy | None:
+        """Write as much of the place as this member has. Returns its first useless answer, or None if the place is whole."""
+        place = patch.place
+        has_same_end: bool | None = None
+        while place.start < place.end:
+            copy = await self._members.fetch(address, place.start, min(PIECE_BYTES, place.end - place.start))
+            if copy.verdict != "copy":
+                return copy
+            if has_same_end is None:
+                has_same_end = await self._has_following_record(address, patch)
+            has_same_epoch = 0 < copy.epoch == self._epochs().at(place.start).number == self._epochs().at(_last_byte(place, copy)).number
+            if not await patch.write(copy.records, is_same_log=has_same_end or has_same_epoch):
+                return copy._replace(records=b"")
+        return None
+
+    async def _has_following_record(self, address: str, patch: Patch) -> bool:
+        own = await patch.following_record()
+        return bool(own) and (await self._members.fetch(address, patch.place.end, len(own))).records == own
+
+    def _close(self, place: Place, how: str) -> None:
+        self.update_report()
+        self._report.note_repaired(self._keys[place], how)
+        self._log.damage.remove(place)
+
+
+def _last_byte(place: Place, copy: Copy) -> int:
+    return min(place.end, place.start + len(copy.records)) - 1

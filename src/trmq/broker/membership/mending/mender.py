@@ -1,0 +1,233 @@
+"""`Mender`: while a store is open, it scrubs the files and repairs the damaged places of the log.
+
+The rule for all damage (D27): the broker notes it and drops nothing. It is unfit meanwhile, so a sound member serves. Readers of the place
+wait. The broker fetches the records from a member that has them, and then it counts again.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from math import inf
+
+import trio
+
+from trmq.broker.base.latest import Latest
+from trmq.broker.base.transitions import STOP_GRACE_S
+from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.round import Round
+from trmq.errors import DiskFailed, DiskFull
+from trmq.log.base.damage import Place
+from trmq.log.commitlog.segment import segment_name
+from trmq.log.mending.lost_files import DELETED_BY_HAND, restore_file
+from trmq.log.mending.note import DamageNote, noted_places, read_note, recall_places, save_note
+from trmq.log.mending.patch import Obsolete
+from trmq.log.mending.scrubber import Scrubber
+from trmq.replica.commit import Majority
+from trmq.replica.epochs import EpochList
+from trmq.replica.slave_session import TruncationNeeded
+from trmq.runtime.signals import Signal
+
+from .at_start import RETRY_S, has_members, member_client
+from .log_repair import LogRepair
+from .members import Copy, Members
+
+logger = logging.getLogger("trmq.broker")
+
+RETRY_MAX_S = 10.0
+"""The pause between two searches for a copy doubles up to this."""
+FIRST_PASS_S = 5.0
+"""The scrubber leaves the disk to the start for this long."""
+NOTE_S = 300.0
+"""A long pass saves its position at this interval."""
+
+
+class Mender:
+    """The tasks that keep the files of one open store sound."""
+
+    def __init__(self, opened: OpenStore, latest_round: Latest[Round]) -> None:
+        self._broker = opened.broker
+        self._opened = opened
+        self._latest_round = latest_round
+        self._log = opened.store.log
+        self._saved = read_note(self._log.disk)
+        self._saving = trio.Lock()
+        self._found = Signal()
+        self.scrubber = Scrubber(
+            opened.store, self._broker.damage, lambda: self._broker.config.scrub_bytes_per_second, self._saved.scrubbed
+        )
+
+    async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
+        """Repair until cancelled. It begins before the tables are loaded, because that reads the log. A failed disk stops the broker."""
+        damage = self._log.damage
+        try:
+            async with member_client(self._broker) as client:
+                repair = LogRepair(self._log, Members(self._broker, client, self._linked), self._broker.damage, self._epochs)
+
+                def changed() -> None:
+                    repair.update_report()
+                    self._found.set()
+
+                damage.on_change = changed
+                self._opened.store_service.cleaner.on_round = self._look_for_lost_files
+                recall_places(self._log, self._saved)
+                changed()
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._repair_all, repair)
+                    task_status.started()
+                    # A reader may wait for a repair before the first round, where nothing else ends its wait.
+                    await self._broker.rounds.stopping.wait()
+                    await trio.sleep(STOP_GRACE_S + 1)
+                    nursery.cancel_scope.cancel()
+        except DiskFailed as error:
+            self._fail(error)
+        finally:
+            damage.on_change = None
+            damage.changed.notify_all()
+
+    async def scrub(self) -> None:
+        """Check all files of the store again and again, until cancelled."""
+        await trio.sleep(FIRST_PASS_S)
+        try:
+            while True:
+                if self._broker.config.scrub_bytes_per_second:
+                    await self._scrub_log()
+                await trio.sleep(self._broker.config.scrub_pause_ms / 1000)
+        except* DiskFailed as group:
+            self._fail(DiskFailed(str(group.exceptions[0])))
+
+    async def _scrub_log(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._save_now_and_then)
+            await self.scrubber.run_pass()
+            nursery.cancel_scope.cancel()
+        await self.save()
+
+    async def _save_now_and_then(self) -> None:
+        while True:
+            await trio.sleep(NOTE_S)
+            await self.save()
+
+    async def save(self) -> None:
+        """Save the places and the scrubber's position, if they have changed."""
+        async with self._saving:
+            note = DamageNote(noted_places(self._log), self.scrubber.position)
+            if note != self._saved:
+                with suppress(DiskFull), trio.CancelScope(shield=True):
+                    await save_note(self._log.disk, note)
+                    self._saved = note
+
+    def _fail(self, error: DiskFailed) -> None:
+        self._opened.store_service.durability.failure = DiskFailed
+        self._broker.rounds.stop(error)
+
+    # --- the group
+
+    def _epochs(self) -> EpochList:
+        failover = self._opened.failover
+        return EpochList() if failover is None else failover.epochs
+
+    def _linked(self) -> list[str]:
+        """The addresses of this broker's master or slaves. They need no name server."""
+        if (round_ := self._latest_round.value) is None:
+            return []
+        replication = round_.replication
+        if replication.master is not None:
+            return sorted(slave.address for slave in replication.master.sessions.admitted() if slave.store_id)
+        link = None if replication.slave is None else replication.slave.master
+        return [] if link is None else [link.name]
+
+    # --- the repair
+
+    def _look_for_lost_files(self) -> None:
+        """Note the segments whose files have vanished, and a truncated newest one. An open file hides both from its readers."""
+        log = self._log
+        names = set(log.disk.names(log.folder))
+        for segment in log.segments:
+            if segment.base < log.max_phy and segment_name(segment.base) not in names:
+                log.damage.note(segment.base)
+        last = log.segment_at(log.max_phy - 1)
+        if last is not None and segment_name(last.base) in names and (size := log.disk.size_of(last.path)) < last.size:
+            log.damage.note(min(last.base + size, log.max_phy - 1))
+
+    async def _repair_all(self, repair: LogRepair) -> None:
+        pause_s = RETRY_S
+        while True:
+            places = self._log.damage.places
+            with trio.move_on_after(pause_s if places else inf):
+                await self._found.wait()
+            pause_s = min(2 * pause_s, RETRY_MAX_S) if places else RETRY_S
+            # New places come first, because their readers wait.
+            for place in sorted(self._log.damage.places, key=lambda place: (place.is_lasting, place.start)):
+                with suppress(Obsolete, DiskFull):
+                    if place in self._log.damage.places:
+                        await self._repair_one(repair, place)
+            await self.save()
+
+    async def _repair_one(self, repair: LogRepair, place: Place) -> None:
+        is_alone = not has_members(self._broker)
+        if is_alone and await self._drop_deleted_start(place):
+            return
+        if not await self._restore_file(place):
+            return
+        refusals = await repair.attempt(place)
+        if refusals is None:
+            return
+        if place.has_vanished and _was_deleted_everywhere(refusals) and await self._drop_first(place):
+            return
+        repair.note_lasting(place)
+        self._lose_uncommitted(place)
+
+    async def _drop_deleted_start(self, place: Place) -> bool:
+        """Accept that the operator of a lone broker has deleted the oldest segment."""
+        return not self._log.disk.exists(self._log.damage.path_of(place)) and await self._drop_first(place)
+
+    async def _drop_first(self, place: Place) -> bool:
+        """Let the log begin after the segment of this place, if that is the oldest one. Returns whether it did."""
+        path = self._log.damage.path_of(place)
+        first = self._log.segments[0]
+        if has_dropped := path == first.path and await self._opened.store_service.cleaner.drop_lost(first):
+            logger.warning(DELETED_BY_HAND, path)
+        return has_dropped
+
+    async def _restore_file(self, place: Place) -> bool:
+        """Give the place's file its size again. Returns False if the store must be opened again for that."""
+        log = self._log
+        segment = log.segment_at(place.start)
+        assert segment is not None
+        if not log.disk.exists(segment.path):
+            # The broker still writes or syncs the removed file.
+            if segment.end > log.open.durable:
+                self._broker.rounds.repair()
+                return False
+            segment.close()
+            place.is_measured = False
+            place.has_vanished = True
+            await self.save()
+        elif (size := log.disk.size_of(segment.path)) >= segment.size:
+            return True
+        elif segment.base + size < log.max_phy:
+            log.damage.note(segment.base + size)
+        if log.segment_at(segment.base) is not segment:
+            raise Obsolete
+        await restore_file(log.disk, segment.path, segment.size)
+        if place not in log.damage.places:
+            raise Obsolete
+        return True
+
+    def _lose_uncommitted(self, place: Place) -> None:
+        """As an elected master, give up a damaged tail that was never committed. No slave can copy past it, so no send could succeed."""
+        failover = self._opened.failover
+        rule = None if failover is None else failover.serving.rule
+        if rule is None or rule.over or place.start < rule.committed:
+            return
+        among = rule.quorum.among if isinstance(rule, Majority) else None
+        lacking = [id for id, ack in rule.replicas.identified.items() if 0 <= ack <= place.start and (among is None or id in among)]
+        if len(lacking) >= (rule.quorum.size if isinstance(rule, Majority) else 1):
+            reason = f"{self._log.damage.describe(place)}, and no slave has got that record; the log is truncated there"
+            self._broker.rounds.truncate(TruncationNeeded(place.start, reason, diverged=False))
+
+
+def _was_deleted_everywhere(refusals: list[Copy]) -> bool:
+    """Whether a vanished segment counts as expired: members have answered, and none of them may ever send it."""
+    return bool(refusals) and all(copy.verdict in ("expired", "unable") for copy in refusals)

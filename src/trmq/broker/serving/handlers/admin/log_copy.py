@@ -1,0 +1,59 @@
+"""Gives another member of the broker group the records that are damaged in its log. A broker answers in any role."""
+
+from __future__ import annotations
+
+from trmq.broker.serving.handlers.cold import waits_for_the_disk
+from trmq.broker.state.round import Round
+from trmq.config import BrokerConfig
+from trmq.errors import RemoteProtocolError
+from trmq.log.base.damage import Damaged
+from trmq.log.commitlog.checked import PIECE_BYTES
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.remoting import Answer, Connection
+from trmq.replica.epochs import EpochList
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.headers.replica import ReadLog, ReadLogResponse
+
+
+@waits_for_the_disk
+def read_log(round_: Round, conn: Connection, command: Command) -> Answer:
+    """Answer TRMQ_READ_LOG. It does not wait for a repair of this log, because the two members would wait for each other."""
+    opened = round_.opened
+    header = command.header(ReadLog)
+    check_member(round_.broker.config, header)
+    epochs = EpochList() if opened.failover is None else opened.failover.epochs
+    is_master = not round_.broker.is_slave
+    lacks_from = opened.group_file.lacks_from
+    # This log began later than the group's. Another member still has the record.
+    if lacks_from is not None and header.offset < opened.store.min_phy:
+        return encode_response(command, ResponseCode.SUCCESS, ReadLogResponse("lacks"))
+    answer, records = copy_of(opened.store.log, epochs, header, is_master=is_master)
+    return encode_response(command, ResponseCode.SUCCESS, answer, body=records)
+
+
+def check_member(config: BrokerConfig, header: ReadLog) -> None:
+    """Raise `RemoteProtocolError` unless the request names this broker's group."""
+    if (header.cluster_name, header.broker_name) != (config.broker_cluster_name, config.broker_name):
+        remark = f"only a member of broker group {config.broker_name} in cluster {config.broker_cluster_name} may read its log"
+        raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
+
+
+def copy_of(log: CommitLog, epochs: EpochList, header: ReadLog, *, is_master: bool) -> tuple[ReadLogResponse, memoryview | bytes]:
+    """The answer's header, and the sound records that it asks for."""
+    offset = header.offset
+    if not log.min_phy <= offset < log.max_phy:
+        return ReadLogResponse("expired" if offset < log.min_phy else "lacks", is_master=is_master), b""
+    size = max(1, min(header.size, PIECE_BYTES, epochs.end_of(offset) - offset))
+    try:
+        records = log.checked.run(offset, size)
+    except Damaged as damaged:
+        # An operator may have deleted the oldest files of all members by hand.
+        is_deleted = all(_has_vanished(log, segment.base) for segment in log.segments if segment.base <= damaged.place.start)
+        return ReadLogResponse("expired" if is_deleted else "damaged", is_master=is_master), b""
+    return ReadLogResponse("copy", epochs.at(offset).number, is_master), records
+
+
+def _has_vanished(log: CommitLog, base: int) -> bool:
+    place = log.damage.at(base)
+    return place is not None and place.has_vanished
