@@ -220,6 +220,7 @@ nav:
           - internals/proxy.md
           - internals/replication.md
           - internals/elections.md
+          - internals/damage.md
           - internals/controller.md
           - internals/standby.md
           - internals/clock.md

@@ -15,6 +15,7 @@ from support.source_tree import ROOT, Source, circle, import_edges, import_graph
 
 VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window", "credentials", "structuring"}
 VALUES |= {"inner_batch", "kernel", "option_names", "pacing", "progress_log", "disk_meter", "usage", "generations", "group_counts"}
+VALUES |= {"damage_report"}
 VALUES |= {"remedies", "bucket", "guesses"}
 VALUES |= {"client_times"}
 """Modules that every room may use."""
@@ -23,6 +24,7 @@ WAITING = {"watermark", "signals", "nursery", "durable_file"}
 ARROWS: dict[str, set[str]] = {
     "errors": set(),
     "disk_meter": set(),
+    "damage_report": set(),
     "host": {"errors", "disk_meter"},
     "message": {"errors"},
     "record": {"errors", "message"},
@@ -115,6 +117,11 @@ SHELL_MODULES = {
     "log/opening.py",
     "log/dropping.py",
     "log/base/cold_reads.py",
+    "log/base/damage.py",
+    "log/mending/lost_files.py",
+    "log/mending/note.py",
+    "log/mending/patch.py",
+    "log/mending/scrubber.py",
     "log/durability/durability.py",
     "log/durability/draining.py",
     "log/durability/index_truncation.py",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from simulated.log.store_world import Machine, everything, put, serving
+from trmq.common.record import decode_records
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.log import StoreConfig
 from trmq.log.commitlog.blocks import BLOCK_BYTES
@@ -52,10 +53,12 @@ async def test_what_was_read_before_the_log_was_cut_is_not_shown_after_it(autoju
         starts, sizes = [place.phy_offset for place in places[:200:8]], [place.size for place in places[:200:8]]
         before = b"".join(log.blocks.records(starts, sizes, sum(sizes), log.max_phy))
         log.truncate(0, KeptChecksums(0, 0, []))
-        log.next_phy = end = log.place(4 * BLOCK_BYTES) + 4 * BLOCK_BYTES
-        log.parts.append(b"x" * end)
+        for number in range(MESSAGES):
+            put(service, "A", number % QUEUES, b"x" * len(body(number)))
         log.commit()
-        assert b"".join(log.blocks.records(starts, sizes, sum(sizes), log.max_phy)) == b"x" * len(before)
+        after = b"".join(log.blocks.records(starts, sizes, sum(sizes), log.max_phy))
+        assert len(after) == len(before)
+        assert {set(message.body).pop() for message in decode_records(after)} == set(b"x")
 
 
 async def test_a_page_that_cannot_be_read_costs_only_what_is_in_it(autojump_clock: object) -> None:
@@ -74,7 +77,7 @@ async def test_a_page_that_cannot_be_read_costs_only_what_is_in_it(autojump_cloc
             assert service.store.pull("A", 1, start, count, 1 << 20).count == count
 
 
-async def test_each_batch_of_a_queue_is_read_with_one_call(autojump_clock: object) -> None:
+async def test_each_batch_of_a_queue_is_read_with_one_call(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
     async with serving(Machine(), WIDE) as service:
         places = [put(service, "A", 0, body(number)) for number in range(5)]
         put(service, "A", 1, bytes(3 * BLOCK_BYTES))
@@ -82,7 +85,10 @@ async def test_each_batch_of_a_queue_is_read_with_one_call(autojump_clock: objec
         service.store.commit()
         log, starts, sizes = service.store.log, [place.phy_offset for place in places], [place.size for place in places]
         single = [log.read(start, size) or b"" for start, size in zip(starts, sizes, strict=True)]
-        assert log.blocks.records(starts, sizes, sum(sizes), log.max_phy) == [b"".join(single[:5]), b"".join(single[5:])]
+        reads = []
+        monkeypatch.setattr(log.blocks, "_read", lambda start, size: reads.append(size) or log.read(start, size))
+        assert log.blocks.records(starts, sizes, sum(sizes), log.max_phy) == [b"".join(single)]
+        assert reads == [sum(sizes[:5]), sum(sizes[5:])]
         assert log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False) == single
         with pytest.raises(CorruptRecord):
             log.blocks.records([starts[0], log.max_phy, starts[2]], sizes[:3], sum(sizes[:3]), log.max_phy, merged=False)

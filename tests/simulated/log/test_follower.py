@@ -231,7 +231,7 @@ async def test_bytes_that_are_no_sound_record_are_not_dispatched(autojump_clock:
     async with serving(machine, SMALL, close=False) as service:
         follower = Follower(service.store)
         follower.append(0, memoryview(bytes(data[:end])))
-        with pytest.raises(CorruptRecord, match="is no record"):
+        with pytest.raises(CorruptRecord, match=f"damaged at byte {second}"):
             follower.dispatch(10_000)
         assert service.store.confirm == 0
         assert not everything(service)
@@ -369,7 +369,7 @@ async def test_queue_offsets_that_the_master_s_log_gives_out_twice_are_the_later
         assert everything(service) == {("T", 0): [b"0", b"1", b"2", b"5", b"6", b"7"]}
 
 
-async def test_retention_may_take_a_segment_whose_checksums_found_no_room(autojump_clock: object) -> None:
+async def test_a_copy_whose_checksums_found_no_room_gets_them_at_the_next_attempt(autojump_clock: object) -> None:
     log, machine = (await master()).store.log, Machine()
     first, second = (segment.file.read_at(0, segment.size) for segment in log.segments[:2])
     async with serving(machine) as service:
@@ -378,14 +378,13 @@ async def test_retention_may_take_a_segment_whose_checksums_found_no_room(autoju
         await service.flush()
         follower.dispatch(1 << 20)
         machine.disk.fail("write", errno.ENOSPC, path="trmq/checksums/*")
-        machine.disk.fail("write", errno.ENOSPC, path="commitlog/*")
         with pytest.raises(DiskFull):
             follower.append(len(first), second)
         await service.flush()
         assert await service.cleaner.clean(machine.now_ms, at_once=True) == 1
         follower.append(len(first), second)
         follower.dispatch(1 << 20)
-        assert follower.write_checksums() == len(first) + len(second)
+        assert service.store.log.checked.sound_end(bytes(second), len(first), strictly=True) == len(first) + len(second)
 
 
 @pytest.mark.parametrize("common", [0, 1])

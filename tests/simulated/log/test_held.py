@@ -140,29 +140,14 @@ def checksummed(machine: Machine, service: StoreService) -> int:
     return sum(len(checks) for found in groups for _, _, checks in found)
 
 
-async def test_a_slave_serves_while_its_checksums_are_held(autojump_clock: object) -> None:
+async def test_a_slave_has_the_checksums_of_its_records_before_it_dispatches_them(autojump_clock: object) -> None:
     source, slave = Machine(), Machine()
     async with serving(source, LARGE) as master, serving(slave, LARGE) as service:
         for number in range(230):
             put(master, "A", 0, b"%d" % number)
-        master.store.commit()
-        follower, end = Follower(service.store), master.store.max_phy
-        half = master.store.pull("A", 0, 210, 1, 999).last_phy
-        data = master.store.log.read(0, end)
+        data = master.store.log.read(0, master.store.commit())
         assert data is not None
-        follower.append(0, data[:half])
-        while follower.dispatch(1 << 20):
-            pass
-        follower.append(half, data[half:])
-        slave.disk.hold = lambda: 4.0
-        while follower.dispatch(1 << 20):  # writes the checksums of the earlier records
-            pass
-        slave.disk.hold = None
-        assert slave.disk.struck["held-write"] == 1
-        assert len(everything(service)["A", 0]) == 230
-        assert follower.write_checksums() == 0  # the mark that a start trusts does not pass the written checksums
-        await service.durability.checkpoint()
-        assert follower.write_checksums() == end
+        Follower(service.store).append(0, data)
         assert checksummed(slave, service) == 230
 
 
@@ -201,7 +186,6 @@ async def test_no_checksum_is_lost_because_others_were_held(autojump_clock: obje
                 await blocked.over()
         slave.disk.hold = None
         await service.durability.checkpoint()
-        follower.write_checksums()
         assert everything(service) == everything(master)
         assert checksummed(slave, service) == 400
 
@@ -209,7 +193,6 @@ async def test_no_checksum_is_lost_because_others_were_held(autojump_clock: obje
 async def test_several_wait_for_what_is_held_and_one_of_them_writes_more(autojump_clock: object) -> None:
     machine = Machine()
     async with serving(machine, LARGE) as service:
-        log = service.store.log
         for number in range(3):
             put(service, "A", 0, b"%d" % number)
             service.store.commit()
@@ -220,9 +203,6 @@ async def test_several_wait_for_what_is_held_and_one_of_them_writes_more(autojum
             with suppress(WouldBlock):
                 writes()
 
-        async with trio.open_nursery() as nursery:
-            for _ in range(3):
-                nursery.start_soon(settle_and_write, lambda: log.write_checksums(0, [1]))
         async with trio.open_nursery() as nursery:
             for _ in range(3):
                 nursery.start_soon(settle_and_write, lambda: (put(service, "A", 0, b"more"), service.store.commit()))

@@ -11,8 +11,8 @@ from trio.testing import MockClock
 from simulated.log.store_world import BORN, SMALL, WIDE, Machine, put, serving
 from trmq.common.inner_batch import FLAGS
 from trmq.common.record import decode_records
-from trmq.errors import Unreadable
 from trmq.log import StoreService
+from trmq.log.base.damage import Damaged
 from trmq.log.base.dispatch import INNER_TAGS
 from trmq.log.base.index_files import UNIT, CorruptIndex
 from trmq.log.base.results import Put
@@ -112,7 +112,7 @@ async def test_a_damaged_batch_is_not_unpacked(autojump_clock: MockClock) -> Non
     machine.disk.open(f"commitlog/{0:020}").write_at(damaged.phy_offset + 108, b"?")  # the first message's body
     async with serving(machine) as service:
         assert service.store.pull("B", 0, 0, 32, 1 << 20).next_offset == 2
-        with pytest.raises(Unreadable, match="batch with message 2"):
+        with pytest.raises(Damaged, match=f"log offset {damaged.phy_offset}"):
             service.store.pull("B", 0, 2, 32, 1 << 20)
 
 

@@ -199,16 +199,16 @@ async def test_a_pull_reads_more_units_than_it_wants_only_among_expired_ones(
 
 async def test_a_body_that_looks_like_a_huge_record_is_not_read(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
     async with serving(Machine(), attrs.evolve(WIDE, segment_size=20 << 20, max_message_size=19 << 20), close=False) as service:
-        store, read, sizes = service.store, service.store.log.read, []
+        store, read, sizes = service.store, service.store.log.checked.raw, []
         put(service, "T", 0, struct.pack(">II20xq", 17 << 20, MAGIC_V1, HEAD_V4.size))
         large = put(service, "T", 0, bytes(17 << 20))
         store.commit()
         assert store.record(large.phy_offset) is not None
         store.config = attrs.evolve(store.config, max_message_size=4 << 20)
         assert store.record(large.phy_offset, large.size) is not None
-        monkeypatch.setattr(store.log, "read", lambda phy, size: sizes.append(size) or read(phy, size))
+        monkeypatch.setattr(store.log.checked, "raw", lambda phy, size: sizes.append(size) or read(phy, size))
         assert store.record(HEAD_V4.size) is None
-        assert max(sizes) < 100
+        assert max(sizes) < 100 << 10
 
 
 def test_a_long_queue_is_written_back_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:

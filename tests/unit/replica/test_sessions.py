@@ -24,7 +24,8 @@ class Rig:
 
     def __init__(self, **settings: Any) -> None:
         self.now, self.config = 0.0, BrokerConfig(**settings)
-        self.log: Any = SimpleNamespace(min_phy=0, max_phy=1500, segment_size=1024, segments=[0, 1024], read=lambda at, size: bytes(size))
+        self.log: Any = SimpleNamespace(min_phy=0, max_phy=1500, segment_size=1024, segments=[0, 1024])
+        self.log.checked = SimpleNamespace(run=lambda at, size: memoryview(bytes(size)))
         self.log.blocks = SimpleNamespace(just_written=lambda at, size: None)
         self.dropped: dict[MasterSession, str] = {}
         bits = random.Random(1).getrandbits
@@ -142,7 +143,7 @@ def test_a_slave_whose_log_ends_before_the_masters_begins_is_refused() -> None:
 def test_a_slave_whose_next_segment_has_expired_is_dropped() -> None:
     rig = Rig()
     session = rig.connect(encode_report(1000))
-    rig.log.read = lambda at, size: None
+    rig.log.min_phy = 1024
     with pytest.raises(PeerRefused):
         session.next_frame(0)
 

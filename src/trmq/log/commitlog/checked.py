@@ -8,20 +8,24 @@ Upholds D27 of the design: one copy's word destroys nothing.
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from trmq import kernel
-from trmq.common.record import MAGIC_BLANK, MAGIC_V1
+from trmq.common.record import HEADS, MAGIC_BLANK, MAGIC_V1
 from trmq.host import Disk
 from trmq.log.base.damage import DamagedPlaces
 from trmq.log.base.results import FRONT_SIZE, record_front
 from trmq.log.commitlog.checksum_lookup import ChecksumLookup
+from trmq.log.commitlog.checksums import head_size
 from trmq.log.commitlog.segment import BLANK, Segment
 from trmq.log.commitlog.walk import walk_records
 
 RECORD_BYTES_MAX = 64 << 20
 """No record and no blank is larger."""
+TAIL_BYTES_MAX = 128 << 10
+"""A record's topic and properties are shorter."""
 PIECE_BYTES = 1 << 20
 """A check of a long range reads this much at once."""
 FIRST_REACH_BYTES = 16 << 10
@@ -157,9 +161,22 @@ class CheckedLog:
         data = self.raw(phy, max(size, FRONT_SIZE))
         if len(data) >= BLANK.size:
             first_size, magic = BLANK.unpack_from(data)
-            if len(data) < first_size <= RECORD_BYTES_MAX and (magic == MAGIC_BLANK or record_front(memoryview(data), phy)):
+            if len(data) < first_size <= RECORD_BYTES_MAX and (magic == MAGIC_BLANK or self._may_be_record(phy, data)):
                 data = self.raw(phy, first_size)
         return memoryview(data)[: self.sound_end(data, phy) - phy]
+
+    def _may_be_record(self, phy: int, front: bytes) -> bool:
+        """Whether it is worth reading the whole record that `front` announces. Bytes in a body may look like the head of a huge one."""
+        size = record_front(memoryview(front), phy)
+        if size is None or size <= PIECE_BYTES:
+            return size is not None
+        head = self.raw(phy, HEADS[True, True].size)
+        head = head[: head_size(head)]
+        tail_size = size - len(head) - int.from_bytes(head[-4:], "big")
+        if not 0 < tail_size <= TAIL_BYTES_MAX:
+            return False
+        check = zlib.crc32(self.raw(phy + size - tail_size, tail_size), zlib.crc32(head))
+        return bool(self.saved.count_sound([phy], [check], self.raw))
 
     def raw(self, phy: int, size: int) -> bytes:
         """Up to `size` unchecked bytes of one segment, not beyond the log's end. Bytes that the file has lost read as zeros."""

@@ -21,7 +21,7 @@ from trmq import kernel
 from trmq.common.record import FIXED_SIZE
 from trmq.errors import Unreadable
 from trmq.host import Disk, File
-from trmq.log.commitlog.checksums import Group, checksum_path, group_at
+from trmq.log.commitlog.checksums import Group, checksum_path, group_at, valid_groups
 from trmq.log.commitlog.segment import Segment
 
 PAGE_BYTES = 8 << 10
@@ -126,13 +126,13 @@ class ChecksumLookup:
     def count_sound(self, starts: Sequence[int], checks: Sequence[int], read: Read, *, strictly: bool = False) -> int:
         """How many of the first records agree with the saved checksums. `starts` has their log offsets, in ascending order.
 
-        A record without a saved checksum agrees, unless `strictly`.
+        A record without a saved checksum agrees, unless `strictly`. That also ignores the words of a damaged group.
         """
         done = 0
         while done < len(starts):
             window = self._window(starts[done])
             stop = bisect_left(starts, window.end, done + 1)
-            done += count_among(window.words, checks[done:stop])
+            done += count_among(valid_groups(window.words) if strictly else window.words, checks[done:stop])
             if done == stop:
                 continue
             saved = self._saved(starts[done], read)

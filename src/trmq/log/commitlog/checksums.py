@@ -52,13 +52,18 @@ class KeptChecksums(NamedTuple):
     checks: list[int]
 
 
+def head_size(record: bytes | memoryview) -> int:
+    """The bytes before a record's body. They depend on the kinds of its two addresses."""
+    flags = int.from_bytes(record[SYS_FLAG_AT : SYS_FLAG_AT + 4], "big")
+    return HEADS[bool(flags & BORN_HOST_V6), bool(flags & STORE_HOST_V6)].size
+
+
 def record_check(record: bytes | memoryview) -> int:
     """CRC-32 of a whole record without its body. The record's lengths must already have been found consistent."""
     view = memoryview(record)
-    flags = int.from_bytes(view[SYS_FLAG_AT : SYS_FLAG_AT + 4], "big")
-    head_size = HEADS[bool(flags & BORN_HOST_V6), bool(flags & STORE_HOST_V6)].size
-    body_size = int.from_bytes(view[head_size - 4 : head_size], "big")
-    return zlib.crc32(view[head_size + body_size :], zlib.crc32(view[:head_size]))
+    body_at = head_size(view)
+    body_size = int.from_bytes(view[body_at - 4 : body_at], "big")
+    return zlib.crc32(view[body_at + body_size :], zlib.crc32(view[:body_at]))
 
 
 def encode_group(start: int, checks: Sequence[int]) -> bytes:
@@ -163,6 +168,18 @@ def group_at(file: File, size: int, position: int) -> Group | None:
     if zlib.crc32(raw, zlib.crc32(_HEAD.pack(start, count))) != check:
         return None
     return position, start, array("Q", struct.unpack(f">{count}I", raw))
+
+
+def valid_groups(data: bytes) -> bytes:
+    """The valid groups that `data` begins with."""
+    at = 0
+    while at + _GROUP.size <= len(data):
+        _, count, check = _GROUP.unpack_from(data, at)
+        end = at + _GROUP.size + 4 * count
+        if not count or zlib.crc32(data[at + _GROUP.size : end], zlib.crc32(data[at : at + _HEAD.size])) != check:
+            break
+        at = end
+    return data[:at]
 
 
 class GroupCursor:

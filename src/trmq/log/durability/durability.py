@@ -74,6 +74,7 @@ class Durability:
         self.stays_unclean = False
         """If set, `close` leaves the store as a kill would."""
         self.on_write_back_step: Callable[[], None] = lambda: None
+        self._named_checksums: list[int] = []  # the base of the newest checksum file whose name is durable, if there is one
         self._disk = store.disk
         self._scheduling = scheduling
         self._writing_back = scheduling.lock()
@@ -180,10 +181,14 @@ class Durability:
 
     async def _sync_checksums(self) -> None:
         """Make the checksums durable. Otherwise a power cut would leave records whose headers can change unnoticed."""
-        for base in self.store.log.take_unsynced_checks():
+        bases = self.store.log.take_unsynced_checks()
+        for base in bases:
             for file in files_of(self._disk, [base]):
                 with closing(file):
                     await file.sync()
+        if bases != self._named_checksums and self._disk.is_folder(CHECKSUM_FOLDER):
+            await self._disk.sync_all((), [CHECKSUM_FOLDER, "trmq"])
+            self._named_checksums = bases[-1:]
 
     async def save_queues(self, below: int) -> None:
         """Make the queue units of flushed and dispatched records below this log offset durable. Raises `DiskFull`."""

@@ -46,6 +46,9 @@ def copy_of(log: CommitLog, epochs: EpochList, header: ReadLog, *, is_master: bo
         return ReadLogResponse("expired" if offset < log.min_phy else "lacks", is_master=is_master), b""
     size = max(1, min(header.size, PIECE_BYTES, epochs.end_of(offset) - offset))
     try:
+        # An open handle would still read a removed file, and so undo only a part of a deletion by hand.
+        if (segment := log.segment_at(offset)) is not None and not log.disk.exists(segment.path):
+            raise log.damage.error(segment.base)
         records = log.checked.run(offset, size)
     except Damaged as damaged:
         # An operator may have deleted the oldest files of all members by hand.

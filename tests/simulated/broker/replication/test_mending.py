@@ -1,0 +1,141 @@
+"""A member of a manual group mends its log from another member's copy."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from simulated.broker.harness import bodies
+from simulated.broker.pair import OK, members, pair, put
+from trmq.log.commitlog.segment import segment_name
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.headers.replica import ReadLog
+
+SIZE = 4096
+SMALL = {"mapped_file_size_commit_log": SIZE, "max_message_size": 1024, "scrub_pause_ms": 20_000}
+SENT = [b"order %03d " % number * 10 for number in range(60)]
+
+
+def path(number):
+    return f"commitlog/{segment_name(number * SIZE)}"
+
+
+def disk_of(two, name):
+    return two.lab.world.host(f"broker-{name}").disk
+
+
+def log_of(disk):
+    return {name: disk.head(f"commitlog/{name}", SIZE) for name in disk.names("commitlog")}
+
+
+def flip(disk, file_path, text):
+    at = disk.head(file_path, SIZE).index(text)
+    disk.open(file_path).write_at(at, bytes([text[0] ^ 1]))
+
+
+async def fill(two):
+    client = await two.client()
+    for body in SENT:
+        assert (await put(client, body, amount="EUR-1")).code == OK
+    await trio.sleep(10)
+    return client
+
+
+async def read_all(client):
+    found = []
+    while (answer := await client.pull(offset=len(found))).code == OK:
+        found += bodies(answer)
+    return found
+
+
+async def test_a_pull_waits_for_the_repair_of_a_property(autojump_clock):
+    async with pair(slave=SMALL, **SMALL) as two:
+        client = await fill(two)
+        flip(disk_of(two, "a"), path(1), b"EUR-1")
+        assert await read_all(client) == SENT
+        assert log_of(disk_of(two, "a")) == log_of(disk_of(two, "a1"))
+        assert (members(two)[0].damage.repaired, members(two)[0].damage.findings) == (1, {})
+
+
+async def test_two_members_with_damage_in_different_places_of_one_range_both_heal(autojump_clock):
+    async with pair(slave=SMALL, **SMALL) as two:
+        await fill(two)
+        sound = log_of(disk_of(two, "a"))
+        disk_of(two, "a").open(path(1)).write_at(300, bytes(900))
+        disk_of(two, "a1").open(path(1)).write_at(2000, bytes(900))
+        await trio.sleep(60)
+        assert log_of(disk_of(two, "a")) == log_of(disk_of(two, "a1")) == sound
+
+
+async def test_without_a_copy_the_queue_waits_until_the_slave_returns(autojump_clock):
+    async with pair(slave=SMALL, **SMALL) as two:
+        client = await fill(two)
+        two.lab.crash("a1")
+        flip(disk_of(two, "a"), path(0), SENT[5])
+        assert await read_all(client) == SENT[:5]
+        assert "is damaged at byte" in (await client.pull(offset=5)).remark
+        assert [finding.is_lasting for finding in two.lab.brokers["a"].damage.findings.values()] == [True]
+        await two.slave(**SMALL)
+        await trio.sleep(30)
+        assert await read_all(await two.client()) == SENT
+
+
+async def test_a_diverged_copy_of_the_same_size_is_not_taken(autojump_clock):
+    async with pair(slave=SMALL, **SMALL) as two:
+        await fill(two)
+        master, slave = members(two)
+        # Both lose their checksums, and the slave has other records of the same sizes.
+        for name in ("a", "a1"):
+            disk_of(two, name).remove(f"trmq/checksums/{segment_name(0)}")
+        text = disk_of(two, "a1").head(path(0), SIZE)
+        disk_of(two, "a1").open(path(0)).write_at(0, text.replace(b"EUR-1", b"EUR-2"))
+        master.store.log.checked.saved.forget()
+        slave.store.log.checked.saved.forget()
+        flip(disk_of(two, "a"), path(0), SENT[5])
+        assert await read_all(await two.client()) == SENT[:5]
+        assert b"EUR-2" not in disk_of(two, "a").head(path(0), SIZE)
+
+
+async def test_a_vanished_oldest_file_is_not_retention(autojump_clock):
+    async with pair(slave=SMALL, **SMALL) as two:
+        await fill(two)
+        sound = log_of(disk_of(two, "a"))
+        two.lab.crash("a")
+        disk_of(two, "a").remove(path(0))
+        await two.master(**SMALL)
+        await trio.sleep(60)
+        assert log_of(disk_of(two, "a")) == log_of(disk_of(two, "a1")) == sound
+
+
+@pytest.mark.parametrize("slaves", [0, 1])
+@pytest.mark.parametrize("is_running", [True, False])
+async def test_an_operator_may_delete_the_oldest_files_of_all_members(slaves, is_running, autojump_clock, caplog):
+    config = SMALL | {"broker_role": "ASYNC_MASTER"}
+    async with pair(slaves=slaves, slave=SMALL, **config) as two:
+        await fill(two)
+        names = ["a", "a1"][: 1 + slaves]
+        for name in names:
+            if not is_running:
+                two.lab.crash(name)
+            disk_of(two, name).remove(path(0))
+            disk_of(two, name).remove(path(1))
+        if not is_running:
+            await two.master(**config)
+            for number in range(slaves):
+                await two.slave(number + 1, **SMALL)
+        await trio.sleep(90)
+        for name in names:
+            assert (two.lab.brokers[name].store.min_phy, two.lab.brokers[name].damage.findings) == (2 * SIZE, {})
+        client = await two.client()
+        first = two.lab.brokers["a"].store.queue("T", 0).min_offset
+        assert bodies(await client.pull(offset=first))[0] == SENT[first]
+        assert "was not deleted by retention" in caplog.text
+
+
+async def test_a_broker_of_another_group_gets_no_copy(autojump_clock):
+    async with pair(slave=SMALL, **SMALL) as two:
+        client = await fill(two)
+        cluster = two.lab.brokers["a"].config.broker_cluster_name
+        assert (await client.ask(RequestCode.TRMQ_READ_LOG, ReadLog(cluster, "a", 0, 100))).body
+        refused = await client.ask(RequestCode.TRMQ_READ_LOG, ReadLog(cluster, "other", 0, 100))
+        assert (refused.code, bytes(refused.body)) == (ResponseCode.NO_PERMISSION, b"")
