@@ -27,6 +27,7 @@ from trmq.common.record import properties_of, store_time
 from trmq.errors import CorruptRecord, DiskFull
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNIT, UNIT_SIZE, UNUSABLE
 from trmq.log.base.timer_code import CODE_MAX, CODE_MIN, KIND_BITS, timer_code
 from trmq.message import (
@@ -250,8 +251,8 @@ class Census:
     async def _read_some(self, part: Part, offsets: list[int]) -> list[tuple[int, Judged]]:
         """Each offset with the result of `_judge`. A record that cannot be read has no topic."""
         try:
-            return await loaded(self._store.disk, partial(self._read, part, offsets))
-        except (CorruptRecord, DiskFull, *UNUSABLE):
+            return await loaded(self._store.disk, partial(self._read, part, offsets), is_patient=False)
+        except (CorruptRecord, Damaged, DiskFull, *UNUSABLE):
             if len(offsets) == 1:
                 return [(offsets[0], NOTHING)]
             # Read the records singly, so that one bad record does not hide the others.
@@ -260,17 +261,17 @@ class Census:
     def _read(self, part: Part, offsets: list[int]) -> list[tuple[int, Judged]]:
         """Read and judge the records at these ascending queue offsets. Raises `CorruptRecord` if the queue lacks their units."""
         index = self._store.queue(part.topic, part.queue_id)
-        read = self._store.log.read
+        log = self._store.log
         first = offsets[0]
         count = offsets[-1] + 1 - first
         if index is None or len(units := bytes(index.units(first, count))) < count * UNIT_SIZE:
             raise CorruptRecord("a waiting record has expired")
-        found = []
-        for offset in offsets:
-            phy, size, code = UNIT.unpack_from(units, (offset - first) * UNIT_SIZE)
-            record = read(phy, size) if size > 0 else None
-            found.append((offset, NOTHING if record is None else self._judge(part, record, offset, phy, code)))
-        return found
+        starts, sizes, codes = zip(*[UNIT.unpack_from(units, (offset - first) * UNIT_SIZE) for offset in offsets], strict=True)
+        if min(starts) < log.min_phy or max(starts) >= log.max_phy or min(sizes) <= 0:
+            raise CorruptRecord("a waiting record has expired")
+        records = log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False)
+        found = zip(offsets, records, starts, codes, strict=True)
+        return [(offset, self._judge(part, record, offset, phy, code)) for offset, record, phy, code in found]
 
     def _judge(self, part: Part, record: memoryview, offset: int, phy: int, code: int) -> Judged:
         """Find a record's target topic, order and mark. A new topic gets its number here. `code` is the tag code of the unit."""

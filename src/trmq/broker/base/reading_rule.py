@@ -2,6 +2,9 @@
 
 The disk reports each failed read here, whoever made it. The reader then gets `ReadFailed`, which no feature catches. So no feature skips a
 record that the disk could not read. The work of a master also stops the broker if a queue file that it needs is damaged.
+
+A damaged record stops no broker, and no feature skips it. Background work waits for the repair, and a request fails if the damage lasts.
+Reports and retention do not wait (`unless_damaged`). A record that an operator has given up reads as None, like an expired one.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from trmq.host import Disk
 from trmq.log import Store, StoreService
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.config_file import if_unreadable
+from trmq.log.base.damage import Damaged
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.runtime.durable_file import Replacement, read_file
 
@@ -97,12 +101,12 @@ def unreadable_file(disk: Disk) -> str | None:
     return None if (noted := _noted(disk)) is None else noted[2]
 
 
-async def must_read(disk: Disk, read: Callable[[], T]) -> T:
+async def must_read(disk: Disk, read: Callable[[], T], *, is_patient: bool = True) -> T:
     """Return the result of `read` like `loaded`, but wait while the process has no free descriptor. That is no fault of the disk."""
     told = False
     while True:
         try:
-            return await loaded(disk, read)
+            return await loaded(disk, read, is_patient=is_patient)
         except TooManyFiles as error:
             if not told:
                 logger.warning("the broker waits, because it %s", error)
@@ -110,12 +114,37 @@ async def must_read(disk: Disk, read: Callable[[], T]) -> T:
         await trio.sleep(SPACE_RETRY_S)  # no event reports a free descriptor
 
 
+def unless_damaged(read: Callable[..., T], *arguments: object) -> T | None:
+    """Return `read(*arguments)`, or None if that meets damage. The repair begins, but the caller does not wait for it."""
+    try:
+        return read(*arguments)
+    except Damaged:
+        return None
+
+
+def queued_record(store: Store, phy: int, size: int) -> memoryview | None:
+    """The checked record to which a queue's unit points. None if it was given up.
+
+    Raises `Damaged`, and `CorruptRecord` if the unit points outside the log.
+    """
+    if size <= 0 or phy < store.min_phy or phy + size > store.max_phy:
+        raise CorruptRecord(f"a queue points to log offset {phy}, which is outside the log; run `trmq store check`")
+    # A dispatch that the disk has interrupted leaves units beyond `confirm`. Their records must not look given up.
+    return store.record(phy, size) if phy + size <= store.confirm else store.log.checked.record(phy, size)
+
+
 def member_record(store: Store, unit: QueueUnit) -> bytes | None:
-    """The body of a record that an elected master wrote for its successors, None if it has expired. Raises `CorruptRecord`."""
+    """The body of a record that an elected master wrote for its successors. None if it has expired or was given up.
+
+    Raises `Damaged` and `CorruptRecord`.
+    """
     if unit.phy < store.min_phy:
         return None
     try:
-        return decode_record(store.stored(unit.phy, unit.size) or b"").body
+        if (record := queued_record(store, unit.phy, unit.size)) is None:
+            logger.error("the record at log offset %d was given up, so its changes of tables or locks are left out", unit.phy)
+            return None
+        return decode_record(record).body
     except CorruptRecord as error:
         path = f"{store.log.folder}/{unit.phy - unit.phy % store.log.segment_size:020d}"
         raise CorruptRecord(f"the record at log offset {unit.phy} in {path} is damaged ({error}), so the broker stops: {RESYNC}") from None

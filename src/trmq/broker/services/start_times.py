@@ -259,7 +259,7 @@ class StartTimes:
     async def go_back(self, group: str, topic: str, earlier_ms: int, margin_ms: int) -> None:
         """Reset each queue whose provisional start has skipped messages since `earlier_ms`. That makes the start final.
 
-        A queue stays as it is unless its start is more than `margin_ms` later than `earlier_ms`. A slave resets nothing.
+        A queue stays as it is unless its start is more than `margin_ms` later than `earlier_ms`. A slave resets nothing. Raises `Damaged`.
         """
         if self._config().is_slave:
             return
@@ -270,7 +270,7 @@ class StartTimes:
             return
         async for queue_id, since_ms in paced(table.provisional.get(key, {}).copy().items()):
             if since_ms > earlier_ms + margin_ms:
-                first = await loaded(self._store.disk, partial(self._skipped, topic, queue_id, earlier_ms, since_ms))
+                first = await loaded(self._store.disk, partial(self._skipped, topic, queue_id, earlier_ms, since_ms), is_patient=False)
                 if first is not None:
                     skipped[queue_id] = first
         # Other requests were served meanwhile. They may have made a start final, or moved its offset further back.

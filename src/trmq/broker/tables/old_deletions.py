@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 
 from trmq.log import Store
+from trmq.log.base.damage import Damaged
 from trmq.log.commitlog.scan import Scan
 from trmq.runtime.pacing import Pace
 from trmq.wire.fastjson import Steps
@@ -27,11 +29,17 @@ def unnoted_deletions(store: Store, topics: TopicTable, is_stopping: Callable[[]
     logger.info("this store has format 1: its log of %d MB is read once, to find deleted topics", (store.max_phy - store.min_phy) >> 20)
     last_ms: dict[str, int] = {}
     pace = Pace()
-    for record in Scan(store.log, store.min_phy, check_body=False):
-        if record.topic not in topics:
-            last_ms[record.topic] = max(record.store_ms, last_ms.get(record.topic, 0))
-        if pace.due():
-            yield
-            if is_stopping():
-                return None
+    scan = Scan(store.log, store.min_phy, checksum_position=0, check_body=False)
+    with suppress(Damaged):
+        for record in scan:
+            if record.topic not in topics:
+                last_ms[record.topic] = max(record.store_ms, last_ms.get(record.topic, 0))
+            if pace.due():
+                yield
+                if is_stopping():
+                    return None
+    # Any topic may have later messages behind the damage.
+    if scan.end < store.max_phy:
+        logger.warning("the log is damaged at offset %d, so topics that an earlier release has deleted may come back", scan.end)
+        return []
     return sorted(topic for topic, ms in last_ms.items() if ms < topics.version.timestamp and not is_system_topic(topic))

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Generator
+from functools import partial
 from math import inf
 
 import trio
 
+from trmq.broker.base.reading_rule import unless_damaged
 from trmq.broker.features.retention.service import TopicRetention
 from trmq.broker.services.cluster.replication import Replication
 from trmq.broker.tables.log_start import LogStart
@@ -91,10 +93,10 @@ def storage_points(
 def read_number(store: Store, read: Callable[[], int | None]) -> Generator[Wait, None, int | None]:
     """Return the result of `read`, and yield a wait for each cold read.
 
-    Returns None if the disk is full or an index is unusable: one damaged queue must not cost the whole scrape.
+    Returns None if the disk is full, an index is unusable, or a record is damaged: one damaged queue must not cost the whole scrape.
     """
     try:
-        return (yield from read_in_steps(store.disk, read))
+        return (yield from read_in_steps(store.disk, partial(unless_damaged, read)))
     except (DiskFull, *UNUSABLE):
         return None
 

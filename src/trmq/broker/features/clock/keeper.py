@@ -26,6 +26,7 @@ from trmq.broker.services.write.put_hooks import PutRequest
 from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, DiskFull
 from trmq.log.base.clock import JUMP_MS, Corrections, Step, fitted, sum_after
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import TIMER_TOPIC
 from trmq.remoting import RemotingClient
@@ -91,7 +92,7 @@ class ClockKeeper(Feature):
 
         That is no error, because the clock file and the other brokers still know the corrections.
         """
-        with suppress(CorruptRecord, msgspec.DecodeError, *UNUSABLE):
+        with suppress(CorruptRecord, Damaged, msgspec.DecodeError, *UNUSABLE):
             index = self._store.queue(TIMER_TOPIC, QUEUE)
             unit = None if index is None else index.unit(index.max_offset - 1)
             if unit is not None and (record := self._store.stored(unit[0], unit[1])) is not None:

@@ -15,12 +15,14 @@ def pull(
     snapshots: Snapshots, seal: Seal, index: QueueIndex, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None
 ) -> Pull | None:
     """The snapshot's messages from `offset` on, out of one chunk. None if it has none between `offset` and the queue's first unit."""
-    chunk = first_true(seal.first_chunk, seal.end_chunk, lambda chunk: snapshots.last(chunk).offset >= offset)
+    chunk = first_true(seal.first_chunk, seal.end_chunk, lambda chunk: snapshots.last(seal, chunk).offset >= offset)
+    # A chunk may have been given up since the search has noted its last message. The messages of the later chunks must still come.
+    chunks = (list(snapshots.records(number)) for number in range(chunk, seal.end_chunk))
     found: list[memoryview] = []
     start = offset
     total = 0
     cost = 0
-    for record in snapshots.records(chunk) if chunk < seal.end_chunk else ():
+    for record in next((records for records in chunks if records), []):
         if (own := offset_of(record)) < offset:
             continue
         if (
@@ -53,8 +55,8 @@ def pull(
 
 def first_since(snapshots: Snapshots, seal: Seal, ms: int) -> int:
     """The offset after the last message of the snapshot that was stored before `ms`. 0 if there is none."""
-    chunk = first_true(seal.first_chunk, seal.end_chunk, lambda chunk: snapshots.last(chunk).store_ms >= ms)
-    offset = snapshots.last(chunk - 1).offset + 1 if chunk > seal.first_chunk else 0
+    chunk = first_true(seal.first_chunk, seal.end_chunk, lambda chunk: snapshots.last(seal, chunk).store_ms >= ms)
+    offset = snapshots.last(seal, chunk - 1).offset + 1
     for record in snapshots.records(chunk) if chunk < seal.end_chunk else ():
         if time_of(record) >= ms:
             break

@@ -27,6 +27,7 @@ from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, OffsetOutOfRang
 from trmq.host import NotInMemory, WouldBlock
 from trmq.log import Pull
 from trmq.log.base.cold_reads import loaded
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.base.retention import Pressure
 from trmq.log.consumequeue.queue_index import QueueIndex
@@ -47,7 +48,7 @@ RETRY_S = 60.0
 """The pause after a failed snapshot. Each attempt reads the whole queue."""
 GAIN_MIN = 1 / 8
 """On a full disk, new snapshots must free this share of a log file. Otherwise each few messages would cause a copy of all."""
-FAILURES = (CorruptRecord, DiskFull, MessageIllegal, msgspec.DecodeError, *UNUSABLE)
+FAILURES = (CorruptRecord, Damaged, DiskFull, MessageIllegal, msgspec.DecodeError, *UNUSABLE)
 
 
 class Compaction(Feature):
@@ -81,7 +82,7 @@ class Compaction(Feature):
         try:
             self.used |= await must_read(self._store.disk, partial(self._store.find_queue, COMPACTED_TOPIC, SEALS)) is not None
             pace = Pace()
-            while self.used and await must_read(self._store.disk, self.snapshots.read_seal):
+            while self.used and await must_read(self._store.disk, self.snapshots.read_seal, is_patient=False):
                 if pace.due():
                     await trio.lowlevel.checkpoint()
         except FAILURES as error:
@@ -249,7 +250,7 @@ class Compaction(Feature):
     async def _need(self, read: Callable[[], int]) -> int:
         """Call `read`, which returns a needed log offset or a size. After a failure, log it and return 0: the whole log is needed."""
         try:
-            return await loaded(self._store.disk, read)
+            return await loaded(self._store.disk, read, is_patient=False)
         except FAILURES as error:
             self._complain(f"a compaction queue cannot be read, so no log file expires: {error}")
             return 0

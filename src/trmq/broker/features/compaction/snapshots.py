@@ -12,17 +12,21 @@ A seal follows its chunks. So a log that has the seal has the whole snapshot, un
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 from typing import NamedTuple
 
 import msgspec
 
 from trmq.broker.base.queue_unit import unit_at
+from trmq.broker.base.reading_rule import queued_record
 from trmq.broker.tables.deletion import DeletedTopics
 from trmq.common.record import FIXED_SIZE, STORE_TIME_END, decode_record, store_time
 from trmq.errors import CorruptRecord
 from trmq.log import Queue, Store
 from trmq.message import COMPACTED_TOPIC
+
+logger = logging.getLogger("trmq.broker")
 
 CHUNKS = 0
 SEALS = 1
@@ -30,6 +34,8 @@ DIGITS = 19
 """The width of each number in the property LAST."""
 OFFSET_AT = 20
 """Where a record has its queue offset."""
+LASTS_MAX = 4096
+"""`Snapshots` remembers the property LAST of this many chunks."""
 
 
 class Seal(msgspec.Struct, frozen=True, rename="camel"):
@@ -54,7 +60,7 @@ class Snapshot(NamedTuple):
 
 
 class Last(NamedTuple):
-    """The last record of a chunk. The numbers have a fixed width, so that a search reads only the chunk's last bytes."""
+    """The last record of a chunk. The numbers have a fixed width, so that they are the chunk's last bytes."""
 
     offset: int
     store_ms: int
@@ -83,7 +89,7 @@ def _split(body: memoryview) -> Iterator[memoryview]:
 class Snapshots:
     """Finds the newest snapshot of each queue by reading the seals, and reads its chunks. Masters and slaves both do that.
 
-    Reads may raise `NotInMemory`, `CorruptRecord`, or one of `UNUSABLE`.
+    Reads may raise `NotInMemory`, `Damaged`, `CorruptRecord`, or one of `UNUSABLE`.
     """
 
     def __init__(self, store: Store, deleted: DeletedTopics) -> None:
@@ -91,6 +97,7 @@ class Snapshots:
         self._deleted = deleted
         self._newest: dict[tuple[str, int], Snapshot] = {}
         self._seals: Queue | None = None
+        self._lasts: dict[int, Last] = {}  # by the chunk's log offset, so that a search does not check each chunk again
         self._next = self._read_to = 0  # queue offset and log offset after the last seal that was read
 
     def read_seal(self) -> bool:
@@ -101,17 +108,24 @@ class Snapshots:
             self._next = 0
             self._read_to = 0
             self._newest = {}
+            self._lasts = {}
         if seals is None or (offset := max(self._next, seals.index.min_offset)) >= seals.index.max_offset:
             return False
         unit = unit_at(seals.index, offset)
         if unit.phy >= self.store.min_phy:
-            seal = msgspec.json.decode(decode_record(self.record(unit.phy, unit.size)).body, type=Seal)
-            if not self._deleted.covers(seal.topic, unit.phy):
-                self._continue_queue(seal)
-                self._newest[seal.topic, seal.queue_id] = Snapshot(seal, unit.phy + unit.size)
+            self._take_seal(unit.phy, unit.size)
         self._next = offset + 1
         self._read_to = unit.phy + unit.size
         return True
+
+    def _take_seal(self, phy: int, size: int) -> None:
+        if (record := self.record(phy, size)) is None:
+            logger.error("a snapshot of a compaction queue is lost, because its seal at log offset %d was given up", phy)
+            return
+        seal = msgspec.json.decode(decode_record(record).body, type=Seal)
+        if not self._deleted.covers(seal.topic, phy):
+            self._continue_queue(seal)
+            self._newest[seal.topic, seal.queue_id] = Snapshot(seal, phy + size)
 
     def _restarted(self) -> bool:
         """Whether the last seal that was read has left its queue. A master whose log has no seal numbers the next ones from 0."""
@@ -168,28 +182,43 @@ class Snapshots:
         end = self.store.max_phy
         if self.topics() or chunks is None or chunks.end_phy <= max(self._read_to, self.store.min_phy):
             return end
-        topic = decode_record(next(self.records(chunks.max_offset - 1)), check_crc=False).topic
-        return end if self._deleted.covers(topic, chunks.end_phy - 1) else self._place(chunks.find(self._read_to))[0]
+        message = next(self.records(chunks.max_offset - 1), None)
+        if message is not None and self._deleted.covers(decode_record(message, check_crc=False).topic, chunks.end_phy - 1):
+            return end
+        return self._place(chunks.find(self._read_to))[0]
 
-    def record(self, phy: int, size: int) -> memoryview:
-        """These bytes of the log. Raises `CorruptRecord` if they are outside it."""
-        found = self.store.log.read(phy, size)
-        if found is None:
-            raise CorruptRecord(f"a queue points to log offset {phy}, which is outside the log; run `trmq store check`")
-        return found
+    def record(self, phy: int, size: int) -> memoryview | None:
+        """The checked record at this place. None if it was given up. Raises `CorruptRecord` if it is outside the log."""
+        return queued_record(self.store, phy, size)
 
     def _place(self, chunk: int) -> tuple[int, int]:
         """The log offset and size of a chunk. `chunk` is its offset in the queue `CHUNKS`."""
         unit = unit_at(self.store.open_queue(COMPACTED_TOPIC, CHUNKS).index, chunk)
         return unit.phy, unit.size
 
-    def last(self, chunk: int) -> Last:
-        """Read a chunk's property LAST from the end of its record, without reading its body."""
-        text = bytes(self.record(sum(self._place(chunk)) - 2 * DIGITS - 1, 2 * DIGITS))
-        if not text.isdigit():
-            raise CorruptRecord(f"the record at log offset {self._place(chunk)[0]} is damaged; run `trmq store check`")
-        return Last(int(text[:DIGITS]), int(text[DIGITS:]))
+    def last(self, seal: Seal, chunk: int) -> Last:
+        """The last message of a snapshot up to the end of this chunk. Its offset is -1 if there is none."""
+        lasts = map(self._last_in, range(chunk, seal.first_chunk - 1, -1))
+        return next((last for last in lasts if last is not None), Last(-1, 0))
+
+    def _last_in(self, chunk: int) -> Last | None:
+        """A chunk's property LAST. None if the chunk was given up. Only the first call reads and checks the chunk."""
+        phy, size = self._place(chunk)
+        if phy not in self._lasts:
+            if (record := self.record(phy, size)) is None:
+                return None
+            text = bytes(record[-2 * DIGITS - 1 : -1])
+            if not text.isdigit():
+                raise CorruptRecord(f"the record at log offset {phy} is no chunk of a snapshot; run `trmq store check`")
+            if len(self._lasts) == LASTS_MAX:
+                self._lasts.clear()
+            self._lasts[phy] = Last(int(text[:DIGITS]), int(text[DIGITS:]))
+        return self._lasts[phy]
 
     def records(self, chunk: int) -> Iterator[memoryview]:
-        """The records in a chunk, by ascending offset."""
-        return _split(memoryview(decode_record(self.record(*self._place(chunk))).body))
+        """The records in a chunk, by ascending offset. None of them if the chunk was given up."""
+        phy, size = self._place(chunk)
+        if (record := self.record(phy, size)) is None:
+            self._lasts.pop(phy, None)
+            return iter(())
+        return _split(memoryview(decode_record(record, check_crc=False).body))

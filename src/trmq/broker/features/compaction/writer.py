@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
 
@@ -23,7 +22,7 @@ from trmq.broker.base.master_work import beyond_the_disk_limit, write_all
 from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.features.feature import BrokerServices
 from trmq.broker.services.write.put_hooks import PutRequest
-from trmq.common.record import decode_record, properties_of, record_size
+from trmq.common.record import properties_of, record_size
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, OffsetOutOfRange
 from trmq.log import Put, Queue
 from trmq.log.base.cold_reads import loaded
@@ -64,15 +63,13 @@ def _damaged(offset: int) -> CorruptRecord:
 
 
 def _checked(record: memoryview, offset: int) -> memoryview:
-    """Return the record if it is sound and has this queue offset. Otherwise raise `CorruptRecord`.
+    """Return the record if it has this queue offset. Otherwise raise `CorruptRecord`.
 
-    A damaged copy would get the valid CRC of its chunk, and the slaves would delete their good copies.
+    A record that Apache's broker has written has no checksum for that field. A wrong copy would get the valid CRC of its chunk.
     """
-    with suppress(CorruptRecord):
-        message = decode_record(record, read_properties=lambda _: {})
-        if (message.size, message.queue_offset) == (len(record), offset):
-            return record
-    raise _damaged(offset)
+    if offset_of(record) != offset:
+        raise _damaged(offset)
+    return record
 
 
 def _key(record: memoryview) -> bytes | None:
@@ -105,7 +102,7 @@ class SnapshotWriter:
     async def write(self, former: Seal | None) -> Seal:
         """Append the chunks and the seal of a snapshot that replaces `former`. Returns that seal.
 
-        Raises `DiskFull`, `CorruptRecord`, `MessageIllegal`, one of `UNUSABLE`, or `OffsetOutOfRange` if the topic is deleted.
+        Raises `DiskFull`, `Damaged`, `CorruptRecord`, `MessageIllegal`, one of `UNUSABLE`, or `OffsetOutOfRange` if the topic is deleted.
         """
         index = self._queue.index
         covered = 0 if former is None else former.end
@@ -123,7 +120,10 @@ class SnapshotWriter:
         """Note the newest offset of each key from `offset` to `end`. Returns the snapshot's end, which `KEYS_MAX` may make earlier."""
         while offset < end and len(self._newest) < KEYS_MAX:
             for record in await self._read(range(offset, min(end, offset + UNITS_A_STEP))):
-                if (key := _key(record)) is not None:
+                if record is None:
+                    sentence = "message %d in compaction queue %d of topic %s was given up, so no snapshot has it"
+                    logger.error(sentence, offset, self._queue.queue_id, self._queue.topic)
+                elif (key := _key(record)) is not None:
                     self._newest.pop(key, None)
                     self._newest[key] = offset
                 offset += 1
@@ -148,14 +148,15 @@ class SnapshotWriter:
 
         for number in () if former is None else range(former.first_chunk, former.end_chunk):
             await trio.lowlevel.checkpoint()
-            for record in await loaded(self._store.disk, partial(self._snapshots.records, number)):
+            for record in await loaded(self._store.disk, partial(self._snapshots.records, number), is_patient=False):
                 if not self._newest or _key(record) not in self._newest:
                     await add(record)
         offsets = list(self._newest.values())
         done = 0
         while done < len(offsets):
-            for record in await self._read(offsets[done : done + UNITS_A_STEP]):
-                await add(_checked(record, offsets[done]))
+            for newest in await self._read(offsets[done : done + UNITS_A_STEP]):
+                if newest is not None:
+                    await add(_checked(newest, offsets[done]))
                 done += 1
         if chunk:
             await take(chunk)
@@ -171,10 +172,13 @@ class SnapshotWriter:
         if total and self._needed > free:
             raise DiskFull(f"its snapshot needs {self._needed} bytes, and the disk has {free}; free some space")
 
-    async def _read(self, offsets: Sequence[int]) -> list[memoryview]:
-        """Read the records at these queue offsets, in order. It stops after about `CHUNK_BYTES`, but reads at least one record."""
+    async def _read(self, offsets: Sequence[int]) -> list[memoryview | None]:
+        """Read the records at these queue offsets, in order. It stops after about `CHUNK_BYTES`, but reads at least one record.
 
-        def read() -> list[memoryview]:
+        None stands for a record that was given up. Raises `Damaged` if damage lasts, so that the other queues get their snapshots.
+        """
+
+        def read() -> list[memoryview | None]:
             self._check_topic()
             records = []
             size = 0
@@ -186,7 +190,7 @@ class SnapshotWriter:
             return records
 
         await trio.lowlevel.checkpoint()
-        return await loaded(self._store.disk, read)
+        return await loaded(self._store.disk, read, is_patient=False)
 
     def _check_topic(self) -> None:
         if self._store.find_queue(self._queue.topic, self._queue.queue_id) is not self._queue:

@@ -26,15 +26,13 @@ import trio
 
 from trmq.broker.base.reading_rule import must_read
 from trmq.common import client_times
-from trmq.common.record import FIXED_SIZE, HEADS, SYS_FLAG_AT, store_time
+from trmq.common.record import FIXED_SIZE, store_time
 from trmq.host import Address, WouldBlock
 from trmq.log import Store
-from trmq.log.base.cold_reads import read_nowait
-from trmq.log.base.results import record_front
-from trmq.message import BORN_HOST_V6, KEYS, STORE_HOST_V6, UNIQ_KEY, decode_host
+from trmq.message import KEYS, UNIQ_KEY
 from trmq.runtime.signals import Broadcast
 
-from .log_end import Age, heads, record_at
+from .log_end import Age, heads, record_at, unchecked
 
 BLOCK_BYTES = 2 << 20
 """One step reads this much of the log."""
@@ -170,7 +168,7 @@ class FirstCopies:
         """Note the records that begin in [low, high). Returns the store time of the first. `low` may lie inside a record."""
         log = self._store.log
         end = min(low - low % log.segment_size + log.segment_size, log.max_phy)
-        if (view := log.read(low, min(high + FIXED_SIZE, end) - low)) is None:
+        if (view := unchecked(self._store, low, min(high + FIXED_SIZE, end) - low)) is None:
             return None
         block = self._block(low)
         undecoded = block.undecoded
@@ -235,16 +233,9 @@ class FirstCopies:
                 count += 1
 
     def store_host(self, phy: int) -> Address | None:
-        """The store host of the record at `phy`. None if no record begins there. Raises `WouldBlock`."""
-        front = read_nowait(self._store.disk, partial(self._store.log.read, phy, FIXED_SIZE))
-        if front is None or record_front(front, phy) is None:
-            return None
-        sys_flag = int.from_bytes(front[SYS_FLAG_AT : SYS_FLAG_AT + 4])
-        layout = HEADS[bool(sys_flag & BORN_HOST_V6), bool(sys_flag & STORE_HOST_V6)]
-        if (head := read_nowait(self._store.disk, partial(self._store.log.read, phy, layout.size))) is None:
-            return None
-        *_, store_host, _, _, _ = layout.unpack(head)
-        return decode_host(store_host)
+        """The store host of the record at `phy`. None if no sound record begins there. Raises `WouldBlock`."""
+        stored = record_at(self._store, phy, self._store.config.record_bytes_max)
+        return None if stored is None else stored.store_host
 
     def candidates(self, printed: int, sender: Hashable, start: int, *, only_of_repeats: bool) -> Iterator[int]:
         """The log offsets of the records from `start` on with this fingerprint that `sender` has not claimed, the oldest first.

@@ -2,6 +2,8 @@
 
 Both go backwards in pieces, so their work depends on how far they must look, and not on the log's length. A piece may begin inside a
 record. A body can imitate a record, so what is found here is only a candidate: `StoredSends` checks that a queue points at it.
+
+The pieces are not checked, and only `record_at` decides. So damage can hide a candidate, and the send is then stored again.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from trmq.common.record import FIXED_SIZE, MAGIC_V1, decode_record
 from trmq.errors import CorruptRecord
 from trmq.log import Store
 from trmq.log.base.cold_reads import read_nowait
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.base.results import FRONT_SIZE, record_front
 from trmq.message import StoredMessage
@@ -71,16 +74,27 @@ class Age:
         return self.seconds
 
 
+def unchecked(store: Store, phy: int, size: int) -> memoryview | None:
+    """Bytes of the log in which to look for candidates. None if the log or its file lacks them: no send waits for that repair."""
+    try:
+        return store.log.read(phy, size)
+    except Damaged:
+        return None
+
+
 def record_at(store: Store, phy: int, size_max: int) -> StoredMessage | None:
-    """The record that begins at `phy`. None if there is no sound one of at most `size_max` bytes. Raises `WouldBlock`."""
+    """The record that begins at `phy`. None if there is no sound one of at most `size_max` bytes. Raises `WouldBlock`.
+
+    A record whose damage lasts counts as missing, so that its producer can store the message again.
+    """
 
     def read() -> StoredMessage | None:
         front = store.log.read(phy, FRONT_SIZE)
         size = None if front is None else record_front(front, phy)
-        view = None if size is None or size > size_max else store.log.read(phy, size)
+        view = None if size is None or size > size_max else store.log.checked.record(phy, size)
         return None if view is None else decode_record(view, check_crc=False)
 
     try:
         return read_nowait(store.disk, read)
-    except (CorruptRecord, *UNUSABLE):
+    except (CorruptRecord, Damaged, *UNUSABLE):
         return None

@@ -40,7 +40,7 @@ from trmq.message import (
 from trmq.wire.fastjson import Steps
 from trmq.wire.same_message import WAITING_TOPICS, is_copy, sent_to
 
-from .log_end import MAGIC_AT, MAGIC_START, Age, heads
+from .log_end import MAGIC_AT, MAGIC_START, Age, heads, unchecked
 
 PIECE_BYTES = 128 << 10
 RECORDS_A_STEP = 500
@@ -139,11 +139,11 @@ async def _read_piece(store: Store, lowest: int, low: int, end: int) -> tuple[in
 
     If they have more magic numbers than records could have, the piece begins at an earlier record instead, but not before `lowest`.
     """
-    data = bytes(await must_read(store.disk, partial(store.log.read, low, end - low)) or b"")
+    data = bytes(await must_read(store.disk, partial(unchecked, store, low, end - low)) or b"")
     if low > lowest and data.count(MAGIC_START) > 1 + len(data) // FIXED_SIZE:
         start = await must_read(store.disk, partial(_record_before, store, lowest, low))
         if start is not None:
-            return start, bytes(await must_read(store.disk, partial(store.log.read, start, end - start)) or b"")
+            return start, bytes(await must_read(store.disk, partial(unchecked, store, start, end - start)) or b"")
     return low, data
 
 
@@ -153,7 +153,7 @@ def _record_before(store: Store, lowest: int, phy: int) -> int | None:
         return None
     at = max(lowest, group_before(store.disk, segment, phy)[1])
     for _ in range(RECORDS_A_STEP):
-        front = store.log.read(at, FRONT_SIZE)
+        front = unchecked(store, at, FRONT_SIZE)
         if front is None or (size := record_front(front, at)) is None:
             break
         if phy - at < max(size, store.config.batch_bytes_max):

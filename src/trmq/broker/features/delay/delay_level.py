@@ -13,6 +13,7 @@ from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord
 from trmq.log import Store
 from trmq.log.base.cold_reads import read_nowait
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.message import SCHEDULE_TOPIC
@@ -63,12 +64,12 @@ class Level:
             self.delay_s = self._head_delay_s(store) or self.delay_s
 
     def read(self, store: Store, unit: QueueUnit) -> memoryview | None:
-        """The unit's record, None if it is gone. Raises `WouldBlock` if it is not in memory."""
+        """The unit's record, None if it is gone. Raises `WouldBlock` if it is not in memory, and `Damaged` if its damage lasts."""
         return read_nowait(store.disk, partial(store.record, unit.phy, unit.size))
 
     def _head_delay_s(self, store: Store) -> float:
         """The delay of the head, 0 if it is unknown."""
-        with suppress(CorruptRecord, *UNUSABLE):
+        with suppress(CorruptRecord, Damaged, *UNUSABLE):
             if self.index is not None and self.offset < self.end:
                 unit = unit_at(self.index, self.offset)
                 if (record := store.record(unit.phy, unit.size)) is not None:

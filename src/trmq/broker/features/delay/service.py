@@ -28,7 +28,7 @@ from trmq.broker.base.queue_unit import QueueUnit
 from trmq.broker.base.version import next_version
 from trmq.broker.features.feature import BrokerServices, Feature
 from trmq.broker.services.write.put_hooks import PutRequest, RealTopics
-from trmq.common.record import decode_record, record_size
+from trmq.common.record import FIXED_SIZE, decode_record, record_size
 from trmq.errors import MessageIllegal, RemoteProtocolError
 from trmq.log.base.dispatch import level_of
 from trmq.log.commitlog.commit_log import CommitLog
@@ -175,11 +175,29 @@ class DelayService(Feature):
 
     async def truncating(self, at: int, tail: Iterable[Scanned]) -> None:
         """Lower the offsets, so that the messages whose copies are in the tail are delivered again."""
-        async for record in paced(tail if any(level.offset for level in self.levels) else ()):
-            if (source := source_of(self._store.log, record)) is not None:
+        if any(level.offset for level in self.levels):
+            await self._lower_offsets(at, tail)
+        self.broker.metadata.mark(PATH)
+
+    async def _lower_offsets(self, at: int, tail: Iterable[Scanned]) -> None:
+        """Lower each level's offset to its first message that has a copy in the tail, which begins at log offset `at`.
+
+        No member can repair a diverged tail. So each level also goes back by as many copies as the tail's damaged bytes can hold.
+        """
+        log = self._store.log
+        damaged_bytes = 0
+        sound_end = at
+        async for record in paced(tail):
+            if not log.checked.begins_sound(record.phy):
+                continue
+            damaged_bytes += _damaged_bytes(log, sound_end, record.phy)
+            sound_end = record.phy + record.size
+            if (source := source_of(log, record)) is not None:
                 level = self.level(source[0])
                 level.offset = min(source[1], level.offset)
-        self.broker.metadata.mark(PATH)
+        damaged_bytes += _damaged_bytes(log, sound_end, log.max_phy)
+        for level in self.levels:
+            level.offset = max(0, level.offset - damaged_bytes // FIXED_SIZE)
 
     def text(self) -> bytes:
         """The delay progress, in Apache's format."""
@@ -205,6 +223,13 @@ class DelayService(Feature):
         return {f"scheduleMessageOffset_{level.number}": f"{level.offset},{level.end}" for level in self.levels}
 
 
+def _damaged_bytes(log: CommitLog, start: int, end: int) -> int:
+    """The size of a range of the log without a sound record, less the blank with which it may begin."""
+    if start < end and log.checked.begins_sound(start):
+        start += log.segment_size - start % log.segment_size
+    return max(0, end - start)
+
+
 def source_field(level: int, offset: int) -> int:
     """The `prepared_offset` of a delivered copy: the original's level and queue offset. Otherwise only transactions use that field."""
     return offset << LEVEL_BITS | level
@@ -214,6 +239,6 @@ def source_of(log: CommitLog, record: Scanned) -> tuple[int, int] | None:
     """The level and queue offset of the original, or None if this record is not a delivered copy."""
     if record.topic == SCHEDULE_TOPIC or record.sys_flag & TRANSACTION_MASK or REAL_TOPIC.encode() not in record.properties:
         return None
-    view = log.read(record.phy, record.size)
+    view = log.checked.record(record.phy, record.size)
     source = 0 if view is None else decode_record(view, check_crc=False).prepared_offset
     return (source & (1 << LEVEL_BITS) - 1, source >> LEVEL_BITS) if source else None

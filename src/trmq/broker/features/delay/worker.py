@@ -6,7 +6,7 @@ In this file, a *round* is one pass over all levels, with one batch of each and 
 * One task delivers. It sleeps until the earliest head is due, or until a message reaches an empty queue. Nothing polls.
 * A level's offset moves only after the commit of all that was appended for its messages. After a crash or a full disk a message may be
   handled again, but none is left out.
-* A record that is gone (expired or damaged) is passed over.
+* A record that is gone (expired or given up) is passed over. A damaged one holds up its own level until it is repaired.
 * A full disk stops the work until there is room. An index that cannot be used stops the broker (`reading_rule`).
 """
 
@@ -27,6 +27,7 @@ from trmq.errors import CorruptRecord, DiskFull, MessageIllegal, Unreadable
 from trmq.host import WouldBlock
 from trmq.log import StoreService
 from trmq.log.base.cold_reads import loaded, read_nowait
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.message import SCHEDULE_TOPIC, StoredMessage
@@ -43,6 +44,8 @@ BATCH_BYTES = 256 << 10
 """A batch also ends at this size: the log refuses a write that is too large, however often it is tried."""
 ROUND_S = 0.005
 """Once a round or one of its batches has taken so long, the rest is left to the next round."""
+DAMAGE_RETRY_S = 1.0
+"""The pause before a level reads its head again, if no member had a sound copy of that record."""
 
 
 class DelayWorker:
@@ -239,6 +242,8 @@ class DelayWorker:
             self._blocked = blocked
         except DiskFull:
             return trio.current_time() + SPACE_RETRY_S
+        except Damaged:
+            return trio.current_time() + DAMAGE_RETRY_S
         return trio.current_time()
 
     def _fill(self, level: Level, ends: dict[Level, int]) -> float:
@@ -264,14 +269,14 @@ class DelayWorker:
         return trio.current_time()
 
     def _handle(self, level: Level, unit: QueueUnit, record: memoryview | None) -> None:
-        """Deliver one message, or drop it if it is gone, damaged or refused. `record` is None if it is gone."""
+        """Deliver one message, or drop it if it is gone, cannot be decoded, or is refused. `record` is None if it is gone."""
         if (message := _decoded(record)) is not None:
             try:
                 self._deliver(level, unit, message)
             except MessageIllegal as error:
                 logger.error("the delayed message at log offset %d cannot be delivered, and is dropped: %s", unit.phy, error)
-        elif record is not None:  # retention reports the records that it has deleted
-            logger.error("the delayed message at log offset %d is damaged, and is dropped", unit.phy)
+        elif unit.phy >= self._store.min_phy:  # retention reports the records that it has deleted
+            logger.error("the delayed message at log offset %d was given up or cannot be decoded, and is dropped", unit.phy)
 
     def _note_progress(self) -> None:
         self._moved.set()
@@ -297,7 +302,7 @@ class DelayWorker:
 
 
 def _decoded(record: memoryview | None) -> StoredMessage | None:
-    """The message in the record. None if the record is gone or damaged."""
+    """The message in the record. None if the record is gone, or cannot be decoded."""
     with suppress(CorruptRecord):
         return None if record is None else decode_record(record)
     return None

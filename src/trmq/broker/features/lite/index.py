@@ -32,6 +32,7 @@ from trmq.errors import CorruptRecord
 from trmq.host import NotInMemory, WouldBlock
 from trmq.log import Put, Store
 from trmq.log.base.cold_reads import read_in_steps, read_nowait
+from trmq.log.base.damage import Damaged
 from trmq.log.base.dispatch import lite_keys
 from trmq.message import KEYS, LITE_OFFSET, LITE_SINCE, LITE_TOPIC, encode_properties
 from trmq.remoting.service import Wait
@@ -42,7 +43,7 @@ ACKED = "TRMQ_ACKED"
 """A property of a position: the later offsets that are finished too. Earlier releases ignore it, and deliver those again."""
 CACHED_MAX = 50_000
 RETRY_S = 3.0
-"""The pause before a damaged lite topic is read again. The damaged record may have expired."""
+"""The pause before a damaged lite topic is read again. The record may have been repaired or given up."""
 Key: TypeAlias = tuple[str, str]
 """Topic and key."""
 
@@ -58,6 +59,8 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
     """Of a message: its LITE_SINCE, the log offset at which its lite topic began."""
     acked: tuple[int, ...] = ()
     """Of a position: the later offsets that are finished too."""
+    is_given_up: bool = False
+    """Of a head: the message at `offset` was given up. The other fields are those of the last message that is left."""
 
 
 def first_unfinished(offset: int, acked: Container[int]) -> int:
@@ -87,8 +90,8 @@ class Unsettled(msgspec.Struct, frozen=True, gc=False):
 class _Search:
     """One search in the key index for the newest record with a key. After `steps`, `found` has the result, or None if there is none.
 
-    `found` is `Damage` if a message is damaged: taking an older one in its place would repeat an offset. A damaged position is passed over,
-    because the one before it only repeats messages.
+    `found` is `Damage` if the damage of a record lasts: an older message would repeat an offset, and an older position would undo acks. A
+    record that was given up is passed over, but a head still counts it.
     """
 
     def __init__(self, store: Store, key: Key) -> None:
@@ -96,12 +99,14 @@ class _Search:
         self._store = store
         self._key = key
         self._is_position = not key[1].startswith("L#")
+        self._given_up = 0
+        """How many of the candidates were given up."""
 
     def steps(self) -> Generator[Wait | None, None, None]:
         """Run the search. Yields None for a pause, or a function whose result the caller must await."""
         try:
             yield from self._steps()
-        except CorruptRecord as error:
+        except (CorruptRecord, Damaged) as error:
             text = f"a record of a lite topic cannot be read ({error}): run `trmq store check`"
             self.found = Damage(text, trio.current_time())
 
@@ -123,7 +128,7 @@ class _Search:
                 return
             else:
                 try:
-                    self.found = yield from read_in_steps(disk, partial(self._read, phy))
+                    self.found = yield from read_in_steps(disk, partial(self._read, phy), is_patient=False)
                 except CorruptRecord as error:
                     if not self._is_position:
                         raise CorruptRecord(f"at log offset {phy}, {error}") from error
@@ -134,18 +139,21 @@ class _Search:
                     yield None
 
     def _read(self, phy: int) -> Entry | None:
-        """The entry for the record at `phy`. None if it has expired, or has another key with the same hash."""
+        """The entry for the record at `phy`. None if it has expired, was given up, or has another key with the same hash."""
         view = self._store.stored(phy)
         topic, key = self._key
         if view is None:
-            if phy < self._store.min_phy:
-                return None
-            raise CorruptRecord("no record begins there")
-        record = decode_record(view, check_crc=self._is_position)
+            self._given_up += 1
+            return None
+        record = decode_record(view, check_crc=False)
         own = record.properties
         with suppress(KeyError, ValueError):
             if record.topic == topic and LITE_SINCE in own and key in lite_keys(own.get(LITE_TOPIC, ""), own.get(LITE_OFFSET, "")):
-                return Entry(int(own[LITE_OFFSET]), phy, record.size, record.store_ms, int(own[LITE_SINCE]))
+                entry = Entry(int(own[LITE_OFFSET]), phy, record.size, record.store_ms, int(own[LITE_SINCE]))
+                # The last messages were given up. A group may have finished them, and would skip new messages with the same offsets.
+                if self._given_up and key == lite_keys(own.get(LITE_TOPIC, ""), "")[0]:
+                    return msgspec.structs.replace(entry, offset=entry.offset + self._given_up, is_given_up=True)
+                return entry
             if record.topic == topic and self._is_position and record.queue_id == POSITION_QUEUE and own.get(KEYS) == key:
                 return Entry(int(record.body), phy, record.size, record.store_ms, acked=tuple(map(int, own.get(ACKED, "").split())))
         return None
@@ -182,7 +190,7 @@ class LiteIndex:
     def message(self, topic: str, name: str, head: Entry, offset: int) -> Entry | None:
         """The message at this offset of the lite topic whose last message is `head`. None if the log does not have it."""
         if offset >= head.offset:
-            return head if offset == head.offset else None
+            return head if offset == head.offset and not head.is_given_up else None
         found = self._find((topic, lite_keys(name, str(offset))[1]))
         # A message with another `since` is from before the lite topic expired and began again.
         return found if found is not None and found.since == head.since and self._is_kept(topic, found) else None
@@ -190,14 +198,16 @@ class LiteIndex:
     def first(self, topic: str, name: str, head: Entry, start: int = 0, ms: int = 0) -> int:
         """The first offset from `start` on whose message is still in the log, and was stored at or after `ms`. The end if there is none."""
         low = start
-        high = head.offset + 1
+        end = head.offset + 1
+        # The search takes a missing message for an expired one, so it must not look at the head that was given up.
+        high = limit = head.offset if head.is_given_up else end
         # A binary search. It tries `start` first, so it needs only one lookup if that is the answer.
         middle = start
         while low < high:
             found = self.message(topic, name, head, middle)
             low, high = (middle + 1, high) if found is None or found.store_ms < ms else (low, middle)
             middle = (low + high) // 2
-        return high
+        return end if high == limit else high
 
     def position(self, group: str, topic: str, name: str, head: Entry) -> int | None:
         """The first offset that the group has not finished. None if the group has no position in this lite topic."""
@@ -216,10 +226,12 @@ class LiteIndex:
         return found
 
     def record(self, entry: Entry) -> memoryview:
-        """The bytes of the entry's record. Raises `WouldBlock` or `CorruptRecord`."""
+        """The bytes of the entry's record. Raises `WouldBlock`, `Damaged` or `CorruptRecord`."""
         view = read_nowait(self._store.disk, partial(self._store.stored, entry.phy, entry.size))
         if view is None:
-            raise CorruptRecord(f"the record at log offset {entry.phy} is damaged: run `trmq store check`")
+            # It was given up after its entry was cached. The next search passes over it.
+            self._cache.clear()
+            raise CorruptRecord(f"the record at log offset {entry.phy} was given up: try again")
         return view
 
     def _is_kept(self, topic: str, entry: Entry) -> bool:

@@ -18,6 +18,7 @@ from trmq.common.record import decode_records
 from trmq.errors import CorruptRecord, RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.log.base.cold_reads import read_nowait
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import LITE_SINCE, LITE_TOPIC
 from trmq.wire.codes import ResponseCode
@@ -40,7 +41,7 @@ LEASES_MAX = 200_000
 
 
 def read_names(lite: LiteTopics, topic: str, queue_id: int, offset: int) -> tuple[list[tuple[int, str]], int]:
-    """Read some messages of the parent topic from `offset` on, to learn the names of their lite topics. Raises `WouldBlock`.
+    """Read some messages of the parent topic from `offset` on, to learn the names of their lite topics. Raises `WouldBlock` and `Damaged`.
 
     Returns pairs of queue offset and name, and the offset at which to go on.
     """
@@ -51,9 +52,9 @@ def read_names(lite: LiteTopics, topic: str, queue_id: int, offset: int) -> tupl
     try:
         for record in chain.from_iterable(map(decode_records, pull.slices)):
             if LITE_SINCE in record.properties:
-                found.append((at, record.properties.get(LITE_TOPIC, "")))
-            at += 1
-    except CorruptRecord as error:  # a damaged record must not hide the lite topics behind it
+                found.append((record.queue_offset, record.properties.get(LITE_TOPIC, "")))
+            at = record.queue_offset + 1
+    except CorruptRecord as error:  # a record that cannot be decoded must not hide the lite topics behind it
         logger.error("offset %d in queue %d of %s names no lite topic (%s): run `trmq store check`", at, queue_id, topic, error)
         return found, at + 1
     return found, pull.next_offset
@@ -92,7 +93,7 @@ class LiteSearch:
         if sweep is not None and sweep.unread and len(one.ready) < self.count_max:
             try:
                 self._read_on(one, sweep)
-            except (CorruptRecord, *UNUSABLE) as error:  # an unreadable queue must not hide the lite topics of the others
+            except (CorruptRecord, Damaged, *UNUSABLE) as error:  # an unreadable queue must not hide the lite topics of the others
                 damage = error
         try:
             for name in list(islice(one.ready, LOOKS_MAX)):
@@ -100,7 +101,7 @@ class LiteSearch:
                     break
                 try:
                     finished = self._look(one.group, one.topic, name)
-                except CorruptRecord as error:  # a damaged lite topic must not hold up the others
+                except (CorruptRecord, Damaged) as error:  # a damaged lite topic must not hold up the others
                     damage = error
                     finished = False
                     self.lite.wake_later(one.group, one.topic, name)
@@ -165,7 +166,7 @@ class LiteSearch:
                     break
                 found.append((offset, self.lite.index.record(entry)))
                 size += entry.size
-        except (WouldBlock, CorruptRecord):
+        except (WouldBlock, CorruptRecord, Damaged):
             if not found:
                 raise
         return found

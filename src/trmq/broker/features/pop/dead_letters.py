@@ -18,6 +18,7 @@ from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, DiskFull, MessageIllegal
 from trmq.host import WouldBlock
 from trmq.log.base.cold_reads import read_nowait
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.unpacking import DECODED_A_STEP
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
@@ -109,7 +110,7 @@ class DeadLetters:
                     break
         except (WouldBlock, DiskFull) as error:
             return appended, partial(wait_for_disk, error)
-        except (CorruptRecord, MessageIllegal, *UNUSABLE) as error:
+        except (CorruptRecord, Damaged, MessageIllegal, *UNUSABLE) as error:
             # This message cannot be read or copied. It must not hold up the others.
             self._postpone(self._waiting.popleft(), error)
         return appended, None

@@ -102,7 +102,7 @@ _decode = msgspec.json.Decoder(list[Span]).decode
 
 
 def record_at(store: Store, topic: str, queue_id: int, offset: int) -> bytes | None:
-    """The record at this queue offset. None if it has expired. Raises `NotInMemory`, `CorruptRecord`, or one of `UNUSABLE`.
+    """The record at this queue offset. None if it is gone. Raises `NotInMemory`, `Damaged`, `CorruptRecord`, or one of `UNUSABLE`.
 
     The journal has only the offsets of popped messages. This reads such a message from its own queue, for example to deliver it again. The
     offset must be below the queue's end.
@@ -274,17 +274,22 @@ class Replay:
     async def read(self, topic: str, end: int) -> dict[Place, Progress]:
         """Apply the records from the last snapshot up to queue offset `end`, and return the `Progress` of each place.
 
-        After a damaged record it returns nothing, so the groups go on from their consumer offsets. Raises one of `UNUSABLE`.
+        It waits for the repair of a damaged record. After one that was given up or cannot be decoded, it returns nothing, so the groups go
+        on from their consumer offsets. Raises one of `UNUSABLE`.
         """
         store = self._store
         offset = self._offsets.query(READER, topic, QUEUE_ID) or 0
+        expected: int | None = None  # the queue offset after the last record that was applied
         while offset < end:
             try:
                 pull = await must_read(store.disk, partial(store.pull, topic, QUEUE_ID, offset, READ_RECORDS, READ_BYTES))
                 for record in decode_records(b"".join(pull.slices)):
+                    expected = (record.queue_offset if expected is None else expected) + 1
                     for one in _decode(record.body):
                         if record.phy_offset > await self._begins_at(one.place) or self._opens_resends(one, record.phy_offset):
                             self._apply(one, record.phy_offset, record.store_ms)
+                if expected is not None and expected < pull.next_offset:
+                    raise CorruptRecord(f"a record before offset {pull.next_offset} is gone")
                 offset = max(offset + 1, pull.next_offset)
             except UNUSABLE:
                 raise

@@ -143,7 +143,7 @@ class Revival:
         return [one for one in points.values() if one[1]]
 
     async def _read(self, topic: str, queue_id: int, offset: int) -> StoredMessage | None:
-        """Read a message of any queue. None if the record is gone or damaged."""
+        """Read a message of any queue. None if the record is gone, or cannot be decoded. It waits for a repair."""
 
         def read() -> bytes | None:
             index = self._store.queue(topic, queue_id)  # the topic may have been deleted, or the log may have lost its end

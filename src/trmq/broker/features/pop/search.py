@@ -22,6 +22,7 @@ from trmq.common.record import HEADS, SYS_FLAG_AT
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, Unreadable
 from trmq.host import Buffer, NotInMemory, WouldBlock
 from trmq.log import Queue
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.unpacking import DECODED_A_STEP
 from trmq.message import BORN_HOST_V6, STORE_HOST_V6
@@ -126,11 +127,15 @@ class Search:
                 self._read(place, queue)
             except (CorruptRecord, *UNUSABLE) as error:
                 failure = error
-            except (NotInMemory, WouldBlock, DiskFull, RemoteProtocolError):
+            except (NotInMemory, WouldBlock, DiskFull, RemoteProtocolError) as error:
+                # No member has a sound copy. This queue waits, and the others go on.
+                if isinstance(error, Damaged) and error.is_lasting:
+                    failure = error
                 # With messages from earlier queues, answer with those at once.
-                if not self.count:
+                elif self.count:
+                    break
+                else:
                     raise
-                break
             if progress is None and place in pops.table:
                 pops.states.locate(cursor)
             if recent is not None and (self._misses or self._full):

@@ -25,6 +25,7 @@ from trmq.common import client_times
 from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, MessageIllegal, RemoteProtocolError
 from trmq.log.base.cold_reads import read_nowait
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import RETRY_PREFIX, RETRY_TOPIC, StoredMessage
 from trmq.runtime.pacing import Pace
@@ -141,7 +142,7 @@ class StrandedRetries:
                     async for place in paced(places, pace):
                         try:
                             await with_room(partial(self._move_next, place))
-                        except (CorruptRecord, MessageIllegal, RemoteProtocolError, *UNUSABLE) as error:
+                        except (CorruptRecord, Damaged, MessageIllegal, RemoteProtocolError, *UNUSABLE) as error:
                             logger.warning("the retries in %s cannot be brought to the members of %s now: %s", place.topic, group, error)
 
     def _without_reader(self, group: str) -> Iterator[list[Place]]:

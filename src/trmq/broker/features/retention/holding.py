@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from trmq.broker.base.reading_rule import unless_damaged
 from trmq.broker.features.feature import NOTHING
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.tables.topics import TopicTable
@@ -93,8 +94,13 @@ def expired_part(store: Store, topic: str, queue_id: int, limit: AgeLimit) -> tu
         unit = index.unit(offset)
         if unit is None:
             return True
-        stored_ms = store.time_at(unit[0])
-        return limit.keeps(unit[0], None if stored_ms is None else store.ages_from(unit[0], stored_ms))
+        phy = unit[0]
+        if phy < store.min_phy:
+            return limit.keeps(phy, None)
+        # If a record without a time counted as old, the search could pass young ones before it. So a damaged record is young, and one that
+        # was given up has the time of a later record.
+        stored_ms = unless_damaged(store.stored_from_ms, phy)
+        return not stored_ms or limit.keeps(phy, store.ages_from(phy, stored_ms))
 
     young = index.min_offset if is_young(index.min_offset) else first_true(index.min_offset, index.max_offset, is_young)
     last = index.unit(young - 1) if young > index.min_offset else None

@@ -11,6 +11,7 @@ import trio
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFull
 from trmq.log import StoreService
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.base.timer_code import CODE_MIN, KIND_MASK, RECALL, SLOT_MS_MAX
 from trmq.message import TIMER_DEL_UNIQKEY
@@ -35,14 +36,14 @@ async def hand_back(service: StoreService, config: BrokerConfig) -> None:
 
     Call it after the last append, in any role. Raises `DiskFailed`.
     """
-    queue = TimerQueue(service.store)
+    queue = TimerQueue(service.store, is_patient=False)
     problem = "it took too long"
     try:
         with trio.move_on_after(WRITE_S + len(queue.span()) / RECORDS_A_SECOND, shield=True):
             if queue.next_offset():
                 await _write(service, config, queue)
             return
-    except (DiskFull, *UNUSABLE) as error:
+    except (Damaged, DiskFull, *UNUSABLE) as error:
         problem = str(error)
     logger.warning("Apache's broker would deliver timers of this store again, because its timer log was not written: %s", problem)
 

@@ -17,6 +17,7 @@ from trmq.host import NotInMemory
 from trmq.log import Store
 from trmq.log.base.clock import GroupClock
 from trmq.log.base.cold_reads import loaded
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.base.results import record_front
 from trmq.log.base.timer_code import CODE_MAX, CODE_MIN, KIND_MASK, RECALL, ROLLED, timer_code
@@ -43,10 +44,14 @@ _decode_progress = msgspec.json.Decoder(Progress).decode
 
 
 class TimerQueue:
-    """Reads the timers (`QUEUE`) and the progress records (`PROGRESS_QUEUE`). Each method may raise one of `UNUSABLE`."""
+    """Reads the timers (`QUEUE`) and the progress records (`PROGRESS_QUEUE`). Each method may raise one of `UNUSABLE`.
 
-    def __init__(self, store: Store) -> None:
+    A method that waits for the disk also waits for the repair of a damaged record, if `is_patient`. The others raise `Damaged`.
+    """
+
+    def __init__(self, store: Store, *, is_patient: bool = True) -> None:
         self._store = store
+        self._is_patient = is_patient
 
     def span(self, queue_id: int = QUEUE) -> range:
         """The offsets of the dispatched records."""
@@ -64,12 +69,12 @@ class TimerQueue:
         return [] if index is None else list(UNIT.iter_unpack(index.units(start, end - start)))
 
     def record(self, offset: int, queue_id: int = QUEUE) -> memoryview | None:
-        """The bytes of a record. None if it has expired, or its head is damaged."""
+        """The bytes of a record. None if it has expired or was given up."""
         index = self._store.queue(TIMER_TOPIC, queue_id)
         return None if index is None or (unit := index.unit(offset)) is None else self._store.stored(unit[0], unit[1])
 
     def message(self, offset: int, queue_id: int = QUEUE) -> StoredMessage | None:
-        """A decoded record. None if it has expired or is damaged."""
+        """A decoded record. None if it has expired, was given up, or is no timer."""
         return None if (record := self.record(offset, queue_id)) is None else decoded(record, queue_id)
 
     def records(self, offsets: list[int], room: int) -> list[memoryview]:
@@ -108,15 +113,20 @@ class TimerQueue:
 
     async def read(self, offset: int) -> StoredMessage | None:
         """Like `message`, but it waits for a cold read."""
-        return await loaded(self._store.disk, partial(self.message, offset))
+        return await loaded(self._store.disk, partial(self.message, offset), is_patient=self._is_patient)
 
     async def store_ms(self, offset: int) -> int | None:
-        return None if (message := await self.read(offset)) is None else message.store_ms
+        """The store time of a record. None if it is gone, or if its damage lasts: the other timers must not wait for that."""
+        try:
+            message = await loaded(self._store.disk, partial(self.message, offset), is_patient=False)
+        except Damaged:
+            return None
+        return None if message is None else message.store_ms
 
     def last_progress(self) -> tuple[Progress, Done | None]:
         """trmq's last progress, and Apache's if that is newer.
 
-        If the last progress record is damaged, an older one is used: what it says is still true.
+        If the last progress record was given up or cannot be decoded, an older one is used: what it says is still true.
         """
         progress = Progress()
         written_ms = 0
@@ -141,7 +151,7 @@ class TimerQueue:
 
         This master has stored the timers from offset `own_from` on, so an era begins there.
         """
-        progress, apache = await loaded(self._store.disk, self.last_progress)
+        progress, apache = await loaded(self._store.disk, self.last_progress, is_patient=self._is_patient)
         if apache is not None:
             progress.add(apache)
         pending = Pending(progress, Eras(clock))
@@ -206,7 +216,7 @@ class TimerQueue:
 
 
 def decoded(record: memoryview, queue_id: int = QUEUE) -> StoredMessage | None:
-    """Decode a record of the timer topic. None if it is damaged, or if it is in `QUEUE` and is no timer."""
+    """Decode a record of the timer topic. None if that fails, or if it is in `QUEUE` and is no timer."""
     with suppress(CorruptRecord):
         message = decode_record(record)
         if message.topic == TIMER_TOPIC and (queue_id != QUEUE or timer_code(message.properties, message.store_ms)):
@@ -215,7 +225,7 @@ def decoded(record: memoryview, queue_id: int = QUEUE) -> StoredMessage | None:
 
 
 def owe(pending: Pending, offset: int, error: Exception) -> None:
-    """Pass over a record until its queue can be opened. Raises `error` if there are too many: then all timers wait."""
+    """Pass over a record until it is sound and its queue can be opened. Raises `error` if there are too many: then all timers wait."""
     owed = pending.progress.owed
     if len(owed) >= OWED_MAX:
         raise error

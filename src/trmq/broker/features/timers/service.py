@@ -25,6 +25,7 @@ from trmq.host import WouldBlock
 from trmq.log import Put
 from trmq.log.base.clock import stamp_ms
 from trmq.log.base.cold_reads import loaded, read_nowait
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNIT_SIZE, UNUSABLE
 from trmq.log.base.timer_code import SLOT_MS_MAX
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
@@ -354,7 +355,7 @@ class TimerService(Feature):
 
         Returns 0 if the timer queue cannot be read, so that retention keeps the whole log.
         """
-        with suppress(*UNUSABLE):
+        with suppress(Damaged, *UNUSABLE):
             index = self._store.queue(TIMER_TOPIC, QUEUE)
             if index is None or index.min_offset == index.max_offset:
                 return self._store.max_phy

@@ -4,7 +4,8 @@ A worker changes its `Pending` before it commits the records. If the commit fail
 builds a new `Pending` from the log, and a new worker.
 
 An *agenda* is a `TimerHeap` of (due time, queue offset). A *cancel* is a record that cancels a timer: a recall, or a rolled copy. The
-*floor* is the lowest offset of the timer queue that is not done. An *owed* timer is due, but its real queue could not be used.
+*floor* is the lowest offset of the timer queue that is not done. An *owed* timer is due, but its record is damaged, or its real queue
+could not be used.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from trmq.broker.services.write.put_hooks import PutRequest, RealTopics
 from trmq.errors import DiskFull, MessageIllegal
 from trmq.log import StoreService
 from trmq.log.base.cold_reads import loaded, read_nowait
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.base.timer_code import KIND_BITS, SLOT_MS_MAX, names_a_date, timer_code
 from trmq.message import REAL_QID, REAL_TOPIC, TIMER_DEL_UNIQKEY, TIMER_ROLL_TIMES, TIMER_TOPIC, StoredMessage
@@ -67,7 +69,7 @@ class TimerSink:
     cancelled: int = 0
     rolled: int = 0
     lost: int = 0
-    """Timers that could not be delivered: the record was gone or damaged, or the topic was deleted."""
+    """Timers that could not be delivered: the record was gone or unusable, or the topic was deleted."""
 
 
 class Worker:
@@ -103,7 +105,12 @@ class Worker:
                 await self._deliver(era, agenda, now_ms)
                 if (first := agenda.first()) is not None:
                     wake_at = min(wake_at, known_at + (first[0] - now_ms) / 1000)
-        wake_at = min(wake_at, await self._forget_cancels(), await self._retry_owed(), await self._roll())
+        wake_at = min(wake_at, await self._forget_cancels(), await self._retry_owed())
+        try:
+            wake_at = min(wake_at, await self._roll())
+        # The rolls wait for the repair, and retention waits for them. The deliveries go on.
+        except Damaged:
+            wake_at = min(wake_at, trio.current_time() + OWED_RETRY_S)
         if await self._redate():
             wake_at = known_at
         # Retention waits for the oldest file. It goes by the floor in the log, which is behind the floor in memory.
@@ -134,9 +141,7 @@ class Worker:
             if not records:
                 # One of these records is damaged, large, or only on the disk. Read the rest of the batch one by one.
                 run_max = 1
-                if (record := await loaded(self._store.disk, partial(self._queue.record, first[1]))) is None:
-                    self._lose_record(first[1])
-                else:
+                if (record := await self._read_due(first[1])) is not None:
                     records = [record]
             due.extend(zip(offsets, records, strict=False))
             count = count + len(entries)
@@ -145,6 +150,17 @@ class Worker:
         if last is not None:
             self._pending.delivered(era, last)
             await self.write([partial(self._put_due, due)])
+
+    async def _read_due(self, offset: int) -> memoryview | None:
+        """The record of a due timer. None if it is gone, and counts as lost, or if its damage lasts, and it is owed."""
+        try:
+            record = await loaded(self._store.disk, partial(self._queue.record, offset), is_patient=False)
+        except Damaged as damaged:
+            owe(self._pending, offset, damaged)
+            return None
+        if record is None:
+            self._lose_record(offset)
+        return record
 
     def _put_due(self, due: deque[tuple[int, memoryview]]) -> None:
         """Append due timers to their real topics. `due` has the queue offset and the record of each.
@@ -167,23 +183,29 @@ class Worker:
                 at += len(due.popleft()[1])
 
     async def _read_cancels(self, until_ms: int) -> None:
-        """Read the cancels that are listed up to this time into `Pending`. Skip those whose timers are all done."""
+        """Read the cancels that are listed up to this time into `Pending`. Skip those whose timers are all done.
+
+        A damaged cancel holds up all later timers until it is repaired, because it may cancel any of them.
+        """
         pending = self._pending
         while (entry := pending.unread.pop_until(until_ms)) is not None:
             is_needed = pending.progress.owed or entry[0] + CANCELS_FOR_MS >= pending.earliest_ms
-            if is_needed and (message := await self._read(entry[1])) is not None:
+            if is_needed and (message := await self._read(entry[1], is_patient=True)) is not None:
                 pending.note_cancel(entry, message)
             if not len(pending.unread) % BATCH_MAX:
                 await trio.lowlevel.checkpoint()
 
-    async def _read(self, offset: int) -> StoredMessage | None:
-        """The message at this offset of the timer queue. If it has expired or is damaged, count it as lost and return None."""
-        if (message := await self._queue.read(offset)) is None:
+    async def _read(self, offset: int, *, is_patient: bool = False) -> StoredMessage | None:
+        """The message at this offset of the timer queue. If it is gone or unusable, count it as lost and return None.
+
+        Raises `Damaged` if its damage lasts, unless `is_patient`.
+        """
+        if (message := await loaded(self._store.disk, partial(self._queue.message, offset), is_patient=is_patient)) is None:
             self._lose_record(offset)
         return message
 
     def _lose_record(self, offset: int) -> None:
-        self._lose(f"offset {offset} of {TIMER_TOPIC} has expired or is damaged")
+        self._lose(f"offset {offset} of {TIMER_TOPIC} has expired, was given up, or is no timer")
 
     def _lose(self, why: str) -> None:
         """Count a timer that cannot be delivered. Only the 1st, 2nd, 4th, 8th and so on is logged."""
@@ -239,7 +261,7 @@ class Worker:
                 try:
                     if (message := await self._read(offset)) is not None:
                         await self._open_real_queue(message)
-                except DiskFull:
+                except (Damaged, DiskFull):
                     continue
                 owed.remove(offset)
                 await self.write([] if message is None else [partial(self._put_again, message)])
@@ -257,7 +279,7 @@ class Worker:
     async def _roll(self) -> float:
         """Copy a batch of the oldest records to the queue's end, before retention wants their file.
 
-        Returns the Trio time of the next look.
+        Returns the Trio time of the next look. Raises `Damaged` if the damage of such a record lasts: then nothing is copied.
         """
         pending = self._pending
         now = trio.current_time()

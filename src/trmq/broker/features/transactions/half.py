@@ -177,16 +177,16 @@ def named_by(op: StoredMessage) -> list[int]:
 def read(store: Store, queue: QueueIndex | None, offset: int) -> StoredMessage | None:
     """Read and decode the message at this queue offset.
 
-    None if the queue has no such message, or if its record is gone or damaged. Raises one of `UNUSABLE`.
+    None if the queue has no such message, or if its record has expired or was given up. Raises `Damaged`, or one of `UNUSABLE`.
     """
     if queue is not None and queue.min_offset <= offset < queue.max_offset:
         unit = unit_at(queue, offset)
-        view = store.log.read(unit.phy, unit.size)  # outside the `try`: `Unreadable` is a `CorruptRecord`, but may be temporary
+        view = store.record(unit.phy, unit.size)  # outside the `try`: `Unreadable` is a `CorruptRecord`, but may be temporary
         try:
-            message = decode_record(view or b"")
+            message = decode_record(view or b"", check_crc=False)
         except CorruptRecord:
             return None
         if message.phy_offset == unit.phy and message.size == unit.size:
-            # No CRC covers this field, and a wrong one would end another transaction.
+            # A record that Apache's broker has written has no checksum for this field, and a wrong one would end another transaction.
             return message if message.queue_offset == offset else replace(message, queue_offset=offset)
     return None

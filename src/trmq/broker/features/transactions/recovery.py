@@ -14,7 +14,7 @@ import trio
 from msgspec.structs import replace
 
 from trmq.broker.base.queue_unit import unit_at
-from trmq.broker.base.reading_rule import must_read
+from trmq.broker.base.reading_rule import must_read, unless_damaged
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.common.record import decode_record
 from trmq.errors import TooManyFiles
@@ -95,13 +95,15 @@ class Position:
     async def end_with(self, at: int) -> None:
         """Lower the offsets before the log is truncated at `at`. The transactions that ended after `at` are open again.
 
-        An op record that cannot be read may name any half message. The next master then reads both queues from their beginning.
+        An op record that cannot be read may name any half message. The next master then reads both queues from their beginning. This
+        waits for no repair, because no member has a copy of a diverged tail.
         """
         if (saved := self._offsets.query(TRANSACTION_GROUP, HALF_TOPIC, 0)) is None:
             return
         try:
             if (ops := self._store.queue(OP_HALF_TOPIC, 0)) is not None:
-                async for op in _messages(self._store, ops, ops.find(at)):
+                async for offset in paced(range(ops.find(at), ops.max_offset)):
+                    op = await must_read(self._store.disk, partial(unless_damaged, half.read, self._store, ops, offset))
                     saved = 0 if op is None else min([saved, *half.named_by(op)])
                 await self.save(saved)
         except UNUSABLE:
@@ -109,7 +111,7 @@ class Position:
 
 
 async def _messages(store: Store, queue: QueueIndex, start: int) -> AsyncIterator[StoredMessage | None]:
-    """The messages of a queue from offset `start` on. None stands for a record that is damaged."""
+    """The messages of a queue from offset `start` on. None stands for a record that is gone. It waits for repairs."""
     async for offset in paced(range(start, queue.max_offset)):
         yield await must_read(store.disk, partial(half.read, store, queue, offset))
 
@@ -242,7 +244,7 @@ def was_resumed(store: Store, discarded: StoredMessage) -> Generator[Wait | None
     pace = Pace()
     offset = yield from read_in_steps(store.disk, partial(halves.find, discarded.phy_offset))
     while offset < halves.max_offset:
-        message = yield from read_in_steps(store.disk, partial(half.read, store, halves, offset))
+        message = yield from read_in_steps(store.disk, partial(half.read, store, halves, offset), is_patient=False)
         if message is not None and half.is_copy(message) and half.identity(message) == identity:
             return True
         offset += 1

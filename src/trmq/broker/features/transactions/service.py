@@ -32,6 +32,7 @@ from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.log import Put
 from trmq.log.base.cold_reads import loaded
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNIT, UNUSABLE
 from trmq.log.commitlog.parse import Scanned
 from trmq.message import (
@@ -78,7 +79,7 @@ UNNOTED_MS = 600_000
 SAVE_S = 1.0
 """The pause between a change of the ledger and the save of the `Position`."""
 RETRY_S = 1.0
-"""The pause before the next attempt of a check, if the connections of all producers are congested."""
+"""The pause before the next attempt of a check, if the half message is damaged, or all producers' connections are congested."""
 HOLD_S = 2.0
 """How long requests wait for the recovery, or for the replicas of their half message. Later ones are refused, and a check repeats them."""
 
@@ -474,6 +475,9 @@ class Transactions(Feature):
             except (WouldBlock, DiskFull) as error:
                 ledger.look_again(0.0, *due)
                 await wait_for_disk(error)
+            # No member has a sound copy now. This transaction stays open, and the others go on.
+            except Damaged:
+                ledger.look_again(trio.current_time() + RETRY_S, *due)
             await trio.lowlevel.checkpoint()
 
     def _passes_orphan(self, ledger: Ledger, offset: int, since: float) -> bool:
@@ -524,14 +528,14 @@ class Transactions(Feature):
         store = self._store
         if ledger.state(offset) != State.OPEN:
             return
-        message = await loaded(store.disk, lambda: half.read(store, store.queue(HALF_TOPIC, 0), offset))
+        message = await loaded(store.disk, lambda: half.read(store, store.queue(HALF_TOPIC, 0), offset), is_patient=False)
         # A request may have ended the transaction during the read.
         if ledger.state(offset) != State.OPEN:
             return
         self._open_ops()
         try:
             if message is None or REAL_TOPIC not in message.properties:
-                raise MessageIllegal("its record has expired or is damaged")
+                raise MessageIllegal("its record has expired, was given up, or names no topic")
             if self._deleted.covers(message.properties[REAL_TOPIC], message.phy_offset):
                 self.end(ledger, message, State.ROLLED_BACK)
                 producer = None

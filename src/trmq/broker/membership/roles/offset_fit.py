@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Literal
 
 from trmq.broker.base.reading_rule import unreadable_file
@@ -17,7 +18,9 @@ from trmq.broker.tables import offsets
 from trmq.broker.tables.metadata import Metadata
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.log import Store
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
+from trmq.log.commitlog.checksums import group_before
 from trmq.log.commitlog.parse import Scanned
 from trmq.log.commitlog.scan import Scan, ScannedRun
 from trmq.log.consumequeue.queue_table import UNKNOWN_END, QueueIndexSet
@@ -98,11 +101,14 @@ async def _may_begin_after(store: Store, phy: int) -> set[tuple[str, int]]:
     found = set[tuple[str, int]]()
     is_cheaper = len(indexes.closed) > FEW_QUEUES and 0 < end - start <= OPENING_BYTES * len(indexes.closed)
     if is_cheaper and unreadable_file(store.disk) is None:  # a bad sector in that part would stop each start
-        scan = Scan(store.log, start, check_body=False)
-        async for records in paced(scan.in_runs((end,))):
-            found.update(_begun_by(records))
-            if scan.end >= end:
-                break
+        segment = store.log.segment_at(start)
+        assert segment is not None
+        scan = Scan(store.log, start, checksum_position=group_before(store.disk, segment, start)[0], check_body=False)
+        with suppress(Damaged):
+            async for records in paced(scan.in_runs((end,))):
+                found.update(_begun_by(records))
+                if scan.end >= end:
+                    break
         start = scan.end
     if start < end:  # that part of the log is too long, or damaged
         found.update(indexes.closed)

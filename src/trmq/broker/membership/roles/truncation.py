@@ -24,6 +24,7 @@ from trmq.broker.tables.offset_text import Offsets
 from trmq.common.generations import generation_of
 from trmq.errors import DiskFull, OffsetOutOfRange, Unreadable
 from trmq.log import Store
+from trmq.log.base.damage import Damaged
 from trmq.log.base.dispatch import UNQUEUED
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.commitlog.checksums import checks_until
@@ -89,9 +90,9 @@ async def truncate_log(opened: OpenStore, cut: TruncationNeeded) -> None:
             await _drop_log(opened, cut)
         else:
             await remove_tail(opened.store.log, cut.at, saved, partial(_truncate, opened), label)
-    except (DiskFull, OffsetOutOfRange, Unreadable, ReopenNeeded) as error:
+    except (DiskFull, OffsetOutOfRange, Unreadable, Damaged, ReopenNeeded) as error:
         if opened.store.max_phy > cut.at or isinstance(cut, NewCopyNeeded):
-            remedy = IF_UNREADABLE if isinstance(error, Unreadable) else "make room for it"
+            remedy = IF_UNREADABLE if isinstance(error, (Unreadable, Damaged)) else "make room for it"
             pause_s = ELECTED_RETRY_S if broker.config.elects and cut.diverged else RETRY_S
             broker.rounds.truncation_failure = trio.current_time() + pause_s, f"{error}; {remedy}"
             logger.error("the log was not cut at %d: %s", cut.at, error)

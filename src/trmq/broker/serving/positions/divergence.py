@@ -17,7 +17,7 @@ from functools import partial
 
 import msgspec
 
-from trmq.broker.base.reading_rule import must_read
+from trmq.broker.base.reading_rule import must_read, unless_damaged
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.process import BrokerProcess
 from trmq.broker.tables.divergences import Divergence
@@ -176,7 +176,8 @@ async def adopt_earlier_releases_doubt(opened: OpenStore) -> None:
     table = opened.broker.divergences
     switches = [] if opened.failover is None or table.latest_ms else opened.failover.epochs.forced_switches()
     if switches and store.min_phy <= (start := switches[-1]) < store.max_phy:
-        table.add(Divergence(0, start, await must_read(store.disk, partial(store.stored_from_ms, start))))
+        switched_ms = await must_read(store.disk, partial(unless_damaged, store.stored_from_ms, start))
+        table.add(Divergence(0, start, store.now_ms() if switched_ms is None else switched_ms))
     if saved.parted_ms > max(table.latest_ms, opened.store.now_ms() - EARLIER_RELEASE_MS) and not saved.began_empty:
         _adopt(opened, max(saved.parted_at, saved.whole_below), saved.parted_ms)
 

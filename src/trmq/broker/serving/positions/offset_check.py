@@ -26,6 +26,7 @@ from trmq.broker.tables.divergences import ANY_MEMBER, NEVER_READ, Divergence, R
 from trmq.common import client_times
 from trmq.errors import RemoteProtocolError
 from trmq.log import Queue
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.remoting import Connection
 from trmq.wire.codes import ResponseCode
@@ -276,8 +277,20 @@ def _first_ms(opened: OpenStore, header: Request) -> int | None:
     """When the queue got its first message, if its topic was deleted and created again."""
     if header.topic in opened.broker.deleted.table:
         with suppress(*UNUSABLE):
-            return opened.store.store_time(header.topic, header.queue_id, 0)
+            index = opened.store.queue(header.topic, header.queue_id)
+            unit = None if index is None else index.unit(0)
+            return None if unit is None else _time_at(opened, unit[0])
     return None
+
+
+def _time_at(opened: OpenStore, phy: int) -> int | None:
+    """The store time of the record at `phy`. None if it is gone, or if its damage lasts: a consumer that is past it must go on."""
+    try:
+        return opened.store.time_at(phy)
+    except Damaged as damaged:
+        if not damaged.is_lasting:
+            raise
+        return None
 
 
 def _first_offset(opened: OpenStore, header: Request, queue: Queue | None, phy: int) -> int:
@@ -299,8 +312,10 @@ def compared(opened: OpenStore, queue: Queue, trail: str) -> Compared:
     def is_missing(mark: Mark) -> bool:
         with suppress(*UNUSABLE):
             unit = index.unit(mark.offset)
-            return unit is None or unit[0] != mark.phy or store.time_at(mark.phy) != mark.store_ms
-        # A damaged record is no evidence of another log, so it counts as a match.
+            if unit is None or unit[0] != mark.phy or mark.phy < store.min_phy:
+                return True
+            return _time_at(opened, mark.phy) not in (None, mark.store_ms)
+        # A damaged queue or record is no evidence of another log, so it counts as a match.
         return False
 
     end = index.max_offset

@@ -17,6 +17,7 @@ from typing import TypeVar
 import trio
 
 from trmq.broker.base.census import Census
+from trmq.broker.base.reading_rule import unless_damaged
 from trmq.broker.base.turns import Work
 from trmq.broker.features.pop.progress import Progress
 from trmq.broker.services.clients.offset_watch import Age, Track
@@ -197,7 +198,7 @@ class StateReader:
     def _read(self, read: partial[T]) -> Work[T | None]:
         """Call `read`, and wait for the disk if needed. Returns None if it fails: one damaged queue must not cost the whole answer."""
         try:
-            return (yield from read_in_steps(self._broker.host.disk, read))
+            return (yield from read_in_steps(self._broker.host.disk, partial(unless_damaged, read)))
         except (CorruptRecord, DiskFull, *UNUSABLE):
             return None
 

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import trio
 
+from trmq.broker.base.reading_rule import unless_damaged
 from trmq.broker.features.pop.progress import Place, Progress
 from trmq.broker.features.pop.search import YOUNG_BYTES
 from trmq.broker.features.retention.holding import is_kept_for, kept_offset, reads_since_ms
@@ -25,6 +26,7 @@ from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.tables.topics import TopicTable
 from trmq.errors import CorruptRecord, RemoteProtocolError
 from trmq.log import Queue
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import RETRY_PREFIX
 from trmq.remoting import Connection
@@ -144,7 +146,7 @@ def _unwanted(opened: OpenStore, group: str, queue: Queue, fetched: range) -> Un
     if not known.is_whole and (offset := known.offsets.stop) < fetched.stop:
         try:
             pull = opened.compaction.pull(queue.topic, queue.queue_id, offset, 1, 1, subscription.filter, unpacks=False)
-        except (CorruptRecord, *UNUSABLE):  # what cannot be judged counts as lag
+        except (CorruptRecord, Damaged, *UNUSABLE):  # what cannot be judged counts as lag
             return None
         stop = max(offset, pull.next_offset - pull.count)
         known = by_queue[queue.queue_id] = known._replace(offsets=range(fetched.start, stop), is_whole=bool(pull.count) or stop == offset)
@@ -169,4 +171,4 @@ def _start(opened: OpenStore, group: str, topic: str, queue: Queue) -> int:
     first = index.unit(0) if index.min_offset == 0 else None
     if not since_ms or topic.startswith(RETRY_PREFIX) or (first is not None and opened.store.max_phy - first[0] <= YOUNG_BYTES):
         return 0
-    return opened.compaction.offset_by_time(topic, queue.queue_id, since_ms)
+    return unless_damaged(opened.compaction.offset_by_time, topic, queue.queue_id, since_ms) or 0

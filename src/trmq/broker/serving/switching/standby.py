@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from trmq.broker.base.reading_rule import unless_damaged
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.tables.forced_tails import ForcedTails
 from trmq.log import Store
@@ -38,7 +39,7 @@ def with_log_state(store: Store, forced_tails: ForcedTails, failover: Failover, 
 
 def _complete_until_ms(store: Store, failover: Failover) -> int:
     """The corrected store time at the log offset of the newest of `failover.marks`, or 0 if it is unknown."""
-    if (mark := failover.marks.newest()) is None or not (stored_ms := store.time_at(mark.phy)):
+    if (mark := failover.marks.newest()) is None or not (stored_ms := unless_damaged(store.time_at, mark.phy)):
         return 0
     return store.corrected(mark.phy, stored_ms)
 
@@ -49,6 +50,6 @@ def _behind_s(store: Store, rule: CommitRule, broker_id: int) -> float:
     A standby that this master has never heard lacks at least the master's own epoch.
     """
     end = max(rule.replicas.last_ack(broker_id, rule.start), store.min_phy)
-    if end >= rule.committed or not (stored_ms := store.stored_from_ms(end)):
+    if end >= rule.committed or not (stored_ms := unless_damaged(store.stored_from_ms, end)):
         return 0.0
     return max(0, store.now_ms() - store.corrected(end, stored_ms)) / 1000

@@ -15,6 +15,7 @@ from trmq.broker.tables.deletion import DeletedTopics, removal
 from trmq.broker.tables.topics import TopicTable, width
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.runtime.signals import paced
 from trmq.wire.bodies.route import TopicConfig
@@ -77,7 +78,7 @@ def _ends_after(store: Store, topic: str, queue_id: int, phy: int) -> bool:
 
 def _ended_by(store: Store, topic: str, queue_id: int, ms: int) -> bool:
     """Whether the queue's last message was stored at or before `ms`. False if the queue cannot be read."""
-    with suppress(*UNUSABLE):
+    with suppress(Damaged, *UNUSABLE):
         queue = store.queue(topic, queue_id)
         return queue is not None and (store.store_time(topic, queue_id, queue.max_offset - 1) or 0) <= ms
     return False

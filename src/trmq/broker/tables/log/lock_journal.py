@@ -138,9 +138,12 @@ class LockJournal:
         def read(offset: int) -> bytes | None:
             return member_record(store, unit_at(queue, offset)) if offset >= queue.min_offset else None
 
-        async for offset in paced(reversed(range(queue.max_offset))):
-            if age_ms > self._locks.lease_ms or (body := await must_read(store.disk, partial(read, offset))) is None:
+        async for offset in paced(reversed(range(queue.min_offset, queue.max_offset))):
+            if age_ms > self._locks.lease_ms:
                 break
+            # The records before one that was given up may still have valid locks.
+            if (body := await must_read(store.disk, partial(read, offset))) is None:
+                continue
             record = _DECODER.decode(body)
             found.append((record, age_ms))
             age_ms += record.after_ms

@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from trmq.broker.base.reading_rule import unless_damaged
 from trmq.broker.services.clients.history import ConnectionHistory
 from trmq.broker.services.stats import GROUP_GET_NUMS
 from trmq.broker.serving.handlers.consume.offset import keep_offsets
@@ -97,7 +98,7 @@ def _progress(opened: OpenStore, conn: Connection, group: str, topic: str, queue
         fetched = its.unfetched
         # `mqadmin cloneGroupOffset` commits this offset for another group. The note lets the broker trust that commit.
         conn.states[ConnectionHistory].note_given(queue.number, offset)
-    last = opened.store.store_time(topic, queue_id, offset - 1) if offset else None
+    last = unless_damaged(opened.store.store_time, topic, queue_id, offset - 1) if offset else None
     return OffsetWrapper(broker_offset=end, consumer_offset=offset, pull_offset=max(offset, fetched), last_timestamp=last or 0)
 
 
@@ -262,7 +263,9 @@ def _reset_targets(opened: OpenStore, header: ResetConsumerClientOffset, queues:
     else:
         pace = Pace()
         for one in [queue_id] if queue_id >= 0 else range(queues):
-            moved[one] = yield from read_in_steps(opened.broker.host.disk, partial(_place, opened, topic, one, header.timestamp))
+            moved[one] = yield from read_in_steps(
+                opened.broker.host.disk, partial(_place, opened, topic, one, header.timestamp), is_patient=False
+            )
             if pace.due():
                 yield
     return moved
@@ -344,7 +347,7 @@ def _time_span(opened: OpenStore, group: str, topic: str, queue_id: int) -> Queu
     The delay is the age of the first message that the group has not consumed.
     """
     broker = opened.broker
-    time_of = opened.store.store_time
+    time_of = partial(unless_damaged, opened.store.store_time)
     low, high = _ends(opened, topic, queue_id)
     first = time_of(topic, queue_id, low)
     consumed = broker.offsets.query(group, topic, queue_id) or 0

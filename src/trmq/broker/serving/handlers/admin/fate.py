@@ -121,7 +121,7 @@ class _Inquiry:
         """Return the result of `read`, after waiting for a cold read or a `WouldBlock` if necessary."""
         while True:
             try:
-                return (yield from read_in_steps(self._opened.store.disk, read))
+                return (yield from read_in_steps(self._opened.store.disk, read, is_patient=False))
             except WouldBlock as blocked:
                 yield blocked.over
 

@@ -59,7 +59,8 @@ def _survey(opened: OpenStore, topic: str, count_max: int) -> Work[dict[str, Non
     for queue_id in range(queues):
         if (queue := (yield from read_in_steps(store.disk, partial(store.queue, topic, queue_id)))) is not None:
             end = queue.max_offset
-            kept = yield from read_in_steps(store.disk, partial(store.offset_by_time, topic, queue_id, opened.lite.kept_since(topic)))
+            first_kept = partial(store.offset_by_time, topic, queue_id, opened.lite.kept_since(topic))
+            kept = yield from read_in_steps(store.disk, first_kept, is_patient=False)
             offset = max(kept, end - max(1, count_max // queues))
             while offset < end:
                 found, following = yield from patiently(partial(read_names, opened.lite, topic, queue_id, offset))

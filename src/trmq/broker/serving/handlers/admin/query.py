@@ -95,7 +95,9 @@ def query_message(round_: Round, conn: Connection, command: Command) -> Answer:
 
 def query_consume_queue(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Units of a queue from `index` on, and what the group (if given) subscribes to."""
-    body, remark = yield from read_in_steps(round_.opened.store.disk, partial(_units, round_.opened, command.header(QueryConsumeQueue)))
+    body, remark = yield from read_in_steps(
+        round_.opened.store.disk, partial(_units, round_.opened, command.header(QueryConsumeQueue)), is_patient=False
+    )
     return encode_response(command, ResponseCode.SUCCESS, remark=remark, body=(yield from encode_in_steps(body)))
 
 

@@ -113,7 +113,7 @@ def consume_directly(round_: Round, conn: Connection, command: Command) -> Handl
         offset = decode_message_id(header.msg_id or "")[1]
     except MessageIllegal as error:
         raise RemoteProtocolError(f"msgId: {error}", ResponseCode.INVALID_PARAMETER) from None
-    view = yield from read_in_steps(opened.store.disk, lambda: permitted_record(opened, conn, command, offset, "Sub"))
+    view = yield from read_in_steps(opened.store.disk, lambda: permitted_record(opened, conn, command, offset, "Sub"), is_patient=False)
     if view is None:
         raise RemoteProtocolError(f"can not find message by the offset, {offset}", ResponseCode.SYSTEM_ERROR)
     client_id = header.client_id

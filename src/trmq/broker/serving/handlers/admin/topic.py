@@ -10,6 +10,7 @@ from functools import partial
 import msgspec
 import trio
 
+from trmq.broker.base.reading_rule import unless_damaged
 from trmq.broker.services.access.policy import on_topic
 from trmq.broker.services.changes.base import Changes
 from trmq.broker.services.cluster.registration import TELL_S, Registration
@@ -271,7 +272,7 @@ def _ends(opened: OpenStore, topic: str, queue_id: int) -> TopicOffset:
     queue = opened.store.queue(topic, queue_id)
     if queue is None:
         return TopicOffset()
-    last = opened.store.store_time(topic, queue_id, queue.max_offset - 1) if queue.max_offset > 0 else None
+    last = unless_damaged(opened.store.store_time, topic, queue_id, queue.max_offset - 1) if queue.max_offset > 0 else None
     end = queue.max_offset
     if topic in opened.broker.topics.mappings and (written := opened.store.find_queue(topic, queue_id)) is not None:
         end = written.next_offset  # a remapping begins the next part above this end, so unconfirmed messages count

@@ -23,6 +23,7 @@ from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord, RemoteProtocolError
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded, read_in_steps
+from trmq.log.base.damage import Damaged
 from trmq.log.index.key_index import QUERY_MAX
 from trmq.message import (
     HALF_TOPIC,
@@ -85,8 +86,8 @@ async def _list(round_: Round, command: Command, header: GetWaiting) -> bytes:
     body = WaitingList(total=census.count(header.topic), uncounted=census.uncounted)
     shows_content = header.kind == "timers" or not round_.broker.guard.limits(command)
     async for found in paced(await census.first(header.topic, header.limit) if header.limit else ()):
-        with suppress(CorruptRecord):
-            if (message := await loaded(opened.store.disk, partial(_read, opened.store, found))) is not None:
+        with suppress(CorruptRecord, Damaged):
+            if (message := await loaded(opened.store.disk, partial(_read, opened.store, found), is_patient=False)) is not None:
                 body.rows.append(_row(opened.store, message, shows_content))
     await trio.lowlevel.checkpoint()
     return encode_response(command, ResponseCode.SUCCESS, body=await finished(encode_in_steps(body)))
@@ -133,7 +134,7 @@ def _find(opened: OpenStore, command: Command, header: GetWaiting, key: str) -> 
             if room <= 0 or len(body.records) >= min(header.limit, QUERY_MAX):
                 break
             if is_unfinished(opened, message) and not (yield from _is_recalled(opened.store, broker.deleted, message)):
-                view = yield from read_in_steps(opened.store.disk, partial(opened.store.stored, message.phy_offset))
+                view = yield from read_in_steps(opened.store.disk, partial(opened.store.stored, message.phy_offset), is_patient=False)
                 if view is not None:
                     body.records.append(bytes(view))
                     room -= len(view)

@@ -95,7 +95,7 @@ async def _start_after(wait: Callable[[], Awaitable[None]], poll: Poll, conn: Co
     while True:
         await trio.lowlevel.checkpoint_if_cancelled()  # as in `loaded`: the connection may have closed during a wait
         try:
-            return await loaded(poll.round.broker.host.disk, partial(poll.start, conn))
+            return await loaded(poll.round.broker.host.disk, partial(poll.start, conn), is_patient=False)
         except WouldBlock as blocked:
             await blocked.over()
 
