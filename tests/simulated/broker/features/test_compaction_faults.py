@@ -170,7 +170,7 @@ async def test_a_start_warns_of_apaches_copies_once_the_log_lacks_messages(autoj
 
 @pytest.mark.slow
 @pytest.mark.parametrize("at", [3, OFFSET_AT + 7, 500], ids=["size", "offset", "body"])
-async def test_a_damaged_message_does_not_replace_the_slaves_good_copy(autojump_clock, caplog, at):
+async def test_a_damaged_message_does_not_replace_the_slaves_good_copy(autojump_clock, at):
     async with pair(broker_role="ASYNC_MASTER", slave=EXPIRING | {"slave_read_enable": True}, **SMALL) as made:
         client, master = await made.client(), made.lab.brokers["a"]
         await create(client)
@@ -181,8 +181,8 @@ async def test_a_damaged_message_does_not_replace_the_slaves_good_copy(autojump_
         made.lab.world.host("broker-a").disk.flip(f"commitlog/{0:020}", first + at)
         await rounds(master, 4)
         assert await values(await made.client("a1")) == {"0": bytes(SIZE), "1": bytes(SIZE)}
-        assert "its message 0 is damaged" in caplog.text
-        assert not made.lab.brokers["a1"].store.min_phy
+        assert await values(client) == {"0": bytes(SIZE), "1": bytes(SIZE)}
+        assert (master.damage.repaired, master.damage.findings) == (1, {})
 
 
 async def test_a_reader_of_a_deleted_topic_gets_the_kept_messages_of_the_new_one(autojump_clock):
@@ -288,7 +288,7 @@ async def test_a_pull_skips_no_snapshot_whose_seal_was_unreadable_at_the_start(a
 async def test_a_new_master_that_has_no_descriptor_for_a_seal_at_first_uses_no_offset_again(autojump_clock, monkeypatch):
     record = Snapshots.record
 
-    def failing(self: Snapshots, phy: int, size: int) -> memoryview:
+    def failing(self: Snapshots, phy: int, size: int) -> memoryview | None:
         if trio.current_time() < heals:
             raise TooManyFiles("cannot open it")
         return record(self, phy, size)
@@ -320,7 +320,7 @@ async def test_a_master_does_not_leave_its_seals_to_one_request(autojump_clock, 
         assert seals.max_offset == 10
         record, reads = Snapshots.record, []
 
-        def counted(self: Snapshots, phy: int, size: int) -> memoryview:
+        def counted(self: Snapshots, phy: int, size: int) -> memoryview | None:
             reads.append(phy)
             return record(self, phy, size)
 

@@ -205,18 +205,23 @@ async def test_a_wildcard_group_reads_a_topic_that_is_created_again_from_its_sta
 
 @pytest.mark.parametrize("last", ["a0", "a1"], ids=["its head", "an older message"])
 @pytest.mark.parametrize("count", [1, 32])
-async def test_a_damaged_record_does_not_stop_a_wildcard_group(autojump_clock: MockClock, last: str, count: int) -> None:
+async def test_a_damaged_record_holds_up_a_wildcard_group_only_in_its_queue(autojump_clock: MockClock, last: str, count: int) -> None:
     world = World(3)
     async with running(world) as lab:
-        await send(await prepared(await lab.client(), wildcard="true"), *dict.fromkeys(["a0", last, "b0", "b1"]), queue_id=0)
+        client = await prepared(await lab.client(), wildcard="true")
+        await send(client, *dict.fromkeys(["a0", last]), queue_id=0)
+        await send(client, "b0", "b1", queue_id=1)
     async with running(world) as lab:
         lab.disk.flip(f"commitlog/{0:020d}", 5)
         client, seen = await lab.client(), []
         await control(client)
-        for _ in range(4):
+        for _ in range(12):
             with suppress(AssertionError):
-                seen += await drain(client, count)
+                for got in await pop(client, maxMsgNum=count):
+                    seen.append(got.body)
+                    await ack(client, got)
         assert seen == ["b0", "b1"]
+        assert not lab.broker.offsets.query("g", "T", 0)
 
 
 async def test_the_messages_before_a_damaged_one_are_delivered(autojump_clock: MockClock) -> None:
@@ -234,7 +239,7 @@ async def test_the_messages_before_a_damaged_one_are_delivered(autojump_clock: M
 
 
 @pytest.mark.parametrize("at", [5, 88], ids=["header", "body"])
-async def test_a_damaged_position_skips_no_message(autojump_clock: MockClock, at: int) -> None:
+async def test_a_damaged_position_skips_and_repeats_no_message(autojump_clock: MockClock, at: int) -> None:
     world = World(3)
     async with running(world) as lab:
         client = await prepared(await lab.client())
@@ -248,7 +253,11 @@ async def test_a_damaged_position_skips_no_message(autojump_clock: MockClock, at
         lab.disk.flip(f"commitlog/{0:020d}", position + at)
         client = await lab.client()
         await control(client, "a")
-        assert await drain(client) == ["a1", "a2", "a3"]
+        with pytest.raises(AssertionError, match="is damaged at byte"):
+            await pop(client)
+        lab.disk.flip(f"commitlog/{0:020d}", position + at)
+        await trio.sleep(index.RETRY_S + 1)
+        assert await drain(client) == ["a2", "a3"]
 
 
 async def test_an_unreadable_queue_does_not_stop_a_wildcard_group_in_the_others(autojump_clock: MockClock) -> None:

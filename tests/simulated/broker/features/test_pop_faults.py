@@ -17,7 +17,7 @@ from simulated.broker.harness import BrokerRig, Client, running
 from simulated.broker.limits.large import Reader
 from simulated.broker.popping import STALE, ack, ask, change, fill, misdirect, pop, seen
 from support.patching import wrap
-from trmq.broker.features.pop.journal import QUEUE_ID, READER, Replay, record_at
+from trmq.broker.features.pop.journal import QUEUE_ID, READER, UNUSABLE_PAUSE_S, Replay, record_at
 from trmq.broker.features.pop.search import Search
 from trmq.broker.tables.deletion import GROUP
 from trmq.common.record import decode_record
@@ -377,6 +377,9 @@ async def test_a_damaged_log_offset_in_a_spent_message_does_not_stop_the_broker(
         lab.disk.flip(f"commitlog/{0:020d}", one.message.phy_offset + 28, 7)  # the sign of that field
         lab.broker.store.log.blocks.clear()
         await trio.sleep(2)
+        assert lab.broker.store.queue("%DLQ%g", 0) is None
+        lab.disk.flip(f"commitlog/{0:020d}", one.message.phy_offset + 28, 7)
+        await trio.sleep(UNUSABLE_PAUSE_S + 2)
         assert (await client.pull("%DLQ%g")).ext["maxOffset"] == "1"
 
 

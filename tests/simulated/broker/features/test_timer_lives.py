@@ -137,8 +137,11 @@ async def test_a_damaged_delay_level_in_a_timer_does_not_stop_the_broker(autojum
     async with running() as lab:
         await later(await lab.client(), 5, DELAY="0")
         log = bytes(lab.broker.store.log.read(0, lab.broker.store.max_phy) or b"")
-        lab.disk.flip(LOG, log.index(b"DELAY\x010") + 6, 6)
-        assert await after(lab.broker, 6) == [b"x"]
+        lab.disk.flip(LOG, at := log.index(b"DELAY\x010") + 6, 6)
+        lab.broker.store.log.blocks.clear()
+        assert await after(lab.broker, 6) == []
+        lab.disk.flip(LOG, at, 6)
+        assert await after(lab.broker, 30) == [b"x"]
 
 
 async def test_a_unit_with_an_impossible_time_does_not_stop_the_broker(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -236,7 +236,7 @@ async def test_a_timer_that_an_earlier_release_has_passed_over_comes_once(autoju
             assert await after(lab.broker, 30) == [b"x"]
 
 
-async def test_a_passed_over_timer_whose_record_is_damaged_counts_as_lost(autojump_clock: MockClock) -> None:
+async def test_a_passed_over_timer_whose_record_is_damaged_stays_owed(autojump_clock: MockClock) -> None:
     async with running(world := World(7)) as lab:
         client = await lab.client()
         await later(client, 5, b"damaged")
@@ -249,7 +249,9 @@ async def test_a_passed_over_timer_whose_record_is_damaged_counts_as_lost(autoju
     world.host("broker").disk.flip(LOG, body_at, 0)
     async with running(world) as lab:
         assert await after(lab.broker, 30) == []
-        assert lab.broker.opened.timers.report()["timerLostTotal"] == "1"
+        assert lab.broker.opened.timers.report()["timerLostTotal"] == "0"
+        lab.disk.flip(LOG, body_at, 0)
+        assert await after(lab.broker, 30) == [b"damaged"]
 
 
 @pytest.mark.slow

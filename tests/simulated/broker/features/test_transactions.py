@@ -389,8 +389,9 @@ async def test_a_damaged_queue_offset_in_a_half_message_ends_no_other(autojump_c
         client = await producer(lab)
         first, second = await begin(client, "A"), await begin(client, "B")
         lab.disk.flip(LOG, stored(lab, HALF_TOPIC)[0].phy_offset + QUEUE_OFFSET_AT + byte)
-        assert [(await end(client, first, ROLLBACK)).code, (await end(client, second)).code] == [0, 0]
-        assert (bodies(lab), [op.body for op in stored(lab, OP_HALF_TOPIC)]) == ([b"B"], [b"0,", b"1,"])
+        assert "is damaged at byte" in str((await end(client, first, ROLLBACK)).remark)
+        assert (await end(client, second)).code == 0
+        assert (bodies(lab), [op.body for op in stored(lab, OP_HALF_TOPIC)]) == ([b"B"], [b"1,"])
 
 
 @pytest.mark.slow
