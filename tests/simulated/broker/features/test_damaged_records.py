@@ -25,6 +25,8 @@ from trmq.sim.world import World
 from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode
 
+FLAG = 7
+"""The flag of each message that the rig sends."""
 FLAG_AT = 19
 BODY_AT = 88
 BITS = pytest.mark.parametrize("at", [FLAG_AT, BODY_AT], ids=["header", "body"])
@@ -67,7 +69,7 @@ async def test_a_delayed_message(autojump_clock, at):
         assert (await put(await two.client(), b"later", DELAY="3")).code == OK
         master = await damage_master(two, SCHEDULE_TOPIC, 2, at)
         await trio.sleep(30)
-        assert content(messages(master)) == [(b"later", 0)]
+        assert content(messages(master)) == [(b"later", FLAG)]
         assert is_repaired(master)
 
 
@@ -77,7 +79,7 @@ async def test_a_timer(autojump_clock, at):
         await later(await two.client(), 10, b"later")
         master = await damage_master(two, TIMER_TOPIC, 0, at)
         await trio.sleep(40)
-        assert content(messages(master)) == [(b"later", 0)]
+        assert content(messages(master)) == [(b"later", FLAG)]
         assert is_repaired(master)
 
 
@@ -90,7 +92,7 @@ async def test_the_check_of_a_half_message(autojump_clock, at):
         master = await damage_master(two, HALF_TOPIC, 0, at)
         await trio.sleep(65)
         checks = [decode_record(told.body) for told in client.told if told.code == RequestCode.CHECK_TRANSACTION_STATE]
-        assert set(content(checks)) == {(b"K", 0)}
+        assert set(content(checks)) == {(b"K", FLAG)}
         assert is_repaired(master)
 
 
@@ -101,7 +103,7 @@ async def test_a_popped_message_that_comes_again(autojump_clock, at):
         assert len(await popping.pop(client, invisibleTime=3000)) == 1
         master = await damage_master(two, "T", 0, at)
         await trio.sleep(3)
-        assert content([one.message for one in await popping.pop(client)]) == [(b"0", 0)]
+        assert content([one.message for one in await popping.pop(client)]) == [(b"0", FLAG)]
         assert is_repaired(master)
 
 
@@ -113,7 +115,7 @@ async def test_a_dead_letter(autojump_clock, at):
         assert len(await popping.pop(client, invisibleTime=3000)) == 1
         master = await damage_master(two, "T", 0, at)
         await trio.sleep(10)
-        assert content(list(decode_records((await client.pull("%DLQ%g")).body))) == [(b"0", 0)]
+        assert content(list(decode_records((await client.pull("%DLQ%g")).body))) == [(b"0", FLAG)]
         assert is_repaired(master)
 
 

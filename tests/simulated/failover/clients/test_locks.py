@@ -153,8 +153,21 @@ async def test_a_release_that_waits_for_the_log_does_not_undo_a_later_grant(auto
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ["spoil", "flip"])
-async def test_a_winner_that_cannot_read_the_locks_leaves_them_to_another(autojump_clock, monkeypatch, fault):
+async def test_a_winner_repairs_a_damaged_lock_and_keeps_it(autojump_clock):
+    async with group("vote") as made:
+        old = await whole(made)
+        bad, at = made.others(old)[0], made[old].store.max_phy
+        assert await lock(made, old, "first", 0) == [0]
+        assert await made.send(old, b"x") == [OK]
+        await trio.sleep(1)
+        made[bad].host.disk.flip(f"commitlog/{0:020d}", at + 90)
+        await made[old].failover.elector.transfer(int(bad) + 1)
+        await until(lambda: made[bad].damage.repaired == 1, 10)
+        assert await lock(made, await made.master(), "second", 0, 1) == [1]
+
+
+@pytest.mark.slow
+async def test_a_winner_that_cannot_read_the_locks_leaves_them_to_another(autojump_clock, monkeypatch):
     said, path = last_words(monkeypatch), f"commitlog/{0:020d}"
     async with group("vote") as made:
         old = await whole(made)
@@ -162,7 +175,7 @@ async def test_a_winner_that_cannot_read_the_locks_leaves_them_to_another(autoju
         assert await lock(made, old, "first", 0) == [0]
         assert await made.send(old, b"x") == [OK]
         await trio.sleep(1)
-        getattr(made[bad].host.disk, fault)(path, at + 90)
+        made[bad].host.disk.spoil(path, at + 90)
         await made[old].failover.elector.transfer(int(bad) + 1)
         await until(lambda: bool(said), 5)
         assert path in said[f"broker-{bad}"]

@@ -24,6 +24,7 @@ from trmq.broker.state.process import BrokerProcess
 from trmq.broker.tables.deletion import GROUP
 from trmq.broker.tables.divergences import ANY_MEMBER, NEVER_READ, Divergence, Reading
 from trmq.common import client_times
+from trmq.common.record import store_time
 from trmq.errors import RemoteProtocolError
 from trmq.log import Queue
 from trmq.log.base.damage import Damaged
@@ -286,11 +287,12 @@ def _first_ms(opened: OpenStore, header: Request) -> int | None:
 def _time_at(opened: OpenStore, phy: int) -> int | None:
     """The store time of the record at `phy`. None if it is gone, or if its damage lasts: a consumer that is past it must go on."""
     try:
-        return opened.store.time_at(phy)
+        record = opened.store.record(phy)
     except Damaged as damaged:
         if not damaged.is_lasting:
             raise
         return None
+    return None if record is None else store_time(record)
 
 
 def _first_offset(opened: OpenStore, header: Request, queue: Queue | None, phy: int) -> int:
