@@ -240,4 +240,4 @@ class Broker(BrokerProcess, ReleasedBroker):
             nursery.start_soon(mender.scrub)
             await Rounds(loaded, self.latest_round, self._begin_round, self._round_started).run()
             nursery.cancel_scope.cancel()
-        await mender.save()
+        await mender.finish()

@@ -82,7 +82,7 @@ async def next_piece(disk: Disk, log: CommitLog, position: int, end: int) -> byt
     """Let other tasks run, and then return the next bytes of the log: at most `COPY_BYTES`, from one segment, and not beyond `end`."""
     await disk.sync_all((), ())  # an empty sync lets other tasks run
     await disk.ready()
-    return await loaded(disk, partial(_piece, log, position, end))
+    return await loaded(disk, partial(_piece, log, position, end), is_patient=False)
 
 
 def _piece(log: CommitLog, position: int, end: int) -> bytes:

@@ -91,9 +91,9 @@ async def test_a_damaged_checksum_file_hides_no_record_and_is_written_again(how,
             "truncate": lambda: file.truncate(at),
             "remove": lambda: machine.disk.remove(path),
         }[how]()
-        service.store.log.checked.saved.forget()
+        service.store.log.checked.saved.forget(base)
         assert everything(service) == sound
-        await Scrubber(service.store, DamageReport(), lambda: 1 << 20).run_pass()
+        await Scrubber(service.durability, DamageReport(), lambda: 1 << 20).run_pass()
         places += fill(service, dice, 10)
         for place in places:
             segment = service.store.log.segment_at(place.phy_offset)
@@ -123,6 +123,6 @@ async def test_the_scrubber_finds_each_damaged_record_and_keeps_its_rate(autojum
         for hit in hits:
             flip(machine, LOG, hit.phy_offset + dice.randrange(hit.size))
         began = autojump_clock.current_time()
-        await Scrubber(service.store, DamageReport(), lambda: 1000).run_pass()
+        await Scrubber(service.durability, DamageReport(), lambda: 1000).run_pass()
         assert [place.start for place in service.store.log.damage.places] == [hit.phy_offset for hit in hits]
         assert autojump_clock.current_time() - began >= service.store.max_phy / 1000

@@ -14,6 +14,7 @@ from typing import Protocol
 
 from trmq import kernel
 from trmq.common.record import HEADS, MAGIC_BLANK, MAGIC_V1
+from trmq.errors import OffsetOutOfRange
 from trmq.host import Disk
 from trmq.log.base.damage import DamagedPlaces
 from trmq.log.base.results import FRONT_SIZE, record_front
@@ -90,7 +91,14 @@ class CheckedLog:
         """The start of the sound record or blank that has the byte at `phy`. Raises `Damaged` if there is none."""
         if self.damage.at(phy) is not None:
             raise self.damage.error(phy)
-        base = self._segment(phy).base
+        segment = self._segment(phy)
+        base = segment.base
+        if phy >= self._log.max_phy:
+            raise OffsetOutOfRange(f"the log ends at {self._log.max_phy}, so it has no record at {phy}")
+        # The repair is about to measure that place. Each reader of a vanished segment would otherwise search all of it.
+        for place in self.damage.places if self.damage.on_change is not None else ():
+            if not (place.is_measured or place.is_lasting) and base <= place.start < segment.end:
+                raise self.damage.error(place.start)
         reach = FIRST_REACH_BYTES
         while (earlier := self.last_sound(max(base, phy - reach), phy + 1)) is None and phy - reach > base:
             if reach >= RECORD_BYTES_MAX:
@@ -131,7 +139,13 @@ class CheckedLog:
 
         starts, checks, end = walk_records(data, phy, self._segment(phy).end)
         count = self.saved.count_sound(starts, checks, read, strictly=strictly)
-        return end if count == len(starts) else starts[count]
+        if count < len(starts):
+            return starts[count]
+        records_end = starts[-1] + int.from_bytes(read(starts[-1], 4), "big") if starts else phy
+        # A diverged member may have closed its segment where this log has a record.
+        if strictly and records_end < end and self.saved.has_record_at(records_end, read):
+            return records_end
+        return end
 
     def first_sound(self, low: int, high: int) -> range | None:
         """The log offsets of the first sound record that begins in [low, high). That range lies in one segment."""

@@ -114,14 +114,21 @@ class ChecksumLookup:
         self._starts: list[int] = []  # the keys of `_windows`, sorted
         self._gaps = deque[range](maxlen=GAPS_MAX)
 
-    def forget(self) -> None:
-        """Drop all that is cached, and close the files."""
-        for reader in self._readers.values():
+    def forget(self, base: int) -> None:
+        """Close the checksum file of the segment at `base`, and drop the caches. Other files stay open, as descriptors may be short."""
+        if (reader := self._readers.pop(base, None)) is not None:
             reader.file.close()
-        self._readers.clear()
         self._windows.clear()
         self._starts.clear()
         self._gaps.clear()
+
+    def close(self) -> None:
+        for base in list(self._readers):
+            self.forget(base)
+
+    def has_record_at(self, phy: int, read: Read) -> bool:
+        """Whether a checksum is saved for a record at this log offset."""
+        return isinstance(self._saved(phy, read), int)
 
     def count_sound(self, starts: Sequence[int], checks: Sequence[int], read: Read, *, strictly: bool = False) -> int:
         """How many of the first records agree with the saved checksums. `starts` has their log offsets, in ascending order.

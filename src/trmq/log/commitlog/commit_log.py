@@ -354,7 +354,7 @@ class CommitLog:
                 self._leave(checksums)
                 self.checksums = checksums = ChecksumFile(self.disk, base, position)
             checksums.cut(position)
-            self.checked.saved.forget()
+            self.checked.saved.forget(base)
         self._checks_begun = False
 
     def _leave(self, checksums: ChecksumFile) -> None:
@@ -379,11 +379,13 @@ class CommitLog:
         checksums.lent = True
         return [checksums.file], left
 
-    def take_unsynced_checks(self) -> list[int]:
-        """Give a checkpoint the bases of the segments whose checksum files may have been written since the last call."""
-        bases = self._unsynced_checks | ({self.checksums.base} if self.checksums is not None else set())
-        self._unsynced_checks = set()
-        return sorted(bases)
+    def unsynced_checks(self) -> list[int]:
+        """The bases of the segments whose checksum files a checkpoint must sync."""
+        return sorted(self._unsynced_checks | ({self.checksums.base} if self.checksums is not None else set()))
+
+    def checks_syncing(self, base: int) -> None:
+        """Note that a sync of this segment's checksum file begins."""
+        self._unsynced_checks.discard(base)
 
     @property
     def is_between_writes(self) -> bool:
@@ -392,7 +394,7 @@ class CommitLog:
 
     def checksums_replaced(self, base: int) -> None:
         """Go on with a new checksum file of the segment at `base`. It ends with the last record, and the log `is_between_writes`."""
-        self.checked.saved.forget()
+        self.checked.saved.forget(base)
         self._unsynced_checks.add(base)
         if self.checksums is not None and self.checksums.base == base:
             self._leave(self.checksums)
@@ -510,7 +512,7 @@ class CommitLog:
         while self.shrink(at):
             pass
         self.blocks.clear()
-        self.checked.saved.forget()
+        self.checked.saved.forget(self.segments[-1].base)
         self.segments[-1].begun_ms = None
         if self.checksums is not None:
             self._leave(self.checksums)
@@ -523,7 +525,7 @@ class CommitLog:
     def _remove(self, segment: Segment) -> None:
         """Remove a segment's files. The checksums go first, because a start takes them as the sign of a segment that has vanished."""
         segment.close()
-        self.checked.saved.forget()
+        self.checked.saved.forget(segment.base)
         self._unsynced_checks.discard(segment.base)
         self.disk.remove(checksum_path(segment.base))
         self.disk.remove(segment.path)
@@ -538,7 +540,7 @@ class CommitLog:
         return segment
 
     def close(self) -> None:
-        self.checked.saved.forget()
+        self.checked.saved.close()
         for segment in self.segments:
             segment.close()
         for file in self._stale_checks:

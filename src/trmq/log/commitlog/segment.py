@@ -67,6 +67,10 @@ class Segment:
             self.on_open(self)
         return self._file
 
+    @property
+    def is_open(self) -> bool:
+        return self._file is not None
+
     def make(self) -> None:
         """Create the file and keep it open, so that the next flush cannot run out of descriptors. Raises `DiskFull`."""
         self._disk.remove(self.path)  # an existing file is stale

@@ -245,6 +245,8 @@ class Cleaner:
             return False
         log.drop_first()
         await disk.freed()
+        if disk.is_folder(CHECKSUM_FOLDER):  # a start takes checksums without a segment for a lost file
+            await disk.sync_directory(CHECKSUM_FOLDER)
         await disk.sync_directory(log.folder)  # one by one, so that a power cut leaves no gap
         remove_other_starts(disk, log.min_phy)
         return True

@@ -181,9 +181,10 @@ class Durability:
 
     async def _sync_checksums(self) -> None:
         """Make the checksums durable. Otherwise a power cut would leave records whose headers can change unnoticed."""
-        bases = self.store.log.take_unsynced_checks()
+        bases = self.store.log.unsynced_checks()
         for base in bases:
             for file in files_of(self._disk, [base]):
+                self.store.log.checks_syncing(base)
                 with closing(file):
                     await file.sync()
         if bases != self._named_checksums and self._disk.is_folder(CHECKSUM_FOLDER):

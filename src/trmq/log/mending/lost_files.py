@@ -10,13 +10,17 @@ from contextlib import closing
 
 from msgspec.structs import replace
 
+from trmq.common.store_layout import COMMIT_LOG
 from trmq.host import Disk
 from trmq.log.base.config import StoreConfig
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.commitlog.checksums import checksum_path
+from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.segment import NAME, segment_name
 from trmq.log.durability.checkpoint import Checkpoints
 from trmq.log.mending.note import NotedPlace, read_note, save_note
+from trmq.log.truncate import next_piece
+from trmq.runtime.durable_file import Replacement
 
 logger = logging.getLogger("trmq.broker")
 
@@ -44,6 +48,9 @@ def lost_parts(disk: Disk, config: StoreConfig) -> list[NotedPlace]:
     if marks is None or checkpoints.foreign() or marks.segment_size != size:
         return []
     present = _bases(disk, config.commit_log_path)
+    # The log's disk may not be mounted. Recovery refuses that, and the log must not be copied onto another disk.
+    if not present and (config.commit_log_path != COMMIT_LOG or not disk.is_folder(COMMIT_LOG)):
+        return []
     first = min(present, default=marks.flushed - marks.flushed % size)
     # The log was copied here from another store, or has segments of another size. Recovery refuses both.
     if first > marks.flushed or first % size:
@@ -74,6 +81,23 @@ async def restore_file(disk: Disk, path: str, size: int) -> None:
     with closing(disk.open(path, size)) as file:
         file.truncate(size)
         await disk.sync_all([file], [path.rpartition("/")[0]])
+
+
+async def rescue_open_files(log: CommitLog) -> None:
+    """Write the newest segments again if their files were removed while they are open. Call it after the log's last write.
+
+    No other member may have their last records. Raises `DiskFull`.
+    """
+    for segment in log.segments:
+        if segment.is_open and segment.end > log.open.durable and not log.disk.exists(segment.path):
+            end = min(segment.end, log.max_phy)
+            with closing(Replacement(log.disk, segment.path)) as fresh:
+                at = segment.base
+                while at < end:
+                    fresh.write(piece := await next_piece(log.disk, log, at, end))
+                    at += len(piece) or segment.size
+                await fresh.finish()
+            await restore_file(log.disk, segment.path, segment.size)
 
 
 def accept_lost_start(disk: Disk, config: StoreConfig) -> None:

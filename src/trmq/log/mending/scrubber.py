@@ -20,8 +20,8 @@ from trmq.log.base.damage import Damaged
 from trmq.log.commitlog.checksums import checksum_path, encode_group
 from trmq.log.commitlog.segment import Segment
 from trmq.log.commitlog.walk import walk_records
+from trmq.log.durability.durability import Durability
 from trmq.log.mending.patch import Obsolete, overwrite
-from trmq.log.store import Store
 from trmq.runtime.durable_file import Replacement
 
 STEP_BYTES = 256 << 10
@@ -30,13 +30,14 @@ STEP_BYTES = 256 << 10
 class Scrubber:
     """Checks the log of one open store, from `position` on. `bytes_per_s` gives the present rate."""
 
-    def __init__(self, store: Store, report: DamageReport, bytes_per_s: Callable[[], int], position: int = 0) -> None:
+    def __init__(self, durability: Durability, report: DamageReport, bytes_per_s: Callable[[], int], position: int = 0) -> None:
         self.position = position
         """The log offset at which the present pass goes on. 0 between two passes."""
         self.passes = 0
         self.bytes_read = 0
-        self._store = store
-        self._log = store.log
+        self._durability = durability
+        self._store = durability.store
+        self._log = durability.store.log
         self._report = report
         self._bytes_per_s = bytes_per_s
         self._shrinks = 0
@@ -55,9 +56,9 @@ class Scrubber:
             self.position = at
             self._shrinks = self._log.shrinks
             try:
-                await self._check_segment(segment, min(end, segment.end))
+                await self._check_segment(segment, min(end, segment.end, self._log.max_phy))
             except Obsolete:
-                await trio.lowlevel.checkpoint()
+                await self._rest(STEP_BYTES)
             except DiskFull:  # also without a free descriptor: the next pass tries again
                 self.position = segment.end
         self.position = 0
@@ -67,7 +68,7 @@ class Scrubber:
 
     async def _check_segment(self, segment: Segment, end: int) -> None:
         """Check the records of one segment from `position` to `end`, and write its checksums anew if they have a gap."""
-        self._log.checked.saved.forget()  # the checksum file may have changed on the disk
+        self._log.checked.saved.forget(segment.base)  # the checksum file may have changed on the disk
         has_gap = False
         while self.position < end and self._bytes_per_s():
             at = self.position
@@ -143,6 +144,7 @@ class Scrubber:
                     self._check_current(segment)
                     if at < min(segment.end, log.max_phy):
                         at = await self._add_checksums(fresh, segment, at)
+                self._check_current(segment)
                 fresh.finish_unsynced()
             finally:
                 log.disk.remove(f"{checksum_path(segment.base)}.new")
@@ -171,5 +173,6 @@ class Scrubber:
         await trio.sleep(max(size, 1 << 12) / (self._bytes_per_s() or STEP_BYTES))
 
     def _check_current(self, segment: Segment) -> None:
-        if self._log.shrinks != self._shrinks or self._log.segment_at(segment.base) is not segment:
+        is_truncated = self._durability.truncating or self._log.shrinks != self._shrinks
+        if is_truncated or self._log.segment_at(segment.base) is not segment:
             raise Obsolete

@@ -39,6 +39,7 @@ from trmq.log.base.config import StoreConfig
 from trmq.log.base.deleted_topics import read_deleted_topics
 from trmq.log.base.dispatch import INNER_TAGS, UNINDEXED, UNQUEUED, tags_and_keys
 from trmq.log.base.index_files import UNIT, UNIT_SIZE, CorruptIndex
+from trmq.log.commitlog.checksums import checks_until
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.parse import Scanned, parse_record
 from trmq.log.commitlog.scan import Scan, ScannedRun, good_after
@@ -133,7 +134,7 @@ class Recovery(Slices):
             # After a crash, the next start must meet the damage again, because queue files may still have units beyond it.
             self.void = replace(marks, clean=False, queues=0, index=min(marks.index, ends_at))
             queues = min(marks.queues, ends_at)
-            self.marks = replace(self.void, flushed=ends_at, queues=queues, checksum_position=0)
+            self.marks = replace(self.void, flushed=ends_at, queues=queues)
         self.dirty_stop = disk.exists(ABORT_PATH)
         self.ends = read_ends(disk)
         self.deleted = read_deleted_topics(disk)
@@ -351,7 +352,9 @@ class Recovery(Slices):
             return Scan(log, start)
         if self.index is not None:
             self.index.truncate(index_from)  # entries above the mark may be old ones whose removal a power cut undid
-        return Scan(log, start, checksum_position=marks.checksum_position if start > log.min_phy else 0, proven=marks.flushed)
+        # The position in the marks is for earlier releases. The scrubber may have replaced the file since it was saved.
+        position = checks_until(self.disk, log.segment_at(start), start).position
+        return Scan(log, start, checksum_position=position, proven=marks.flushed)
 
     def _replay(self, scan: Scan, queues_from: int, index_from: int) -> Generator[Step, None, int | None]:
         """Dispatch the scanned records. Returns the log offset from which they may not be durable."""

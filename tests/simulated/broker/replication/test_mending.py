@@ -89,8 +89,8 @@ async def test_a_diverged_copy_of_the_same_size_is_not_taken(autojump_clock):
             disk_of(two, name).remove(f"trmq/checksums/{segment_name(0)}")
         text = disk_of(two, "a1").head(path(0), SIZE)
         disk_of(two, "a1").open(path(0)).write_at(0, text.replace(b"EUR-1", b"EUR-2"))
-        master.store.log.checked.saved.forget()
-        slave.store.log.checked.saved.forget()
+        master.store.log.checked.saved.forget(0)
+        slave.store.log.checked.saved.forget(0)
         flip(disk_of(two, "a"), path(0), SENT[5])
         assert await read_all(await two.client()) == SENT[:5]
         assert b"EUR-2" not in disk_of(two, "a").head(path(0), SIZE)

@@ -96,8 +96,9 @@ class LogRepair:
 
     def _close(self, place: Place, how: str) -> None:
         self.update_report()
-        self._report.note_repaired(self._keys[place], how)
-        self._log.damage.remove(place)
+        if place in self._keys:  # else retention has removed it meanwhile
+            self._report.note_repaired(self._keys[place], how)
+            self._log.damage.remove(place)
 
 
 def _last_byte(place: Place, copy: Copy) -> int:

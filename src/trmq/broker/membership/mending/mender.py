@@ -19,13 +19,14 @@ from trmq.broker.state.round import Round
 from trmq.errors import DiskFailed, DiskFull
 from trmq.log.base.damage import Place
 from trmq.log.commitlog.segment import segment_name
-from trmq.log.mending.lost_files import DELETED_BY_HAND, restore_file
+from trmq.log.mending.lost_files import DELETED_BY_HAND, rescue_open_files, restore_file
 from trmq.log.mending.note import DamageNote, noted_places, read_note, recall_places, save_note
 from trmq.log.mending.patch import Obsolete
 from trmq.log.mending.scrubber import Scrubber
 from trmq.replica.commit import Majority
 from trmq.replica.epochs import EpochList
 from trmq.replica.slave_session import TruncationNeeded
+from trmq.replica.sync_state_set import SyncStateSet
 from trmq.runtime.signals import Signal
 
 from .at_start import RETRY_S, has_members, member_client
@@ -54,7 +55,7 @@ class Mender:
         self._saving = trio.Lock()
         self._found = Signal()
         self.scrubber = Scrubber(
-            opened.store, self._broker.damage, lambda: self._broker.config.scrub_bytes_per_second, self._saved.scrubbed
+            opened.store_service.durability, self._broker.damage, lambda: self._broker.config.scrub_bytes_per_second, self._saved.scrubbed
         )
 
     async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
@@ -117,6 +118,14 @@ class Mender:
                     await save_note(self._log.disk, note)
                     self._saved = note
 
+    async def finish(self) -> None:
+        """Take the last steps before the store is closed, after the last round."""
+        if not self._opened.store_service.failed:
+            with suppress(DiskFull):
+                await self._opened.store_service.settle()
+                await rescue_open_files(self._log)
+            await self.save()
+
     def _fail(self, error: DiskFailed) -> None:
         self._opened.store_service.durability.failure = DiskFailed
         self._broker.rounds.stop(error)
@@ -159,35 +168,43 @@ class Mender:
             pause_s = min(2 * pause_s, RETRY_MAX_S) if places else RETRY_S
             # New places come first, because their readers wait.
             for place in sorted(self._log.damage.places, key=lambda place: (place.is_lasting, place.start)):
-                with suppress(Obsolete, DiskFull):
-                    if place in self._log.damage.places:
-                        await self._repair_one(repair, place)
+                try:
+                    with suppress(Obsolete):
+                        if place in self._log.damage.places:
+                            await self._repair_one(repair, place)
+                except DiskFull as error:
+                    logger.debug("the repair waits for space or a descriptor: %s", error)
+                    repair.note_lasting(place)
             await self.save()
 
     async def _repair_one(self, repair: LogRepair, place: Place) -> None:
-        is_alone = not has_members(self._broker)
-        if is_alone and await self._drop_deleted_start(place):
-            return
-        if not await self._restore_file(place):
+        if not has_members(self._broker):
+            await self._drop_deleted_start()
+        if place not in self._log.damage.places or not await self._restore_file(place):
             return
         refusals = await repair.attempt(place)
         if refusals is None:
             return
-        if place.has_vanished and _was_deleted_everywhere(refusals) and await self._drop_first(place):
-            return
-        repair.note_lasting(place)
-        self._lose_uncommitted(place)
+        if place.has_vanished and place.start == self._log.min_phy and _was_deleted_everywhere(refusals):
+            await self._drop_first()
+        if place in self._log.damage.places:
+            repair.note_lasting(place)
+            self._lose_uncommitted(place)
 
-    async def _drop_deleted_start(self, place: Place) -> bool:
-        """Accept that the operator of a lone broker has deleted the oldest segment."""
-        return not self._log.disk.exists(self._log.damage.path_of(place)) and await self._drop_first(place)
+    async def _drop_deleted_start(self) -> None:
+        """Accept that the operator of a lone broker has deleted the oldest segments."""
+        log = self._log
+        while True:
+            place = log.damage.at(log.min_phy)
+            has_vanished = not log.disk.exists(log.segments[0].path) or (place is not None and place.has_vanished)
+            if not has_vanished or not await self._drop_first():
+                return
 
-    async def _drop_first(self, place: Place) -> bool:
-        """Let the log begin after the segment of this place, if that is the oldest one. Returns whether it did."""
-        path = self._log.damage.path_of(place)
+    async def _drop_first(self) -> bool:
+        """Let the log begin after its oldest segment, which has vanished. Returns whether it did."""
         first = self._log.segments[0]
-        if has_dropped := path == first.path and await self._opened.store_service.cleaner.drop_lost(first):
-            logger.warning(DELETED_BY_HAND, path)
+        if has_dropped := await self._opened.store_service.cleaner.drop_lost(first):
+            logger.warning(DELETED_BY_HAND, first.path)
         return has_dropped
 
     async def _restore_file(self, place: Place) -> bool:
@@ -196,7 +213,7 @@ class Mender:
         segment = log.segment_at(place.start)
         assert segment is not None
         if not log.disk.exists(segment.path):
-            # The broker still writes or syncs the removed file.
+            # The broker still writes or syncs the removed file. `finish` saves its content.
             if segment.end > log.open.durable:
                 self._broker.rounds.repair()
                 return False
@@ -221,8 +238,8 @@ class Mender:
         rule = None if failover is None else failover.serving.rule
         if rule is None or rule.over or place.start < rule.committed:
             return
-        among = rule.quorum.among if isinstance(rule, Majority) else None
-        lacking = [id for id, ack in rule.replicas.identified.items() if 0 <= ack <= place.start and (among is None or id in among)]
+        counted = rule.members if isinstance(rule, SyncStateSet) else rule.quorum.among or ()
+        lacking = [id for id, ack in rule.replicas.identified.items() if 0 <= ack <= place.start and id in counted]
         if len(lacking) >= (rule.quorum.size if isinstance(rule, Majority) else 1):
             reason = f"{self._log.damage.describe(place)}, and no slave has got that record; the log is truncated there"
             self._broker.rounds.truncate(TruncationNeeded(place.start, reason, diverged=False))
