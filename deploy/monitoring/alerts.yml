@@ -93,12 +93,28 @@ groups:
             Broker group {{ $labels.node_id }} changes its master again and again.
           runbook: docs/reference/alerts.md
       - alert: TrmqUnfit
-        # TrmqDiskNearlyFull tells of a full disk.
-        expr: trmq_unfit{reason!="no_room"} == 1
+        # TrmqDiskNearlyFull tells of a full disk, and TrmqDamaged of damage.
+        expr: trmq_unfit{reason!~"no_room|damaged"} == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "The broker at {{ $labels.instance }} is unfit: {{ $labels.reason }}."
+          runbook: docs/reference/alerts.md
+      - alert: TrmqDamaged
+        expr: trmq_damaged_parts > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The store of the broker at {{ $labels.instance }} is damaged, and is not repaired yet."
+          runbook: docs/reference/alerts.md
+      - alert: TrmqDamageRepaired
+        # A repair at the broker's start comes before the first scrape, so the counter does not rise.
+        expr: >-
+          increase(trmq_damage_repaired_total[1h]) > 0
+          or (trmq_damage_repaired_total > 0 unless trmq_damage_repaired_total offset 1h > 0)
+        labels: {severity: warning}
+        annotations:
+          summary: "The broker at {{ $labels.instance }} has repaired damage in its store: check its disk."
           runbook: docs/reference/alerts.md
       - alert: TrmqMasterUnreachable
         expr: trmq_proxy_master_unreachable == 1

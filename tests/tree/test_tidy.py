@@ -118,6 +118,7 @@ SHELL_MODULES = {
     "log/dropping.py",
     "log/base/cold_reads.py",
     "log/base/damage.py",
+    "log/mending/giving_up.py",
     "log/mending/lost_files.py",
     "log/mending/note.py",
     "log/mending/patch.py",

@@ -38,6 +38,7 @@ from .membership.roles.loading import load_tables
 from .released import ReleasedBroker
 from .round import Rounds
 from .services.cluster.cluster_lookup import refuse_duplicate_broker
+from .serving.server.waiting_port import serve_while_waiting
 from .serving.switching.hand_over import drain
 from .serving.switching.role_change import NO_ROOM, request_change
 from .state.open_store import LoadedStore, OpenStore
@@ -202,7 +203,7 @@ class Broker(BrokerProcess, ReleasedBroker):
         drop_log = self.rounds.drops_log
         self.rounds.drops_log = False
         progress = ProgressLog(trio.current_time)
-        repair = partial(repair_at_start, self) if has_members(self) else None
+        repair = partial(repair_at_start, self, serve_while_waiting) if has_members(self) else None
         opening = partial(open_store, self.host, store_config(self.config, self.store_host), drop_log=drop_log, repair=repair)
         try:
             service = await unless(self.rounds.stopping, opening)

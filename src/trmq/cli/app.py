@@ -9,7 +9,18 @@ from cyclopts import App, CycloptsError, Parameter, UnknownCommandError, UnusedC
 
 from trmq.errors import ConfigError
 
-from .base.commands import EPILOGUE, NOUN_HELP, NOUNS, SUMMARY, VERBS, WITHOUT_CLUSTER, module_of, unknown_command, version_text
+from .base.commands import (
+    EPILOGUE,
+    NOUN_HELP,
+    NOUNS,
+    SUMMARY,
+    VERBS,
+    WITHOUT_CLUSTER,
+    function_of,
+    module_of,
+    unknown_command,
+    version_text,
+)
 from .base.exit_codes import EXIT_USAGE, fail
 
 
@@ -32,7 +43,7 @@ def build(*, negations: bool = False) -> App:
     for noun, verbs in NOUNS.items():
         sub = App(name=noun, help=NOUN_HELP[noun], help_format="plaintext", result_action="return_value", help_epilogue="")
         for verb, text in verbs.items():
-            sub.command(f"{module_of(noun)}:{verb}_{noun}", name=verb, help=text, help_epilogue="")
+            sub.command(f"{module_of(noun)}:{function_of(noun, verb)}", name=verb, help=text, help_epilogue="")
         app.command(sub)
     return app
 

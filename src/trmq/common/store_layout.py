@@ -30,6 +30,7 @@ VOTE = "trmq/vote.json"
 TABLES_POSITION = "trmq/tables-position"
 OWN_CHECKPOINT = "trmq/checkpoint"
 TAILS = "trmq/tail-*.log"
+GIVEN_UP = "trmq/given-up-*.bin"
 ASIDE_PREFIX = "aside-"
 """Begins the name of a folder into which resync or forget has moved parts. The date and the time follow."""
 
@@ -145,6 +146,7 @@ PARTS = (
     Part("trmq/queue-starts-*", "the next offsets of queues that a full disk left without files", Backup.COPIES, Resync.MOVES),
     Part("trmq/removed", "the queues of deleted topics, until they are cleaned", Backup.SKIPS, Resync.MOVES),
     Part(TAILS, "truncated records, perhaps their only copy", Backup.COPIES, Resync.KEEPS),
+    Part(GIVEN_UP, "the bytes of damaged records that an operator has given up", Backup.COPIES, Resync.KEEPS),
     Part("trmq/dropping", "marks a log that is being removed", Backup.COPIES, Resync.MOVES),
     Part(
         "trmq/lost.json",
@@ -154,7 +156,7 @@ PARTS = (
         if_forgotten="the broker gives up the damaged records, and can be elected without them",
     ),
     # --- trmq's files about the disk
-    Part("trmq/damage.json", "the damaged places of the log, and the scrubber's position", Backup.SKIPS, Resync.MOVES),
+    Part("trmq/damage.json", "the log's damaged places, the scrubber's position, the other members", Backup.SKIPS, Resync.MOVES),
     Part("trmq/abort", "the room for `abort` while no broker runs", Backup.COPIES, Resync.MOVES),
     Part("trmq/reserve", "room for an election on a full disk", Backup.SKIPS, Resync.MOVES),
     Part("trmq/unreadable", "the last read that the disk has refused", Backup.SKIPS, Resync.MOVES),

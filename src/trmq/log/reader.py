@@ -26,6 +26,7 @@ from trmq.log.base.config import StoreConfig
 from trmq.log.base.damage import Damaged
 from trmq.log.base.dispatch import INNER_MARK, TAGS_KEY_PREFIX
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
+from trmq.log.base.placeholder import GivenUp, is_placeholder
 from trmq.log.base.results import Pull, PullStatus
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.segment import Segment
@@ -173,13 +174,30 @@ class StoreReader:
         The result has at most `max_messages` and `max_bytes`, but its first message may be larger. Its `next_offset` is where to go on,
         also when nothing was found. If the consumer `unpacks` inner batches, the first record may hold more than `max_messages`.
 
-        Raises `Damaged` if the first message is damaged.
+        Raises `Damaged` if the first message is damaged. It passes over messages that were given up, as over expired ones.
         """
         try:
             return self._pull(topic, queue_id, offset, max_messages, max_bytes, wanted, unpacks)
-        except Damaged:
+        except (Damaged, GivenUp):
             # No member may have a sound copy. The consumer must still get the messages before the damaged one.
-            return self._pull(topic, queue_id, offset, 1, max_bytes, wanted, unpacks)
+            try:
+                return self._pull(topic, queue_id, offset, 1, max_bytes, wanted, unpacks)
+            except GivenUp as given_up:
+                return self._pass_over(topic, queue_id, given_up.phy)
+
+    def _pass_over(self, topic: str, queue_id: int, phy: int) -> Pull:
+        """The empty result of a pull that goes on after the placeholder at `phy`, and after some that follow it in the queue."""
+        index = self.queue(topic, queue_id)
+        assert index is not None
+        offset = index.find(phy + 1)
+        read = 0
+        with suppress(NotInMemory):  # the next pull waits for that
+            for later_phy, size, _ in UNIT.iter_unpack(index.units(offset, PART_UNITS)):
+                if (read := read + size) > STEP_BYTES or not self.is_given_up(later_phy):
+                    break
+                offset += 1
+                phy = later_phy
+        return Pull(PullStatus.MESSAGE_WAS_REMOVING, offset, index.min_offset, index.max_offset, [], 0, 0, phy)
 
     def _pull(
         self, topic: str, queue_id: int, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None, unpacks: bool
@@ -330,14 +348,20 @@ class StoreReader:
     def record(self, phy_offset: int, size: int | None = None) -> memoryview | None:
         """The dispatched record that starts at `phy_offset` (and has `size` bytes, if given), or None. Raises `Damaged`.
 
-        An offset into the middle of a record gives None, because the bytes there do not name that offset as their own.
+        An offset into the middle of a record gives None, because the bytes there do not name that offset as their own. So does a
+        record that was given up.
         """
         if phy_offset >= self.confirm:
             return None
         view = self.log.checked.record(phy_offset, size)
-        return None if view is None or phy_offset + len(view) > self.confirm else view
+        return None if view is None or phy_offset + len(view) > self.confirm or is_placeholder(view) else view
 
     stored = record
+
+    def is_given_up(self, phy: int) -> bool:
+        """Whether a placeholder begins at this log offset. Raises `Damaged`."""
+        view = self.log.checked.record(phy)
+        return view is not None and is_placeholder(view)
 
     def is_damaged(self, phy: int) -> bool:
         """Whether the log is damaged at this offset."""

@@ -214,6 +214,9 @@ def answer_join(
             return JoinResponse("outlived", 0, log.min_phy, log.max_phy)
         raise RemoteProtocolError(complaint, EXPIRED)
     verdict = may_follow(log, join)
+    # The slave may still have records that were given up here. It compares only the bytes after them.
+    if verdict == "diverged" and (since := _after_placeholders(log, join)) is not None:
+        return JoinResponse("shorter tail", 0, since, log.max_phy)
     if verdict in ("longer", "diverged"):
         refused(name, f"its log ends at {join.max_offset}, this one at {log.max_phy}, and it is not a copy ({verdict})")
     token = sessions.admit(identity_of(join), ip) if verdict == "follow" else 0
@@ -249,6 +252,15 @@ def may_follow(log: CommitLog, join: Join) -> Verdict:
     if end - size < log.min_phy:
         return "shorter tail"
     return "follow" if tail_digest(log, end, size) == join.tail_digest else "diverged"
+
+
+def _after_placeholders(log: CommitLog, join: Join) -> int | None:
+    """The end of the last placeholder in the slave's tail, if the slave has records after it."""
+    try:
+        since = log.checked.end_of_placeholders(join.max_offset - join.tail_size, join.max_offset)
+    except Damaged:
+        return None
+    return since if since is not None and since < join.max_offset else None
 
 
 def _wrong_settings(sessions: MasterSessions, join: Join) -> str | None:

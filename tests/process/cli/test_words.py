@@ -74,14 +74,14 @@ def test_every_verb_that_is_named_exists() -> None:
     """The command tree names its functions as strings, so a missing function would fail only when used."""
     import importlib
 
-    from trmq.cli.base.commands import NOUN_HELP, NOUNS, module_of
+    from trmq.cli.base.commands import NOUN_HELP, NOUNS, function_of, module_of
 
     assert set(NOUNS) == set(NOUN_HELP) == set(VERBS)
     for noun, verbs in NOUNS.items():
         assert list(verbs) == VERBS[noun]
         module = importlib.import_module(module_of(noun))
         for verb in verbs:
-            assert callable(getattr(module, f"{verb}_{noun}"))
+            assert callable(getattr(module, function_of(noun, verb)))
 
 
 def test_help_is_quick_because_it_loads_nothing() -> None:

@@ -182,6 +182,20 @@ def test_an_unfit_broker_and_an_unreachable_master_alert_while_that_lasts(tmp_pa
 
 
 @pytest.mark.slow
+def test_damage_alerts_while_it_lasts_and_a_repair_for_an_hour(tmp_path):
+    values = {'trmq_damaged_parts{instance="b"}': "1x10 0x100", 'trmq_damage_repaired_total{instance="b"}': "0x10 1x100"}
+    values['trmq_damage_repaired_total{instance="at_start"}'] = "1x110"
+    series = [{"series": name, "values": numbers} for name, numbers in values.items()]
+    damaged = {"instance": "b"}, "The store of the broker at b is damaged, and is not repaired yet."
+    repaired = [
+        ({"instance": name}, f"The broker at {name} has repaired damage in its store: check its disk.") for name in ("at_start", "b")
+    ]
+    checks = [expected("TrmqDamaged", 5, damaged), expected("TrmqDamaged", 15)]
+    checks += [expected("TrmqDamageRepaired", 15, *repaired), expected("TrmqDamageRepaired", 90)]
+    promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
+
+
+@pytest.mark.slow
 def test_a_clock_that_is_behind_alerts_until_it_is_set(tmp_path):
     skews = {"behind": "-60x10 0x10", "near": "2x20"}
     series = [{"series": f'trmq_clock_skew_seconds{{instance="{name}"}}', "values": values} for name, values in skews.items()]

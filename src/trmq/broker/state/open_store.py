@@ -45,6 +45,7 @@ from trmq.wire.codes import VERSION, ResponseCode
 from trmq.wire.command import encode_response
 from trmq.wire.names import NOT_SENDABLE_TOPICS
 
+from .mending import Mending
 from .process import BrokerProcess
 from .validity import BestKnown, OnceStoreIsLoaded, WhileMasterServes, WhileRoundServes, WhileStoreRunsRounds
 
@@ -78,6 +79,7 @@ class OpenStore:
     failover: Final[WhileStoreRunsRounds[Failover] | None]
     """None unless an election chooses the master. No election begins before the first round has opened its ports."""
     fitness: WhileRoundServes[FitnessCheck]
+    mending: WhileStoreRunsRounds[Latest[Mending]]
 
     # --- writing
     message_id_prefix: BestKnown[str]
@@ -129,6 +131,7 @@ class OpenStore:
         broker.forced_tails.load()
         self.duplicates = Duplicates(broker.config, service) if broker.config.duplicate_window_keys else None
         self.fitness = FitnessCheck(broker.host, self.store, broker.metadata, broker.registration, broker.rounds, broker.damage)
+        self.mending = Latest()
         self.put_hooks = PutHooks()
         self.appender = Appender(service, self.put_hooks, broker.topics, broker.stats)
         self.latest_acks = Latest()

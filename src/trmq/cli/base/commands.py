@@ -119,6 +119,7 @@ NOUNS: dict[str, dict[str, str]] = {
         "voters": "Add a voter to a running group, or remove one.",
         "switch": "Make the standby site the voters, also after the loss of a site.",
         "resend": "Send the messages again that a forced switch has lost.",
+        "give-up": "Give up damaged records of which no member has a sound copy.",
         "controllers": "Add a node to the running controller, or remove one.",
         "epochs": "The epochs of a group's logs: which master wrote from where.",
     },
@@ -128,6 +129,7 @@ NOUNS: dict[str, dict[str, str]] = {
         "restore": "Verify a backup, and make a new store of it.",
         "resync": "Set a slave's log aside, so that it copies everything from its master again.",
         "forget": "Set a part of a store aside, such as a damaged index.",
+        "give-up": "Give up the damaged records that keep a broker from starting.",
         "tail": "Print the messages that were truncated from a former master's log.",
     },
     "spec": {"list": "List all clauses.", "show": "A clause with its source, seeded bugs and tests; or a whole page."},
@@ -145,7 +147,7 @@ NOUNS: dict[str, dict[str, str]] = {
 """Commands of two words, such as `topic list`: for each noun, its verbs with their help lines. `module_of` says where their code is."""
 WITHOUT_CLUSTER = frozenset(
     {"dev", "sim", "completion", "spec", "demo", "cluster init", "cluster renew", "config check", "config show", "config keys"}
-    | {"store check", "store backup", "store restore", "store tail", "scripts"}
+    | {"store check", "store backup", "store restore", "store tail", "store give-up", "scripts"}
 )
 """Tools that connect to no cluster of the user's. All others take `-c FILE`."""
 
@@ -174,6 +176,11 @@ def plain_help() -> str:
     lines = "\n".join(f"  {name:<11}{text}" for name, text in helps.items())
     note = f"Each command after testserver {needs_extra('cli')}"
     return f"Usage: trmq COMMAND\n\n{SUMMARY}\n\n{lines}\n\n{note}\n\n{EPILOGUE}"
+
+
+def function_of(noun: str, verb: str) -> str:
+    """The name of a command's function in `module_of(noun)`."""
+    return f"{verb.replace('-', '_')}_{noun}"
 
 
 def module_of(noun: str) -> str:

@@ -27,6 +27,7 @@ from trmq.cluster_ops.survey.verdict import verdict
 from trmq.config.fields import peer_entries
 from trmq.errors import ConfigError, ConnectionLost, RequestTimeout
 
+from .give_up import give_up_ha as give_up_ha
 from .ha_cluster import retire_ha as retire_ha
 from .ha_elections import show_controllers
 from .ha_elections import voters_ha as voters_ha
@@ -52,10 +53,11 @@ def status_ha(
     broker
         Only this broker group (brokerName).
     check
-        Exit code 1 if something is wrong: no master, a server or a group that is down, a slave that is not in sync, a nearly full disk.
+        Exit code 1 if something is wrong: no master, a server or a group that is down, a slave that is not in sync, a nearly full disk,
+        a damaged store.
     strict
         Like --check, and a warning gives exit code 1 too: keys that differ within a group, voters that share one zone, a controller
-        that the proxy hides, a standby that is missing or far behind, or messages that a forced switch has lost.
+        that the proxy hides, a standby that is missing or far behind, damage that was repaired, or messages that a forced switch has lost.
     """
 
     async def work(mq: Client) -> int:

@@ -23,6 +23,7 @@ from trmq.store_ops.store_folder import must_be_store
 from .backup import backup_store as backup_store
 from .backup import restore_store as restore_store
 from .forget import forget_store as forget_store
+from .give_up import give_up_store as give_up_store
 from .resync import resync_store as resync_store
 from .tail import tail_store as tail_store
 

@@ -13,6 +13,7 @@ from trmq.common.usage import FULL_FIELD, NEARLY_FULL_FIELD
 from trmq.wire.bodies.report import HARuntimeInfo
 from trmq.wire.signature import AWAITS_USERS
 
+from .damage import damage_problems, describe_damage, repair_warnings
 from .disks import describe_deletions, disk_problem
 from .elections import controller_problems, describe_controller
 from .fitness import fitness_problems
@@ -51,6 +52,7 @@ def describe(
         described = [describe_member(report, end, now) | sites.marks(report) for report in mine]
         problems = problems_of([describe_member(report, end, now) for report in sites.main]) + sites.problems()
         problems += _room_problems(sites.main) + fitness_problems(sites.main, (unreached or {}).get(name))
+        problems += damage_problems(described)
         group: dict[str, Any] = {"cluster": cluster, "broker": name, "problems": problems, "members": described}
         reported = [report.runtime[key] for report in mine for key in WARNING_FIELDS if key in report.runtime]
         # The group works without its standbys, so their problems become warnings.
@@ -58,7 +60,7 @@ def describe(
         if of_sites := sites.describe(troubles + _room_problems(sites.standbys)):
             group["sites"] = of_sites
             reported += of_sites["warnings"]
-        if warnings := reported + setup_warnings(mine):
+        if warnings := reported + repair_warnings(described) + setup_warnings(mine):
             group["warnings"] = warnings
         controller = (controllers or {}).get(name)
         if controller is not None and controller.is_hidden:
@@ -103,6 +105,7 @@ def describe_member(report: BrokerReport, end: int | None, now: int) -> dict[str
         "last_refusal": report.runtime.get("haProblem", "") if is_master(report) else "",
         **({"clock_skew_ms": int(report.runtime["trmqClockSkewMs"])} if "trmqClockSkewMs" in report.runtime else {}),
         **describe_deletions(report.runtime),
+        **describe_damage(report.runtime),
     }
 
 

@@ -262,6 +262,7 @@ export default {
   "The newest results; set Until for older ones": "仅显示最新的结果；设置截止时间可查看更早的消息",
   "The offsets are moved. Skipped: {skipped}. Repeated: {repeated}.": "位点已移动：跳过 {skipped} 条，重新消费 {repeated} 条。",
   "The queues that are taken away get no new messages. They stay readable, because they still hold {count}.": "被移除的队列不再接收新消息。其中还有 {count} 条消息，因此仍然可读。",
+  "This broker has repaired damage since its start. Check its disk.": "该 Broker 自启动以来修复过损坏，请检查它的磁盘。",
   "This is only the beginning. `trmq message get` prints the whole body.": "这里只显示开头部分。`trmq message get` 可输出完整的消息体。",
   "This is the state at {time}: ": "以下是 {time} 的状态：",
   "Time": "时间",

@@ -28,6 +28,8 @@ class Place:
     """The segment's file was gone, and is there again without its content."""
     is_lasting: bool = False
     """A repair has found no sound copy."""
+    content: str = ""
+    """For the operator: the messages of a lasting place, if they are known."""
 
 
 class DamagedPlaces:

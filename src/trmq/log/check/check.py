@@ -20,6 +20,7 @@ from trmq.common.record import CRC_MASK, FIXED_SIZE, HEAD_V4, HEADS, MAGIC_BLANK
 from trmq.common.remedies import NEW_COPY, forget_table
 from trmq.common.store_layout import ABORT, BAK, CHECKPOINT, COMMIT_LOG, CONFIG, TOPICS
 from trmq.host import Disk, File
+from trmq.log.base.placeholder import is_placeholder
 from trmq.log.check.check_checksums import ChecksumCheck
 from trmq.log.check.check_index import IndexCheck
 from trmq.log.check.check_queues import QueueCheck
@@ -48,6 +49,7 @@ class Seen(NamedTuple):
     sys_flag: int
     store_ms: int
     properties: bytes
+    is_placeholder: bool = False
 
 
 def check_store(
@@ -74,6 +76,8 @@ def check_store(
     index = IndexCheck(disk, report, index_layout, clean=facts["clean"], keys_max=keys_max)
     last_ms = 0
     for seen in log.records():
+        if seen.is_placeholder:
+            queues.given_up.add(seen.phy)
         queues.record(seen.phy, seen.size, seen.topic, seen.queue_id, seen.queue_offset, seen.sys_flag, seen.store_ms, seen.properties)
         index.record(seen.phy, seen.topic, seen.sys_flag, seen.properties)
         last_ms = seen.store_ms
@@ -231,6 +235,7 @@ class LogCheck:
             sys_flag=sys_flag,
             store_ms=fields[10],
             properties=bytes(view[properties_at : at + size]),
+            is_placeholder=magic == MAGIC_V2 and is_placeholder(view[at:]),
         )
 
     def _judge_end(self, number: int, position: int) -> bool:

@@ -120,6 +120,8 @@ class QueueCheck:
         self._handles = ReadOnlyFiles(disk, _OPEN_MAX)
         self._codes: dict[bytes, int] = {}  # a cache of the hash of each tag
         self._units = 0
+        self.given_up: set[int] = set()
+        """The log offsets of placeholders. Their units keep the tags codes of the lost messages."""
         self._folders = TopicFolders(self._disk, QUEUES)
         self._folders.load()
 
@@ -193,7 +195,7 @@ class QueueCheck:
             if want == have:
                 continue
             # Only the tags code differs, and the unit holds something else there: a delivery time, or an address in an extension file.
-            if want[:2] == have[:2] and (queue.schedule or have[2] < _ADDRESS_BELOW):
+            if want[:2] == have[:2] and (queue.schedule or have[2] < _ADDRESS_BELOW or want[0] in self.given_up):
                 continue
             if have[1] == 0:
                 queue.missing = number if queue.missing < 0 else queue.missing

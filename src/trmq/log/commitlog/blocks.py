@@ -15,6 +15,7 @@ from trmq import kernel
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import Buffer
 from trmq.log.base.damage import Damaged
+from trmq.log.base.placeholder import GivenUp, placeholders_in
 from trmq.log.commitlog.checked import CheckedLog
 
 if TYPE_CHECKING:
@@ -77,7 +78,7 @@ class Blocks:
     def records(self, starts: Sequence[int], sizes: Sequence[int], total: int, log_end: int, *, merged: bool = True) -> list[memoryview]:
         """Return the records at these log offsets, in order. `total` is the sum of `sizes`.
 
-        With `merged`, neighbours may share one slice. Raises `Damaged`, and `CorruptRecord` for an offset where no record is.
+        With `merged`, neighbours may share one slice. Raises `Damaged`, `GivenUp`, and `CorruptRecord` for an offset where no record is.
         """
         count = len(starts)
         if self.recent is not None and count < MANY:
@@ -97,6 +98,8 @@ class Blocks:
         found = self._checked.run(start, size)
         if len(found) != size or self._checked.record(start) is None:
             raise CorruptRecord(f"a queue unit points to {size} bytes at {start}, which are no record; run `trmq store check`")
+        if placeholders := placeholders_in(found):
+            raise GivenUp(start + placeholders[0].start)
         return found
 
     def _from_files(self, starts: Sequence[int], sizes: Sequence[int], total: int, log_end: int, *, merged: bool) -> list[memoryview]:

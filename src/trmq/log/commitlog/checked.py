@@ -17,6 +17,7 @@ from trmq.common.record import HEADS, MAGIC_BLANK, MAGIC_V1
 from trmq.errors import OffsetOutOfRange
 from trmq.host import Disk
 from trmq.log.base.damage import DamagedPlaces
+from trmq.log.base.placeholder import MARK, placeholders_in
 from trmq.log.base.results import FRONT_SIZE, record_front
 from trmq.log.commitlog.checksum_lookup import ChecksumLookup
 from trmq.log.commitlog.checksums import head_size
@@ -87,6 +88,17 @@ class CheckedLog:
         while start < end:
             start += len(self.run(start, min(end - start, PIECE_BYTES)))
 
+    def end_of_placeholders(self, start: int, end: int) -> int | None:
+        """The end of the last placeholder that has a byte in [start, end), or None."""
+        found = None
+        at = self._start_of(start)
+        while at < end:
+            run = self.run(at, min(end - at, PIECE_BYTES))
+            for placeholder in placeholders_in(run):
+                found = at + placeholder.stop
+            at += len(run)
+        return found
+
     def _start_of(self, phy: int) -> int:
         """The start of the sound record or blank that has the byte at `phy`. Raises `Damaged` if there is none."""
         if self.damage.at(phy) is not None:
@@ -114,14 +126,15 @@ class CheckedLog:
     # --- checks that raise no `Damaged` for the content
 
     def are_sound(self, data: bytes, starts: Sequence[int], sizes: Sequence[int]) -> bool:
-        """Whether `data` consists of sound records. It has runs of adjacent records, with these log offsets and sizes."""
+        """Whether `data` has only sound records, and no placeholder. It has runs of adjacent records, at `starts` and with `sizes`."""
         if kernel.compiled:
             offsets, checks, size = kernel.native.record_checks(data, 0, starts, sizes, True)
             if size == len(data):
                 return self.saved.count_sound(offsets, checks, self.raw) == len(offsets)
         at = 0
         for start, size in zip(starts, sizes, strict=True):
-            if self.sound_end(data[at : at + size], start) != start + size:
+            run = data[at : at + size]
+            if self.sound_end(run, start) != start + size or (MARK in run and placeholders_in(run)):
                 return False
             at += size
         return True

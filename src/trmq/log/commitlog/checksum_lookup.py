@@ -165,6 +165,12 @@ class ChecksumLookup:
             found.append(group)
         return found
 
+    def start_after(self, group: Group) -> int | None:
+        """The log offset at which the next group of the same segment begins, if there is one."""
+        reader = self._reader(group[1])
+        later = None if reader is None else next(reader.groups(group[0] + WORD, reader.file.size), None)
+        return None if later is None else later[1]
+
     def _window(self, phy: int) -> Window:
         number = bisect_right(self._starts, phy) - 1
         if number >= 0 and phy < (window := self._windows[self._starts[number]]).end:

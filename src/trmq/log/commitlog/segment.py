@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 
 from trmq.common.record import MAGIC_BLANK
-from trmq.common.remedies import NEW_COPY
+from trmq.common.remedies import COPY_OR_GIVE_UP, NEW_COPY
 from trmq.errors import CorruptRecord, DiskFull, StoreMismatch, Unreadable
 from trmq.host import Disk, File
 
@@ -153,7 +153,7 @@ def _continues(disk: Disk, before: list[Segment], segment: Segment, proven: int 
         return False
     folder, _, name = path.rpartition("/")
     raise CorruptRecord(
-        f"{folder}: the file after {segment_name(previous.base)} must be {segment_name(previous.end)} but is {name}; {NEW_COPY}"
+        f"{folder}: the file after {segment_name(previous.base)} must be {segment_name(previous.end)} but is {name}; {COPY_OR_GIVE_UP}"
     )
 
 
@@ -193,7 +193,7 @@ def _repair_size(disk: Disk, segment: Segment, proven: int | None, *, last: bool
 def _wrong_size(segment: Segment, size: int, *, size_known: bool) -> Exception:
     """The error for a file of `size` bytes. With `size_known`, a checkpoint confirms the configured size, so a short file is damage."""
     if size_known and size < segment.size:
-        return CorruptRecord(f"{segment.path} has {size} bytes where segments have {segment.size}: it was cut off; {NEW_COPY}")
+        return CorruptRecord(f"{segment.path} has {size} bytes where segments have {segment.size}: it was cut off; {COPY_OR_GIVE_UP}")
     return StoreMismatch(
         f"{segment.path} has {size} bytes but mappedFileSizeCommitLog is {segment.size}; set mappedFileSizeCommitLog={size} "
         "(the size this store was made with), or restore a backup"

@@ -16,6 +16,7 @@ from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import NotInMemory
 from trmq.log.base.dispatch import INNER_TAGS
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
+from trmq.log.base.placeholder import GivenUp
 from trmq.log.base.results import Pull, PullStatus
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.consumequeue.queue_index import LostUnit, QueueIndex
@@ -60,6 +61,10 @@ class Unpacker:
             phy, size, code = UNIT.unpack_from(units, (offset - first) * UNIT_SIZE)
             try:
                 record, messages = self._read(index, offset, phy, size, code, wanted, whole=unpacks and wanted is None)
+            except GivenUp:
+                record = None
+                messages = 1
+                cost += MESSAGE_COST * (1 + (size >> 10))
             except (NotInMemory, Unreadable):
                 # After some progress, answer with that. The next pull begins at this unit, and handles the error.
                 if offset == first:
@@ -129,6 +134,8 @@ class Unpacker:
         """Decode a batch, and keep it for later pulls. None if it is damaged."""
         try:
             batch = self._kept[head] = InnerBatch(decode_record(self._bytes(phy, size)))
+        except GivenUp:
+            raise
         # The batch must not be unpacked: its messages would each get a new CRC, which hides the damage.
         except CorruptRecord:
             return None

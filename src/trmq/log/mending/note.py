@@ -1,8 +1,8 @@
-"""`trmq/damage.json`: the damaged places of the log, and the scrubber's position, for the next start.
+"""`trmq/damage.json`: the damaged places of the log, the scrubber's position and the other members, for the next start.
 
 The file only saves time. Without it, readers and the scrubber find the damage again.
 
-    {"places": [{"start": 4096, "hasVanished": false}], "scrubbed": 1048576}
+    {"places": [{"start": 4096, "hasVanished": false}], "scrubbed": 1048576, "members": ["127.0.0.2:10911"]}
 """
 
 from __future__ import annotations
@@ -28,6 +28,8 @@ class DamageNote(msgspec.Struct, frozen=True):
     places: tuple[NotedPlace, ...] = ()
     scrubbed: int = 0
     """The log offset at which the scrubber goes on."""
+    members: tuple[str, ...] = ()
+    """The addresses of the other members. One that waits at its start is at no name server."""
 
 
 def read_note(disk: Disk) -> DamageNote:

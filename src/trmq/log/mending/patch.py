@@ -14,8 +14,10 @@ import trio
 
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.damage import Place
+from trmq.log.base.placeholder import placeholders_in
 from trmq.log.commitlog.checked import PIECE_BYTES
 from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.commitlog.walk import walk_records
 
 T = TypeVar("T")
 
@@ -113,6 +115,23 @@ class Patch:
         place.start = end
         place.has_vanished = False
         return True
+
+    async def write_placeholders(self, copy: bytes) -> int | None:
+        """Write the placeholders with which another member's `copy` begins. Returns the log offset of their end, if there are any."""
+        start = self.place.start
+        copy = copy[: self.place.end - start]
+        consistent = walk_records(copy, start, self._segment.end).end - start
+        size = 0
+        for placeholder in placeholders_in(copy[:consistent]):
+            if placeholder.start == size:
+                size = placeholder.stop
+        if not size:
+            return None
+        await self._log.disk.ready()
+        self._check_current()
+        await overwrite(self._log, start, copy[:size])
+        self._check_current()
+        return start + size
 
 
 async def overwrite(log: CommitLog, phy: int, data: bytes) -> None:

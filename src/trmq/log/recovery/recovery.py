@@ -32,7 +32,7 @@ import attrs
 from msgspec.structs import replace
 
 from trmq.common.inner_batch import inner_count
-from trmq.common.remedies import NEW_COPY
+from trmq.common.remedies import COPY_OR_GIVE_UP, NEW_COPY
 from trmq.errors import CorruptRecord, StoreMismatch, Unreadable
 from trmq.host import Disk, File
 from trmq.log.base.config import StoreConfig
@@ -261,7 +261,7 @@ class Recovery(Slices):
         """
         last = self.log.segments[-1]
         if end > last.end or end < self.log.min_phy:
-            raise CorruptRecord(f"{last.path}: the log ends at {last.end} but bytes up to {end} were proven durable; {NEW_COPY}")
+            raise CorruptRecord(f"{last.path}: the log ends at {last.end} but bytes up to {end} were proven durable; {COPY_OR_GIVE_UP}")
         segment = self.log.segment_at(end)
         return segment is None or not any(segment.file.read_at(end - segment.base, 8))
 
@@ -483,7 +483,7 @@ class Recovery(Slices):
         end = scan.end
         segment = log.segment_at(end) or log.segments[-1]
         where = f"{segment.path}: damaged at byte {end - segment.base} (log offset {end}): {scan.reason or 'no record'}"
-        remedy = f"so nothing is cut away; run `trmq store check`; {NEW_COPY}"
+        remedy = f"so nothing is cut away; run `trmq store check`; {NEW_COPY if self.foreign else COPY_OR_GIVE_UP}"
         if not self.foreign and end < self.marks.flushed:
             text = f"{where}; everything below log offset {self.marks.flushed} was proven durable, {remedy}"
             raise DamagedLog(text, end, self.marks.flushed)

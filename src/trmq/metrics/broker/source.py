@@ -10,6 +10,7 @@ import trio
 from trmq.broker.service import Broker
 from trmq.broker.serving.reports.capacity import usages
 from trmq.broker.serving.reports.group_state import StateReader
+from trmq.broker.state.mending import damage_state
 from trmq.broker.state.round import Round
 from trmq.errors import DiskFailed
 from trmq.metrics.family import Points
@@ -17,6 +18,7 @@ from trmq.metrics.process import request_points
 from trmq.remoting.meter import RequestMeter
 
 from .clients import client_points
+from .damage import damage_points
 from .lag import Lag
 from .limits import limit_points, usage_points
 from .replication import problem_of, replication_points, why_not_master
@@ -60,6 +62,7 @@ class BrokerSource:
         yield from request_points(self._meter)
         yield from table_points(broker.config, broker.groups, broker.topics, self._meter)
         yield from traffic_points(broker.topics, broker.stats)
+        yield from damage_points(damage_state(broker.damage, broker.mender))
         if not (serving := broker.rounds.serving):
             return
         if self._lag is None or serving != self._round:  # the log may have been truncated

@@ -121,6 +121,9 @@ async def test_only_a_super_user_replicates_also_without_policies(autojump_clock
         shop = await member(lab, "shop")
         assert (await shop.send("T")).code == 0
         assert [(await shop.ask(code)).code for code in (RequestCode.TRMQ_GET_USERS, RequestCode.TRMQ_JOIN)] == [DENIED] * 2
+        whole_log = {"clusterName": "C", "brokerName": "b", "offset": "0", "size": "1000"}
+        assert (await shop.ask(RequestCode.TRMQ_READ_LOG, whole_log)).code == DENIED
+        assert (await shop.ask(RequestCode.TRMQ_GIVE_UP)).code == DENIED
 
 
 async def test_the_check_for_damage_tells_nothing_about_other_bytes(autojump_clock: MockClock) -> None:

@@ -231,6 +231,7 @@ async def test_no_request_waits_for_the_disk_on_the_event_loop(autojump_clock: M
                 "tailSize": "100",
                 "tailDigest": "",
             },
+            RequestCode.TRMQ_READ_LOG: {"clusterName": "C", "brokerName": "b", "offset": "0", "size": str(1 << 30)},
             RequestCode.VIEW_MESSAGE_BY_ID: {"offset": "0"},
             RequestCode.QUERY_MESSAGE: {"topic": "large", "key": "k", "maxNum": "32", "beginTimestamp": "0", "endTimestamp": str(1 << 60)},
             RequestCode.CONSUMER_SEND_MSG_BACK: {"offset": "0", "group": "g", "delayLevel": "0"},

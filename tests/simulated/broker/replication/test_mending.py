@@ -6,39 +6,11 @@ import pytest
 import trio
 
 from simulated.broker.harness import bodies
-from simulated.broker.pair import OK, members, pair, put
+from simulated.broker.pair import OK, members, pair
+from simulated.broker.replication.damaging import SENT, SIZE, SMALL, disk_of, fill, flip, log_of, path
 from trmq.log.commitlog.segment import segment_name
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.replica import ReadLog
-
-SIZE = 4096
-SMALL = {"mapped_file_size_commit_log": SIZE, "max_message_size": 1024, "scrub_pause_ms": 20_000}
-SENT = [b"order %03d " % number * 10 for number in range(60)]
-
-
-def path(number):
-    return f"commitlog/{segment_name(number * SIZE)}"
-
-
-def disk_of(two, name):
-    return two.lab.world.host(f"broker-{name}").disk
-
-
-def log_of(disk):
-    return {name: disk.head(f"commitlog/{name}", SIZE) for name in disk.names("commitlog")}
-
-
-def flip(disk, file_path, text):
-    at = disk.head(file_path, SIZE).index(text)
-    disk.open(file_path).write_at(at, bytes([text[0] ^ 1]))
-
-
-async def fill(two):
-    client = await two.client()
-    for body in SENT:
-        assert (await put(client, body, amount="EUR-1")).code == OK
-    await trio.sleep(10)
-    return client
 
 
 async def read_all(client):

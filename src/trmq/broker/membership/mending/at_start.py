@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
@@ -17,6 +17,7 @@ from trmq.log.base.damage import Damaged, Place
 from trmq.log.commitlog.checked import PIECE_BYTES
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.mending.lost_files import restore_file
+from trmq.log.mending.note import read_note
 from trmq.log.truncate import save_tail
 from trmq.remoting import Limits, RemotingClient
 from trmq.replica.epochs import EpochList
@@ -31,6 +32,9 @@ logger = logging.getLogger("trmq.broker")
 
 RETRY_S = 1.0
 """The pause between two searches for a copy."""
+GIVE_UP = "stop this broker and run `trmq store give-up STORE --force`"
+ServeLog = Callable[[BrokerProcess, CommitLog, EpochList], Awaitable[None]]
+"""Gives other members the sound records of a log, until cancelled."""
 
 
 def has_members(broker: BrokerProcess) -> bool:
@@ -39,10 +43,15 @@ def has_members(broker: BrokerProcess) -> bool:
 
 
 @asynccontextmanager
-async def member_client(broker: BrokerProcess) -> AsyncIterator[RemotingClient]:
-    """A client for the other members and the name servers. An error in the block leaves it without an exception group."""
+async def member_client(broker: BrokerProcess, beside: Callable[[], Awaitable[None]] | None = None) -> AsyncIterator[RemotingClient]:
+    """A client for the other members and the name servers. The task `beside` runs during the block.
+
+    An error in the block leaves it without an exception group.
+    """
     try:
         async with trio.open_nursery() as nursery:
+            if beside is not None:
+                nursery.start_soon(beside)
             limits = Limits(frame_bytes_max=TABLE_BYTES_MAX)
             yield RemotingClient(broker.host, nursery, limits=limits, credentials=broker.config.inner_credentials)
             nursery.cancel_scope.cancel()
@@ -50,8 +59,10 @@ async def member_client(broker: BrokerProcess) -> AsyncIterator[RemotingClient]:
         raise first_cause(group) from None
 
 
-async def repair_at_start(broker: BrokerProcess, log: CommitLog, error: CorruptRecord, damaged_at: int) -> int | None:
+async def repair_at_start(broker: BrokerProcess, serve: ServeLog, log: CommitLog, error: CorruptRecord, damaged_at: int) -> int | None:
     """Repair the log from `damaged_at` to its end, and wait for the members as long as that takes.
+
+    Meanwhile `serve` runs, because another member may wait for this one.
 
     Returns the log offset at which the log must end instead, because the master's log lacks the damaged record. Raises `error` if the
     members cannot send copies.
@@ -59,8 +70,9 @@ async def repair_at_start(broker: BrokerProcess, log: CommitLog, error: CorruptR
     epochs = EpochList()
     with suppress(StoreMismatch):  # the checksums are usually proof enough
         epochs = load_epochs(log.disk)
-    async with member_client(broker) as client:
-        repair = LogRepair(log, Members(broker, client), broker.damage, lambda: epochs)
+    remembered = read_note(log.disk).members
+    async with member_client(broker, partial(serve, broker, log, epochs)) as client:
+        repair = LogRepair(log, Members(broker, client, lambda: remembered), broker.damage, lambda: epochs, GIVE_UP)
         at = damaged_at
         has_repaired = False
         while at < log.max_phy:

@@ -10,25 +10,34 @@ log's own record. Any of three is enough:
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 
 from trmq.common.damage_report import DamageReport, Finding
 from trmq.log.base.damage import Place
+from trmq.log.base.placeholder import is_placeholder, placeholders_in
 from trmq.log.commitlog.checked import PIECE_BYTES
 from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.mending.giving_up import drop_checksums
 from trmq.log.mending.patch import Patch
 from trmq.replica.epochs import EpochList
 
 from .members import Copy, Members
 
+logger = logging.getLogger("trmq.broker")
+
 _KEY = "log "
-NO_COPY = "no member that answers has a sound copy: start the other members, or run `trmq ha give-up` to lose these records"
+NO_COPY = "no member that answers has a sound copy: start the other members, or {} to lose these records"
+GIVE_UP = "run `trmq ha give-up` with this broker's address"
 
 
 class LogRepair:
     """Repairs the places of one log, and keeps the broker's `report` in line with them."""
 
-    def __init__(self, log: CommitLog, members: Members, report: DamageReport, epochs: Callable[[], EpochList]) -> None:
+    def __init__(
+        self, log: CommitLog, members: Members, report: DamageReport, epochs: Callable[[], EpochList], remedy: str = GIVE_UP
+    ) -> None:
+        self._no_copy = NO_COPY.format(remedy)
         self._log = log
         self._members = members
         self._report = report
@@ -42,7 +51,9 @@ class LogRepair:
         for key in [key for key in self._report.findings if key.startswith(_KEY) and key not in self._keys.values()]:
             self._report.withdraw(key)
         for place, key in self._keys.items():
-            then = NO_COPY if place.is_lasting else "the broker looks for a sound copy in its group"
+            then = self._no_copy if place.is_lasting else "the broker looks for a sound copy in its group"
+            if place.content:
+                then = f"it has {place.content}; {then}"
             self._report.note(key, Finding(damage.path_of(place), f"{damage.describe(place)}; {then}", place.is_lasting))
 
     async def attempt(self, place: Place) -> list[Copy] | None:
@@ -66,8 +77,25 @@ class LogRepair:
                     return None
                 refusals.append(refusal)
             # Otherwise one member had a part, and an earlier one may have the next.
-            if place.start == start:
+            if place.start == start and not await self._take_placeholders(patch, dict(zip(addresses, refusals, strict=True))):
                 return refusals
+            if place.start == place.end:
+                self._log.damage.remove(place)
+                self.update_report()
+                return None
+
+    async def _take_placeholders(self, patch: Patch, refusals: dict[str, Copy]) -> bool:
+        """Write the placeholders of a member at which an operator has given these records up. Returns whether it did."""
+        place = patch.place
+        for address, copy in refusals.items():
+            if is_placeholder(copy.records) and (await self._has_following_record(address, patch) or self._has_same_epoch(place, copy)):
+                start = place.start
+                if end := await patch.write_placeholders(copy.records):
+                    await drop_checksums(self._log, start, end)
+                    place.start = end
+                    logger.warning("the log from offset %d to %d is given up, as at %s", start, end, address)
+                    return True
+        return False
 
     def note_lasting(self, place: Place) -> None:
         """Tell the operator and the waiting readers that the place has no sound copy."""
@@ -85,10 +113,15 @@ class LogRepair:
                 return copy
             if has_same_end is None:
                 has_same_end = await self._has_following_record(address, patch)
-            has_same_epoch = 0 < copy.epoch == self._epochs().at(place.start).number == self._epochs().at(_last_byte(place, copy)).number
-            if not await patch.write(copy.records, is_same_log=has_same_end or has_same_epoch):
-                return copy._replace(records=b"")
+            # Another member may still have the records that this one has given up.
+            given_up = placeholders_in(copy.records)
+            records = copy.records[: given_up[0].start] if given_up else copy.records
+            if not await patch.write(records, is_same_log=has_same_end or self._has_same_epoch(place, copy)):
+                return copy
         return None
+
+    def _has_same_epoch(self, place: Place, copy: Copy) -> bool:
+        return 0 < copy.epoch == self._epochs().at(place.start).number == self._epochs().at(_last_byte(place, copy)).number
 
     async def _has_following_record(self, address: str, patch: Patch) -> bool:
         own = await patch.following_record()

@@ -16,9 +16,10 @@ from trmq.broker.base.latest import Latest
 from trmq.broker.base.transitions import STOP_GRACE_S
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.round import Round
-from trmq.errors import DiskFailed, DiskFull
+from trmq.errors import DiskFailed, DiskFull, NotNow
 from trmq.log.base.damage import Place
 from trmq.log.commitlog.segment import segment_name
+from trmq.log.mending.giving_up import loss_at
 from trmq.log.mending.lost_files import DELETED_BY_HAND, rescue_open_files, restore_file
 from trmq.log.mending.note import DamageNote, noted_places, read_note, recall_places, save_note
 from trmq.log.mending.patch import Obsolete
@@ -28,8 +29,10 @@ from trmq.replica.epochs import EpochList
 from trmq.replica.slave_session import TruncationNeeded
 from trmq.replica.sync_state_set import SyncStateSet
 from trmq.runtime.signals import Signal
+from trmq.wire.damage import GiveUp, GiveUpReport
 
 from .at_start import RETRY_S, has_members, member_client
+from .giving_up import give_up_place, list_places
 from .log_repair import LogRepair
 from .members import Copy, Members
 
@@ -39,6 +42,8 @@ RETRY_MAX_S = 10.0
 """The pause between two searches for a copy doubles up to this."""
 FIRST_PASS_S = 5.0
 """The scrubber leaves the disk to the start for this long."""
+NAMING_S = 1.0
+"""The readers of a place without a copy wait at most this long while its messages are looked up."""
 NOTE_S = 300.0
 """A long pass saves its position at this interval."""
 
@@ -54,6 +59,11 @@ class Mender:
         self._saved = read_note(self._log.disk)
         self._saving = trio.Lock()
         self._found = Signal()
+        self._repair: LogRepair | None = None
+        self._members: Members | None = None
+        self._addresses = self._saved.members
+        self._repairing = trio.Lock()
+        opened.mending.value = self
         self.scrubber = Scrubber(
             opened.store_service.durability, self._broker.damage, lambda: self._broker.config.scrub_bytes_per_second, self._saved.scrubbed
         )
@@ -63,7 +73,8 @@ class Mender:
         damage = self._log.damage
         try:
             async with member_client(self._broker) as client:
-                repair = LogRepair(self._log, Members(self._broker, client, self._linked), self._broker.damage, self._epochs)
+                self._members = Members(self._broker, client, self._linked)
+                repair = self._repair = LogRepair(self._log, self._members, self._broker.damage, self._epochs)
 
                 def changed() -> None:
                     repair.update_report()
@@ -83,14 +94,27 @@ class Mender:
         except DiskFailed as error:
             self._fail(error)
         finally:
+            self._repair = None
             damage.on_change = None
             damage.changed.notify_all()
+
+    async def give_up(self, request: GiveUp) -> GiveUpReport:
+        """Do what an operator's request asks for. Raises `ConfigError` to refuse it."""
+        if request.start is None:
+            return await list_places(self._opened)
+        async with self._repairing:
+            if self._repair is None:
+                raise NotNow("the broker is stopping: try again later")
+            report = await give_up_place(self._opened, self._repair, request)
+        await self.save()
+        return report
 
     async def scrub(self) -> None:
         """Check all files of the store again and again, until cancelled."""
         await trio.sleep(FIRST_PASS_S)
         try:
             while True:
+                await self._remember_members()
                 if self._broker.config.scrub_bytes_per_second:
                     await self._scrub_log()
                 await trio.sleep(self._broker.config.scrub_pause_ms / 1000)
@@ -112,7 +136,7 @@ class Mender:
     async def save(self) -> None:
         """Save the places and the scrubber's position, if they have changed."""
         async with self._saving:
-            note = DamageNote(noted_places(self._log), self.scrubber.position)
+            note = DamageNote(noted_places(self._log), self.scrubber.position, self._addresses)
             if note != self._saved:
                 with suppress(DiskFull), trio.CancelScope(shield=True):
                     await save_note(self._log.disk, note)
@@ -135,6 +159,14 @@ class Mender:
     def _epochs(self) -> EpochList:
         failover = self._opened.failover
         return EpochList() if failover is None else failover.epochs
+
+    async def _remember_members(self) -> None:
+        """Save the addresses of the other members. A former one stays until the group has as many members without it."""
+        if self._members is not None and has_members(self._broker):
+            present = await self._members.addresses()
+            count = max(len(present), len(self._addresses))
+            self._addresses = tuple(dict.fromkeys([*present, *self._addresses]))[:count]
+            await self.save()
 
     def _linked(self) -> list[str]:
         """The addresses of this broker's master or slaves. They need no name server."""
@@ -168,6 +200,10 @@ class Mender:
             pause_s = min(2 * pause_s, RETRY_MAX_S) if places else RETRY_S
             # New places come first, because their readers wait.
             for place in sorted(self._log.damage.places, key=lambda place: (place.is_lasting, place.start)):
+                with suppress(Obsolete, DiskFull):
+                    async with self._repairing:
+                        if place in self._log.damage.places:
+                            await self._repair_one(repair, place)
                 try:
                     with suppress(Obsolete):
                         if place in self._log.damage.places:
@@ -185,6 +221,13 @@ class Mender:
         refusals = await repair.attempt(place)
         if refusals is None:
             return
+        if place.has_vanished and _was_deleted_everywhere(refusals) and await self._drop_first(place):
+            return
+        if not place.is_lasting and place.end <= self._opened.store.confirm:
+            with trio.move_on_after(NAMING_S):
+                place.content = (await loss_at(self._log, self._opened.store.indexes, place, skips_unusable=True)).summary()
+        repair.note_lasting(place)
+        self._lose_uncommitted(place)
         if place.has_vanished and place.start == self._log.min_phy and _was_deleted_everywhere(refusals):
             await self._drop_first()
         if place in self._log.damage.places:

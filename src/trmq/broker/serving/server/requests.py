@@ -40,6 +40,7 @@ from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.damage import GiveUp
 from trmq.wire.fate import GetMessageFate
 from trmq.wire.group_state import GetGroupState, GetGroupStates
 from trmq.wire.headers import Header
@@ -229,6 +230,7 @@ TABLE = (
     Request(Code.GET_BROKER_RUNTIME_INFO, None, runtime_info.runtime_info, "any", "Get", "cluster"),
     Request(Code.TRMQ_JOIN, Join, replica.join, "any", "Update", "super"),
     Request(Code.TRMQ_READ_LOG, ReadLog, log_copy.read_log, "any", "Get", "super"),
+    Request(Code.TRMQ_GIVE_UP, GiveUp, log_copy.give_up, "any", "Update", "super"),
     Request(Code.TRMQ_CHANGE_ROLE, ChangeRole, replica.change_role, "any", "Update", "cluster"),
     Request(Code.TRMQ_CHANGE_VOTERS, ChangeVoters, failover.change_voters, "master", "Update", "cluster"),
     Request(Code.TRMQ_GET_SITE_STATE, None, failover.site_state, "any", "Get", "cluster"),

@@ -1,4 +1,4 @@
-"""Gives another member of the broker group the records that are damaged in its log. A broker answers in any role."""
+"""The requests about damaged records: another member asks for a copy, or an operator gives them up. A broker answers in any role."""
 
 from __future__ import annotations
 
@@ -9,10 +9,12 @@ from trmq.errors import RemoteProtocolError
 from trmq.log.base.damage import Damaged
 from trmq.log.commitlog.checked import PIECE_BYTES
 from trmq.log.commitlog.commit_log import CommitLog
-from trmq.remoting import Answer, Connection
+from trmq.remoting import Answer, Connection, Job
 from trmq.replica.epochs import EpochList
+from trmq.wire.bodies import encode_body
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
+from trmq.wire.damage import GiveUp
 from trmq.wire.headers.replica import ReadLog, ReadLogResponse
 
 
@@ -30,6 +32,17 @@ def read_log(round_: Round, conn: Connection, command: Command) -> Answer:
         return encode_response(command, ResponseCode.SUCCESS, ReadLogResponse("lacks"))
     answer, records = copy_of(opened.store.log, epochs, header, is_master=is_master)
     return encode_response(command, ResponseCode.SUCCESS, answer, body=records)
+
+
+def give_up(round_: Round, conn: Connection, command: Command) -> Answer:
+    """Answer TRMQ_GIVE_UP."""
+    header = command.header(GiveUp)
+
+    async def work() -> bytes:
+        report = await round_.opened.mending.require().give_up(header)
+        return encode_response(command, ResponseCode.SUCCESS, body=encode_body(report))
+
+    return Job(work)
 
 
 def check_member(config: BrokerConfig, header: ReadLog) -> None:

@@ -14,6 +14,7 @@ from trmq.broker.services.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS
 from trmq.broker.serving.handlers.cold import waits_for_the_disk
 from trmq.broker.serving.reports import capacity
 from trmq.broker.serving.switching import late_log
+from trmq.broker.state.mending import damage_state
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.process import BrokerProcess
 from trmq.broker.state.round import Round
@@ -26,6 +27,7 @@ from trmq.wire.bodies.route import KVTable
 from trmq.wire.clock import CLOCK_FIELD
 from trmq.wire.codes import VERSION, ResponseCode
 from trmq.wire.command import Command, encode_response
+from trmq.wire.damage import DAMAGE_FIELD
 from trmq.wire.signature import AWAITS_USERS
 
 VERSION_TEXT = "V5_5_1"
@@ -46,6 +48,7 @@ def runtime_info(round_: Round, conn: Connection, command: Command) -> Answer:
     table |= round_.replication.report() | _about_loop() | broker.clients.conflicts.report()
     table |= broker.guard.report() | opened.log_start.report() | opened.retention.report() | capacity.report(round_)
     table |= opened.fitness.report()
+    table[DAMAGE_FIELD] = msgspec.json.encode(damage_state(broker.damage, opened.mending.value)).decode()
     for feature in opened.features:
         table |= feature.report()
     if opened.failover is not None:

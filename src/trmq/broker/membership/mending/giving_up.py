@@ -1,0 +1,79 @@
+"""Gives damaged places of a running broker's log up, when an operator asks for that."""
+
+from __future__ import annotations
+
+from trmq.broker.state.open_store import OpenStore
+from trmq.config.fields import peer_entries
+from trmq.errors import ConfigError, NotNow
+from trmq.log.base.damage import Place
+from trmq.log.mending.giving_up import give_up, loss_at
+from trmq.log.mending.patch import Obsolete
+from trmq.wire.damage import PLACES_MAX, QUEUES_MAX, GiveUp, GiveUpReport, LostPlace
+
+from .log_repair import LogRepair
+from .members import Copy
+
+
+async def list_places(opened: OpenStore) -> GiveUpReport:
+    """Describe the places for which no copy was found."""
+    store = opened.store
+    lasting = sorted((place for place in store.log.damage.places if place.is_lasting), key=lambda place: place.start)
+    report = GiveUpReport()
+    for place in lasting[:PLACES_MAX]:
+        loss = await loss_at(store.log, store.indexes, place)
+        queues = [str(run) for run in loss.runs[:QUEUES_MAX]]
+        report.places.append(LostPlace(loss.start, loss.end, store.log.damage.describe(place), loss.messages, len(loss.runs), queues))
+    return report
+
+
+async def give_up_place(opened: OpenStore, repair: LogRepair, request: GiveUp) -> GiveUpReport:
+    """Ask all members once more, and then give the place up. No other repair may run meanwhile. Raises `ConfigError` to refuse."""
+    store = opened.store
+    damage = store.log.damage
+    start = request.start or 0
+    end = request.end or 0
+    place = next((place for place in damage.places if place.is_lasting and start <= place.start and place.end <= end), None)
+    if place is None:
+        return GiveUpReport(outcome="nothing is given up: this place was repaired or has changed meanwhile")
+    try:
+        if (refusals := await repair.attempt(place)) is None:
+            return GiveUpReport(outcome="nothing is given up: a member has sent a copy")
+        if not request.force:
+            _check_all_answered(opened, refusals)
+        return GiveUpReport(outcome=await _give_up(opened, place))
+    except Obsolete:
+        raise NotNow("the log has changed meanwhile: repeat the command") from None
+
+
+def _check_all_answered(opened: OpenStore, refusals: list[Copy]) -> None:
+    """Raise `ConfigError` if a member may still have a sound copy."""
+    config = opened.broker.config
+    others = max(opened.group_file.known.slaves, 1 if opened.broker.is_slave else 0)
+    if config.enable_dleger_commit_log:
+        others = len({*dict(peer_entries(config.dleger_peers)), *dict(peer_entries(config.standby_peers))}) - 1
+    answered = sum(copy.verdict not in ("silent", "unable") for copy in refusals)
+    if any(copy.verdict == "unable" for copy in refusals):
+        raise ConfigError(
+            "a member is Apache's or of an earlier release, and cannot send its copy: make it the master and run `trmq store resync` "
+            "here, or add --force to lose the records"
+        )
+    if answered < max(others, len(refusals)):
+        raise ConfigError(
+            f"only {answered} of {max(others, len(refusals))} other members answer, and the rest may have a sound copy: start them, "
+            "or add --force to lose the records"
+        )
+
+
+async def _give_up(opened: OpenStore, place: Place) -> str:
+    store = opened.store
+    log = store.log
+    first = log.segments[0]
+    if place.has_vanished and (place.start, place.end) == (first.base, first.end) and await opened.store_service.cleaner.drop_lost(first):
+        return f"given up: the log now begins after {first.path}"
+    if place.end > min(store.confirm, store.dispatched):
+        raise ConfigError(
+            "these records are in no queue yet, so their messages are unknown: stop the broker, and run `trmq store give-up STORE`"
+        )
+    path = await give_up(log, await loss_at(log, store.indexes, place), store.now_ms())
+    log.damage.remove(place)
+    return f"given up: {path} in the store keeps the damaged bytes"

@@ -1,0 +1,63 @@
+"""The port of a broker that waits at its start for a copy of damaged records.
+
+Other members may wait in the same way, for records that are sound here. So it answers TRMQ_READ_LOG, and refuses all other requests. Only
+the users of the configuration are known, because no table is loaded yet.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+from trmq.broker.serving.handlers.admin.log_copy import check_member, copy_of
+from trmq.broker.state.process import BrokerProcess
+from trmq.errors import ConfigError, DiskFailed
+from trmq.log.base.cold_reads import read_nowait
+from trmq.log.commitlog.commit_log import CommitLog
+from trmq.remoting import Answer, Connection, Limits, Service, serve_remoting, server_budget
+from trmq.replica.epochs import EpochList
+from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.hand_over import NOT_MASTER
+from trmq.wire.headers.replica import ReadLog
+
+from .gate import Gate
+
+WAITING = "service not available now: this broker waits at its start for a copy of damaged records; its log names them"
+
+
+class WaitingPort(Service):
+    """Serves the sound records of a log that is not recovered yet."""
+
+    def __init__(self, broker: BrokerProcess, log: CommitLog, epochs: EpochList) -> None:
+        self._broker = broker
+        self._log = log
+        self._epochs = epochs
+
+    def handle(self, conn: Connection, command: Command) -> Answer:
+        if command.code != RequestCode.TRMQ_READ_LOG:
+            return encode_response(command, ResponseCode.SERVICE_NOT_AVAILABLE, {NOT_MASTER: "true"}, remark=WAITING)
+        header = command.header(ReadLog)
+        check_member(self._broker.config, header)
+        # It answers as no master: its log may go on beyond the durable mark, so no member may truncate because of this answer.
+        answer, records = read_nowait(self._log.disk, partial(copy_of, self._log, self._epochs, header, is_master=False))
+        return encode_response(command, ResponseCode.SUCCESS, answer, body=records)
+
+    def opened(self, conn: Connection) -> None:
+        return None
+
+    def closed(self, conn: Connection) -> None:
+        return None
+
+    def disk_failed(self, error: DiskFailed) -> None:
+        self._broker.rounds.stop(error)
+
+
+async def serve_while_waiting(broker: BrokerProcess, log: CommitLog, epochs: EpochList) -> None:
+    """Listen on the broker's main port until cancelled."""
+    config = broker.config
+    port = WaitingPort(broker, log, epochs)
+    service = Gate(broker, port, None, frozenset()) if config.authentication_enabled else port
+    budget = broker.budget or server_budget(broker.host, connections_max=config.connections_max, bytes_max=config.buffer_bytes_max)
+    with suppress(ConfigError):  # the port is busy, which the start reports after the repair
+        await serve_remoting(broker.host, service, (config.bind_address, broker.address[1]), Limits.of(config), budget)

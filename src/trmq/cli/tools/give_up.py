@@ -1,0 +1,126 @@
+"""`trmq ha give-up` and `trmq store give-up`: show the damaged records that have no sound copy, ask, and give them up."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+
+import trio
+
+from trmq.cli.base.common import confirmed, folder_of
+from trmq.cli.base.exit_codes import EXIT_FAILED
+from trmq.cli.base.options import NameServer, Switch
+from trmq.cli.base.session import with_client
+from trmq.client import Client
+from trmq.client.internals import Internals
+from trmq.cluster_ops.survey.cluster import now_ms
+from trmq.common.plain_text import count_of
+from trmq.common.store_layout import COMMIT_LOG, VOTE
+from trmq.errors import ConfigError
+from trmq.replica.standing.group_file import has_had_slaves
+from trmq.store_ops.aside import locked_store
+from trmq.store_ops.give_up import GiveUpPlan
+from trmq.store_ops.store_folder import must_be_store
+from trmq.wire.bodies import decode_body
+from trmq.wire.codes import RequestCode
+from trmq.wire.damage import PLACES_MAX, QUEUES_MAX, GiveUpReport
+
+ANSWER_S = 600.0
+"""The broker may wait for silent members, and write a whole segment."""
+QUESTION = "Lose these messages for good?"
+
+
+def give_up_ha(address: str, /, *, force: Switch = False, dry_run: Switch = False, yes: Switch = False, namesrv: NameServer = None) -> int:
+    """Give up the damaged records of a running broker for which no member has a sound copy. Their queues then go on.
+
+    It shows the messages that are lost, and asks. The damaged bytes stay in a file of the store.
+
+    Example: trmq ha give-up 127.0.0.3:10911 --dry-run
+
+    Parameters
+    ----------
+    address
+        The broker, as `trmq ha status` shows it.
+    force
+        Do it although a member does not answer, which may have a sound copy.
+    dry_run
+        Show what would be lost, and change nothing.
+    yes
+        Do not ask for confirmation.
+    """
+
+    async def ask(mq: Client, fields: dict[str, str]) -> GiveUpReport:
+        internals = Internals(mq.admin)
+        answer = await internals.ask(await internals.proxied.own_address(address), RequestCode.TRMQ_GIVE_UP, fields, timeout=ANSWER_S)
+        return decode_body(answer.body, GiveUpReport)
+
+    async def work(mq: Client) -> int:
+        places = (await ask(mq, {})).places
+        for place in places:
+            _show(place.text, place.messages, place.queues, place.queue_count)
+        if not places:
+            print(f"the broker at {address} knows of no damaged record without a sound copy")
+        if not places or dry_run:
+            return 0
+        if not yes and not await trio.to_thread.run_sync(confirmed, QUESTION, abandon_on_cancel=True):
+            return EXIT_FAILED
+        for place in places:
+            report = await ask(mq, {"start": str(place.start), "end": str(place.end), "force": str(force).lower()})
+            print(f"log offset {place.start}: {report.outcome}")
+        if len(places) == PLACES_MAX:
+            print("the broker may have more damaged places: repeat this command")
+        return 0
+
+    return with_client(work, namesrv)
+
+
+def give_up_store(store: Path, /, *, commit_log: str = COMMIT_LOG, force: Switch = False, yes: Switch = False) -> int:
+    """Give up the damaged records of a stopped broker's log, so that the broker starts again.
+
+    It reads the whole log, shows the messages that are lost, and asks. The damaged bytes stay in a file of the store.
+
+    Example: trmq store give-up /data/a-1/store
+
+    Parameters
+    ----------
+    store
+        The broker's folder (storePathRootDir). The broker must be stopped.
+    commit_log
+        Folder of the commit log inside it (storePathCommitLog, if that lies inside).
+    force
+        Do it although the broker group has other members. This command cannot ask them for a sound copy.
+    yes
+        Do not ask for confirmation.
+    """
+    folder = folder_of(store)
+    must_be_store(folder, commit_log)
+    with locked_store(folder) as disk, closing(GiveUpPlan(disk, commit_log)) as plan:
+        if not force and (has_had_slaves(disk) or disk.exists(VOTE) or disk.exists("epochFileCheckpoint")):
+            raise ConfigError(
+                "other members of this broker's group may have a sound copy: start them and this broker, which then repairs itself; "
+                "if none has a copy, add --force"
+            )
+        if lost := plan.lost_files():
+            print("\n".join(f"{path} is missing or truncated" for path in lost))
+            if not yes and not confirmed("Are these bytes gone for good, and not on a disk that is not mounted?"):
+                return EXIT_FAILED
+        trio.run(plan.find)
+        for loss in plan.losses:
+            _show(plan.describe(loss), loss.messages, [str(run) for run in loss.runs[:QUEUES_MAX]], len(loss.runs))
+        if not plan.losses:
+            print("the log has no damaged record to give up")
+            return 0
+        if not yes and not confirmed(QUESTION):
+            return EXIT_FAILED
+        for path in trio.run(plan.carry_out, now_ms()):
+            print(f"given up: {path} in the store keeps the damaged bytes")
+    return 0
+
+
+def _show(where: str, messages: int, queues: Sequence[str], queue_count: int) -> None:
+    print(f"{where}; it has {count_of(messages, 'message')}")
+    for queue in queues:
+        print(f"  {queue}")
+    if queue_count > len(queues):
+        print(f"  and messages of {queue_count - len(queues)} more queues")

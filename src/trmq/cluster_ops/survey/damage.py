@@ -1,0 +1,45 @@
+"""The damage that a broker has found in its store, and its repairs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from trmq.common.plain_text import count_of
+from trmq.wire.damage import DAMAGE_FIELD, DamageState
+
+
+def describe_damage(runtime: Mapping[str, str]) -> dict[str, Any]:
+    """A member's key `damage`. Apache's brokers and earlier releases have none."""
+    try:
+        state = msgspec.json.decode(runtime[DAMAGE_FIELD], type=DamageState)
+    except (KeyError, msgspec.DecodeError):
+        return {}
+    findings = [msgspec.structs.asdict(finding) for finding in state.findings]
+    return {"damage": msgspec.structs.asdict(state) | {"findings": findings}}
+
+
+def damage_problems(members: Sequence[Mapping[str, Any]]) -> list[str]:
+    """A sentence for each present finding of these members, standbys too."""
+    found = []
+    for member in members:
+        if damage := member.get("damage"):
+            found += [f"{_who(member)}: {finding['text']}" for finding in damage["findings"]]
+            if more := damage["count"] - len(damage["findings"]):
+                found.append(f"{_who(member)}: {more} more parts of its store are damaged; its log names them")
+    return found
+
+
+def repair_warnings(members: Sequence[Mapping[str, Any]]) -> list[str]:
+    """A sentence for each member that has repaired damage."""
+    return [
+        f"{_who(member)} has repaired {count_of(repaired, 'damaged part')} of its store since its start: check its disk"
+        for member in members
+        if (repaired := member.get("damage", {}).get("repaired"))
+    ]
+
+
+def _who(member: Mapping[str, Any]) -> str:
+    return f"member {member['id']} at {member['address']}"
