@@ -130,7 +130,9 @@ def queued_record(store: Store, phy: int, size: int) -> memoryview | None:
     if size <= 0 or phy < store.min_phy or phy + size > store.max_phy:
         raise CorruptRecord(f"a queue points to log offset {phy}, which is outside the log; run `trmq store check`")
     # A dispatch that the disk has interrupted leaves units beyond `confirm`. Their records must not look given up.
-    return store.record(phy, size) if phy + size <= store.confirm else store.log.checked.record(phy, size)
+    if phy + size <= store.confirm:
+        return store.record(phy, size)
+    return None if store.is_given_up(phy) else store.log.checked.record(phy, size)
 
 
 def member_record(store: Store, unit: QueueUnit) -> bytes | None:

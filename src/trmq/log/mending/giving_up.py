@@ -131,7 +131,7 @@ async def drop_checksums(log: CommitLog, start: int, end: int) -> None:
     await log.disk.ready()
     with closing(log.disk.open(checksum_path(base))) as file:
         file.write_at(low, bytes(high - low))
-        log.checked.saved.forget()
+        log.checked.saved.forget(base)
         await file.sync()
 
 

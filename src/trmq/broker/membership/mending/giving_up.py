@@ -2,25 +2,35 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
+import trio
+
 from trmq.broker.state.open_store import OpenStore
 from trmq.config.fields import peer_entries
 from trmq.errors import ConfigError, NotNow
-from trmq.log.base.damage import Place
+from trmq.log.base.damage import Damaged, Place
+from trmq.log.base.index_files import UNUSABLE
 from trmq.log.mending.giving_up import give_up, loss_at
+from trmq.log.mending.loss import Loss
 from trmq.log.mending.patch import Obsolete
+from trmq.log.store import Store
 from trmq.wire.damage import PLACES_MAX, QUEUES_MAX, GiveUp, GiveUpReport, LostPlace
 
 from .log_repair import LogRepair
 from .members import Copy
 
+LOOK_UP_S = 120.0
+"""A damaged queue may wait for the repair of the log, and that waits for the end of this request."""
+
 
 async def list_places(opened: OpenStore) -> GiveUpReport:
     """Describe the places for which no copy was found."""
     store = opened.store
-    lasting = sorted((place for place in store.log.damage.places if place.is_lasting), key=lambda place: place.start)
+    lasting = sorted((place for place in store.log.damage.places if place.is_lasting and place.is_measured), key=lambda place: place.start)
     report = GiveUpReport()
     for place in lasting[:PLACES_MAX]:
-        loss = await loss_at(store.log, store.indexes, place)
+        loss = await _loss_at(store, place)
         queues = [str(run) for run in loss.runs[:QUEUES_MAX]]
         report.places.append(LostPlace(loss.start, loss.end, store.log.damage.describe(place), loss.messages, len(loss.runs), queues))
     return report
@@ -43,6 +53,16 @@ async def give_up_place(opened: OpenStore, repair: LogRepair, request: GiveUp) -
         return GiveUpReport(outcome=await _give_up(opened, place))
     except Obsolete:
         raise NotNow("the log has changed meanwhile: repeat the command") from None
+
+
+async def _loss_at(store: Store, place: Place) -> Loss:
+    """The messages of a place. Raises `ConfigError` if the queues cannot tell them."""
+    if place.end <= min(store.confirm, store.dispatched):
+        with trio.move_on_after(LOOK_UP_S), suppress(Damaged, *UNUSABLE):
+            return await loss_at(store.log, store.indexes, place)
+    raise ConfigError(
+        f"{store.log.damage.describe(place)}, and the queues cannot tell its messages: stop the broker, and run `trmq store give-up STORE`"
+    )
 
 
 def _check_all_answered(opened: OpenStore, refusals: list[Copy]) -> None:
@@ -70,10 +90,6 @@ async def _give_up(opened: OpenStore, place: Place) -> str:
     first = log.segments[0]
     if place.has_vanished and (place.start, place.end) == (first.base, first.end) and await opened.store_service.cleaner.drop_lost(first):
         return f"given up: the log now begins after {first.path}"
-    if place.end > min(store.confirm, store.dispatched):
-        raise ConfigError(
-            "these records are in no queue yet, so their messages are unknown: stop the broker, and run `trmq store give-up STORE`"
-        )
-    path = await give_up(log, await loss_at(log, store.indexes, place), store.now_ms())
+    path = await give_up(log, await _loss_at(store, place), store.now_ms())
     log.damage.remove(place)
     return f"given up: {path} in the store keeps the damaged bytes"

@@ -17,7 +17,8 @@ from trmq.broker.base.transitions import STOP_GRACE_S
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.round import Round
 from trmq.errors import DiskFailed, DiskFull, NotNow
-from trmq.log.base.damage import Place
+from trmq.log.base.damage import Damaged, Place
+from trmq.log.base.index_files import UNUSABLE
 from trmq.log.commitlog.segment import segment_name
 from trmq.log.mending.giving_up import loss_at
 from trmq.log.mending.lost_files import DELETED_BY_HAND, rescue_open_files, restore_file
@@ -200,14 +201,11 @@ class Mender:
             pause_s = min(2 * pause_s, RETRY_MAX_S) if places else RETRY_S
             # New places come first, because their readers wait.
             for place in sorted(self._log.damage.places, key=lambda place: (place.is_lasting, place.start)):
-                with suppress(Obsolete, DiskFull):
-                    async with self._repairing:
-                        if place in self._log.damage.places:
-                            await self._repair_one(repair, place)
                 try:
                     with suppress(Obsolete):
-                        if place in self._log.damage.places:
-                            await self._repair_one(repair, place)
+                        async with self._repairing:
+                            if place in self._log.damage.places:
+                                await self._repair_one(repair, place)
                 except DiskFull as error:
                     logger.debug("the repair waits for space or a descriptor: %s", error)
                     repair.note_lasting(place)
@@ -221,15 +219,11 @@ class Mender:
         refusals = await repair.attempt(place)
         if refusals is None:
             return
-        if place.has_vanished and _was_deleted_everywhere(refusals) and await self._drop_first(place):
-            return
-        if not place.is_lasting and place.end <= self._opened.store.confirm:
-            with trio.move_on_after(NAMING_S):
-                place.content = (await loss_at(self._log, self._opened.store.indexes, place, skips_unusable=True)).summary()
-        repair.note_lasting(place)
-        self._lose_uncommitted(place)
         if place.has_vanished and place.start == self._log.min_phy and _was_deleted_everywhere(refusals):
             await self._drop_first()
+        if place in self._log.damage.places and not place.is_lasting and place.end <= self._opened.store.confirm:
+            with trio.move_on_after(NAMING_S), suppress(Damaged, *UNUSABLE):
+                place.content = (await loss_at(self._log, self._opened.store.indexes, place)).summary()
         if place in self._log.damage.places:
             repair.note_lasting(place)
             self._lose_uncommitted(place)
