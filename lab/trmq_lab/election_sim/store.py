@@ -97,7 +97,7 @@ class MemoryLog:
     delay_levels_ms = ()
 
     def __init__(self, data: bytes = b"") -> None:
-        self.config = self.log = self
+        self.config = self.log = self.checked = self
         self.disk: Any = SimpleNamespace()
         self.data = data
         self.max_phy = len(data)
@@ -109,6 +109,11 @@ class MemoryLog:
 
     def read(self, at: int, size: int) -> memoryview | None:
         return memoryview(self.data)[at : at + size] if at + size <= self.max_phy else None
+
+    record = read
+
+    def run(self, at: int, size: int) -> memoryview:
+        return memoryview(self.data)[at : at + size]
 
 
 class MemoryStore(MemoryLog):

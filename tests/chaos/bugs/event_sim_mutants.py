@@ -15,8 +15,15 @@ from trmq.log.commitlog import scan
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.durability.durability import Durability
 from trmq.log.recovery.log_end import LogEnd
+from trmq.replica.master_session import MasterSession
 from trmq.replica.slave_session import SlaveSession
 from trmq.replica.transfer import encode_report
+
+
+def read_as_apache(self: MasterSession, offset: int, size: int) -> Any:
+    """Fill a frame with unchecked bytes, so that it may end inside a record or in the next segment."""
+    first = self._log.checked.raw(offset, size)
+    return memoryview(first + self._log.checked.raw(offset + len(first), size - len(first)))
 
 
 @bug("P-HA-3")
@@ -27,6 +34,7 @@ def report_before_write_in_a_core(patch: Patch) -> None:
         return original(self, flushed, marked) and encode_report((self._end.end or 0) + len(self._end._tail))
 
     wrap(patch, SlaveSession, "report", report)
+    patch.setattr(MasterSession, "_read", read_as_apache)
 
 
 @bug("P-LOSS-1", "P-ACK-8", "P-HA-3")
@@ -83,13 +91,5 @@ def sends_once_in_a_core(patch: Patch) -> None:
 def piece_crosses_segment_in_a_core(patch: Patch) -> None:
     """A frame crosses the edge of a segment. The log would refuse that read, so the bug takes this protection away too."""
 
-    def read(original: Any, self: CommitLog, phy: int, size: int) -> Any:
-        first = self.segment_size - phy % self.segment_size
-        return (
-            original(self, phy, size)
-            if size <= first
-            else b"".join((original(self, phy, first), original(self, phy + first, size - first)))
-        )
-
     mutants.piece_crosses_segment(patch)
-    wrap(patch, CommitLog, "read", read)
+    patch.setattr(MasterSession, "_read", read_as_apache)

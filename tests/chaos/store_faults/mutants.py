@@ -22,6 +22,7 @@ from trmq.log.base.dispatch import tags_and_keys
 from trmq.log.base.results import Put
 from trmq.log.batch import Batch
 from trmq.log.commitlog import commit_log, scan
+from trmq.log.commitlog.checked import CheckedLog
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.parse import Scanned
 from trmq.log.commitlog.scan import Scan
@@ -38,6 +39,12 @@ from trmq.log.service import StoreService
 from trmq.log.store import Store
 
 # --- flush
+
+
+def reads_unchecked(patch: Patch) -> None:
+    """Take the check of each read away, which would hide a bug that lets a bad record into the log."""
+    patch.setattr(CheckedLog, "are_sound", lambda self, data, starts, sizes: True)
+    patch.setattr(CheckedLog, "sound_end", lambda self, data, phy, strictly=False: phy + len(data))
 
 
 @bug("P-FLUSH-1", "P-REC-3", stories=("quiet_days", "crash_while_writing", "crash_anywhere"))
@@ -131,6 +138,7 @@ def async_flush_waits_for_a_pause(patch: Patch) -> None:
 def wrong_phy_offset(patch: Patch) -> None:
     original = store._pack_head
     patch.setattr(store, "_pack_head", lambda *fields: original(*fields[:6], fields[6] + (fields[5] == 2), *fields[7:]))
+    reads_unchecked(patch)
 
 
 @bug("P-LOG-2", "P-REC-2", stories=("quiet_days", "crash_anywhere"))
@@ -213,6 +221,7 @@ def answer_names_wrong_place(patch: Patch) -> None:
 @bug("P-LOG-8", stories=("quiet_days",))
 def no_body_crc(patch: Patch) -> None:
     patch.setattr(store, "_crc32", lambda data, value=0: zlib.crc32(data, value) if value or len(data) > 200 else 0)
+    reads_unchecked(patch)
 
 
 # --- recovery
@@ -277,6 +286,7 @@ def no_rewrite(patch: Patch) -> None:
 @bug("P-REC-4", stories=("damaged_tail",))
 def no_crc(patch: Patch) -> None:
     original = scan.parse_record
+    reads_unchecked(patch)
     patch.setattr(kernel, "compiled", False)  # the bug is in the Python path
     patch.setattr(scan, "parse_record", lambda view, at, room, phy, *, check_body=True: original(view, at, room, phy, check_body=False))
 

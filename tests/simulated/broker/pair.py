@@ -64,6 +64,11 @@ async def switch(old: Broker, new: Broker, role: str = "SYNC_MASTER") -> None:
     await new.change_role(role)
 
 
+def without_copies(broker: Broker) -> None:
+    """Make the broker act like Apache's and those of earlier releases, which send no copy of a damaged record."""
+    broker.round.handlers = {code: handler for code, handler in broker.round.handlers.items() if code != RequestCode.TRMQ_READ_LOG}
+
+
 def as_apaches(master: Broker) -> None:
     """Make the master act like Apache's: it has no JOIN, and its tables do not identify their log."""
     master.round.handlers = {code: handler for code, handler in master.round.handlers.items() if code != RequestCode.TRMQ_JOIN} | {

@@ -11,8 +11,6 @@ from trio.testing import MockClock
 from simulated.broker.harness import bodies
 from simulated.broker.pair import LATE, NO_SLAVE, OK, Pair, pair, put
 from simulated.broker.stopping import last_words
-from trmq.wire.bodies import decode_body
-from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import RequestCode
 
 
@@ -55,7 +53,7 @@ async def alter(two: Pair, broker: str, offset: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("was_master", [False, True])
-async def test_damage_inside_a_log_is_told_and_nothing_is_cut(was_master: bool, autojump_clock: MockClock) -> None:
+async def test_damage_in_the_compared_tail_is_repaired_and_nothing_is_cut(was_master: bool, autojump_clock: MockClock) -> None:
     """Both logs end with the same record, but an earlier byte differs. That is damage, not a diverged tail."""
     async with pair() as two:
         client = await two.client()
@@ -73,12 +71,11 @@ async def test_damage_inside_a_log_is_told_and_nothing_is_cut(was_master: bool, 
         await alter(two, "a1", end // 5 + 60)  # a store timestamp of the second record; a start would have found it
         await two.master()
         slave = two.lab.brokers["a1"]
-        await trio.sleep(5)
-        assert slave.store.max_phy == end
-        table = decode_body((await (await two.client("a1")).ask(RequestCode.GET_BROKER_RUNTIME_INFO)).body, KVTable).table
-        assert "one of the two logs is damaged; `trmq store check` says which" in table["haProblem"]
+        await trio.sleep(20)
+        assert slave.store.max_phy >= end
+        assert slave.damage.repaired == 1
         assert not [path for path in two.lab.world.host("broker-a1").disk.paths() if path.startswith("trmq/tail-")]
-        assert (await put(await two.client())).code == NO_SLAVE, "it is no copy and does not count"
+        assert (await put(await two.client())).code == OK
 
 
 async def test_a_record_that_rotted_at_the_master_is_never_acknowledged_as_copied(autojump_clock: MockClock) -> None:
@@ -92,8 +89,7 @@ async def test_a_record_that_rotted_at_the_master_is_never_acknowledged_as_copie
         await two.slave(1)
         await trio.sleep(5)
         assert (await put(client)).code in (NO_SLAVE, LATE), "nothing behind the damage is on the slave"
-        table = decode_body((await (await two.client("a1")).ask(RequestCode.GET_BROKER_RUNTIME_INFO)).body, KVTable).table
-        assert "is damaged, its body does not match its checksum" in table["haProblem"]
+        assert [finding.is_lasting for finding in two.lab.brokers["a"].damage.findings.values()] == [True]
         assert two.lab.brokers["a1"].store.max_phy < two.lab.brokers["a"].store.max_phy // 2
 
 

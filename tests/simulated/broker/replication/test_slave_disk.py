@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from simulated.broker.harness import bodies
-from simulated.broker.pair import NO_SLAVE, OK, pair, put
+from simulated.broker.pair import NO_SLAVE, OK, pair, put, without_copies
 from simulated.broker.stopping import last_words
 from trmq.broker.membership.roles.truncation import RETRY_S
 from trmq.broker.services.write.put_hooks import PutRequest
@@ -87,8 +87,9 @@ def test_properties_that_end_in_a_zero_look_torn_as_well(properties: bytes, doub
 
 
 @pytest.mark.parametrize("full", [False, True])
-async def test_a_slave_copies_again_what_its_disk_damaged_before_dispatch(autojump_clock: MockClock, full: bool) -> None:
+async def test_a_slave_that_gets_no_copy_of_an_undispatched_record_truncates_there(autojump_clock: MockClock, full: bool) -> None:
     async with pair(broker_role="ASYNC_MASTER", slave={"flush_disk_type": "SYNC_FLUSH"}) as two:
+        without_copies(two.lab.brokers["a"])
         client, disk, slave = await two.client(), two.lab.world.host("broker-a1").disk, two.lab.brokers["a1"]
         await put(client, b"first")
         await trio.sleep(1)

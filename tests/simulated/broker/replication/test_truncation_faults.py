@@ -91,4 +91,5 @@ async def test_a_damaged_record_of_the_new_master_is_no_divergence(autojump_cloc
         await trio.sleep(5)
         assert bytes(old.store.record(start) or b"") == sound
         assert not [name for name in old.host.disk.names("trmq") if name.startswith("tail-")]
-        assert "it is damaged" in old.round.replication.report()["haProblem"]
+        assert bytes(new.store.record(start) or b"") == sound
+        assert old.round.replication.link_is_up
