@@ -186,7 +186,7 @@ def test_damage_alerts_while_it_lasts_and_a_repair_for_an_hour(tmp_path):
     values = {'trmq_damaged_parts{instance="b"}': "1x10 0x100", 'trmq_damage_repaired_total{instance="b"}': "0x10 1x100"}
     values['trmq_damage_repaired_total{instance="at_start"}'] = "1x110"
     series = [{"series": name, "values": numbers} for name, numbers in values.items()]
-    damaged = {"instance": "b"}, "The store of the broker at b is damaged, and is not repaired yet."
+    damaged = {"instance": "b", "severity": "critical"}, "The store of the broker at b is damaged, and is not repaired yet."
     repaired = [
         ({"instance": name}, f"The broker at {name} has repaired damage in its store: check its disk.") for name in ("at_start", "b")
     ]

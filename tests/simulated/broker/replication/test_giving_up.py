@@ -252,3 +252,22 @@ async def test_two_members_that_wait_at_their_start_mend_each_other(autojump_clo
         assert not nursery.cancel_scope.cancelled_caught
         for name in ("a", "a1"):
             assert all(log_of(disk_of(two, name))[file] == sound[file] for file in list(sound)[:3])
+
+
+async def test_two_voters_that_wait_at_their_start_mend_each_other_without_the_third(autojump_clock):
+    async with group("vote", **SMALL) as voters:
+        master = await voters.master()
+        assert set(await voters.send(master, *SENT)) == {OK}
+        await trio.sleep(10)
+        slaves = voters.others(master)
+        for name in voters.names:
+            voters.crash(name)
+        for number, name in enumerate(slaves, 1):
+            remove_queues(disk_of(voters, name))
+            disk_of(voters, name).open(path(number)).write_at(300, bytes(900))
+        await trio.sleep(200)
+        with trio.fail_after(120):
+            async with trio.open_nursery() as nursery:
+                for name in slaves:
+                    nursery.start_soon(voters.start, name)
+        assert await consume(await voters.client(await voters.master(within=60))) == sent_without()
