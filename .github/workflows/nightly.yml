@@ -16,6 +16,7 @@ jobs:
           - run
           - full simulation
           - full python-path
+          - full damage
           - full chaos
           - full processes
           - full clients

@@ -83,6 +83,10 @@ class ManualGroup:
         """Whether a slave needs a new copy, or the master began with an empty disk and lacks the topic. All brokers must be up."""
         return any(map(self.is_ahead, self.slaves)) or self.cluster.brokers[self.master].topics.get(TOPIC) is None
 
+    def is_whole(self) -> bool:
+        """Whether all brokers run, and each slave has its master's log."""
+        return self.active == self.nodes and not self.needs_repair() and all(map(self.has_caught_up, self.slaves))
+
     def may_promote(self) -> bool:
         """Whether the master is down, and a slave has its whole log."""
         return not self.is_up(self.master) and bool(self.slaves) and self.has_caught_up(self.longest_slave())

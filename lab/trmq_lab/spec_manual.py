@@ -10,7 +10,7 @@ from importlib import import_module
 from pathlib import Path
 from types import ModuleType
 
-from trmq_specs import CLUSTER, CONTROLLER, ELECTIONS, FEATURES, HEALING, HEALTHY_DAY, PAGES, PROXY, RAFT, SITES, STORE
+from trmq_specs import CLUSTER, CONTROLLER, DAMAGE, ELECTIONS, FEATURES, HEALING, HEALTHY_DAY, PAGES, PROXY, RAFT, SITES, STORE
 from trmq_specs.citations import ANCHOR, CITATION, TITLES, label
 from trmq_specs.clause import REGISTRY, Clause
 from trmq_specs.pages import clauses, facts, name_of, promise_and_exemptions, prose, sentences, title
@@ -46,6 +46,7 @@ GROUPS = {
     "CLUSTER": CLUSTER,
     "ELECTIONS": ELECTIONS,
     "HEALING": HEALING,
+    "DAMAGE": DAMAGE,
     "SITES": SITES,
     "PROXY": PROXY,
     "HEALTHY_DAY": HEALTHY_DAY,

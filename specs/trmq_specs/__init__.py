@@ -11,6 +11,7 @@ from . import (
     bad_input,
     checker,
     controller,
+    damage,
     delivery,
     duplicates,
     elections,
@@ -68,7 +69,7 @@ FEATURE_PAGES: tuple[ModuleType, ...] = (
     applications,
 )
 """Each of these pages has its own events and its own story."""
-PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, healing, sites, proxy, healthy_day, raft, controller, *FEATURE_PAGES)
+PAGES = (*STORE_PAGES, *CLUSTER_PAGES, elections, healing, damage, sites, proxy, healthy_day, raft, controller, *FEATURE_PAGES)
 """All pages, in the order of the manual."""
 # The ids of the clauses, in sets by subject. A test names a whole set with `@checks(*STORE)`.
 STORE = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in STORE_PAGES})
@@ -77,11 +78,13 @@ ELECTIONS = tuple(
 )
 """These clauses have their own events and their own search."""
 HEALING = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == healing.__name__)
+DAMAGE = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == damage.__name__)
 SITES = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == sites.__name__)
 PROXY = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == proxy.__name__)
 HEALTHY_DAY = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == healthy_day.__name__)
 RAFT = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == raft.__name__)
 CONTROLLER = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ == controller.__name__)
 FEATURES = tuple(id for id, clause in REGISTRY.items() if clause.check.__module__ in {page.__name__ for page in FEATURE_PAGES})
-CLUSTER = tuple(id for id in REGISTRY if id not in STORE + ELECTIONS + HEALING + SITES + PROXY + HEALTHY_DAY + RAFT + CONTROLLER + FEATURES)
+_OF_SUBJECTS = STORE + ELECTIONS + HEALING + DAMAGE + SITES + PROXY + HEALTHY_DAY + RAFT + CONTROLLER + FEATURES
+CLUSTER = tuple(id for id in REGISTRY if id not in _OF_SUBJECTS)
 """The clauses that are in none of the sets above."""

@@ -14,7 +14,7 @@ faults:
 | power cut under SYNC_FLUSH | any number | any number |
 | power cut under ASYNC_FLUSH | one, and no other fault | one, and no other fault |
 | lost disk | one, and no other fault | one, with any faults of the first two rows |
-| a slave truncates a damaged tail | one, with any faults of the first two rows | the same |
+| damaged files (see the page `damage`) | those of one broker, with any faults of the first two rows | the same |
 
 The first row applies to the controller's nodes and the name servers too, and so do power cuts. Under a vote with ASYNC_FLUSH, the machine
 must take 5 s to restart after a power cut. The others have then elected a master. A fault may last longer than retention: the broker then
@@ -247,7 +247,7 @@ class Survival:
     promised_from: float = -math.inf  # infinite from faults that the group does not survive until it is whole again
     faults: int = 0  # since the group was last whole, like the next two
     forgot: list[NodeStopped] = field(default_factory=list)  # the faults that took data from a broker
-    damaged: set[str] = field(default_factory=set)  # the brokers with a damaged tail
+    damaged: set[str] = field(default_factory=set)  # the brokers with damaged files
 
     def step(self, event: object) -> None:
         match event:
@@ -277,7 +277,7 @@ class Survival:
 
         No branch deals with a forced switch: the clauses of `sites` judge that.
         """
-        # The row "damaged tail". It counts brokers, so several damaged tails of one broker are one.
+        # The row "damaged files". It counts brokers, not files.
         if self.damaged:
             return len(self.damaged) == 1 and not self.forgot
         # The rows "power cut under ASYNC_FLUSH" and "lost disk". Only a lost disk under a vote allows other faults beside it.
@@ -471,6 +471,7 @@ def a_majority_has_it(history: History) -> Witnesses:
         forgot |= {stop.node: stop.at for stop in model.forgot}
         if isinstance(event, SendAcknowledged) and event.began > model.promised_from:
             counted = event.holders | {node for node, at in forgot.items() if at >= event.began} | {stop.node for stop in model.forgot}
+            counted |= model.damaged
             yield event, 2 * len(counted) > len(model.group.brokers)
 
 

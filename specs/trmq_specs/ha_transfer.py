@@ -17,8 +17,7 @@ Other sources: `DefaultHAConnection` and `DefaultHAClient` of Apache RocketMQ 5.
 - That two logs are compared below the offset where a connection begins. The protocol does not detect a plain-protocol peer whose log
   differs there and is not longer.
 - That a silent peer is noticed in less than 20 seconds.
-- That damage on a master's disk is not copied where no CRC covers it. A record's body has a CRC. The checksum of its header, topic and
-  properties is in a separate file, which each start and `trmq store check` compare.
+- That a master notices damage to a header or a property that has no checksum, before a slave copies it (P-DMG-1).
 """
 
 from __future__ import annotations

@@ -27,6 +27,7 @@ from chaos.bugs.event_searches import SEARCHES, Search
 from chaos.features import every as features
 from chaos.store_faults import upkeep
 from simulated.controller import stories as controller_stories
+from simulated.damage import stories as damage_stories
 from simulated.failover import decision_stories, healing_stories, stories
 from simulated.failover.sites import stories as site_stories
 from simulated.healthy_day import stories as day_stories
@@ -37,7 +38,7 @@ from trmq.log.durability import marks
 from trmq_lab import atlas, judging
 from trmq_lab.event_sim import play as event_sim
 from trmq_lab.spec_manual import link_to
-from trmq_specs import CLUSTER, ELECTIONS, FEATURES, HEALING, HEALTHY_DAY, PAGES, PROXY, RAFT, SITES, STORE, pages
+from trmq_specs import CLUSTER, DAMAGE, ELECTIONS, FEATURES, HEALING, HEALTHY_DAY, PAGES, PROXY, RAFT, SITES, STORE, pages
 from trmq_specs.clause import REGISTRY, Verdict
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
@@ -72,6 +73,7 @@ SUBJECTS = (
     (decision_stories.BUGS, decision_stories.SCENARIOS, ELECTIONS),
     (features.BUGS, features.SCENARIOS, FEATURES),
     (load_bugs("simulated.failover.healing_bugs"), healing_stories.SCENARIOS, HEALING),
+    (load_bugs("simulated.damage"), damage_stories.SCENARIOS, DAMAGE),
     (load_bugs("simulated.failover.sites.clause_bugs"), site_stories.SCENARIOS, SITES),
     (load_bugs("simulated.relay"), proxy_stories.SCENARIOS, PROXY),
     (load_bugs("simulated.healthy_day"), day_stories.SCENARIOS, HEALTHY_DAY),

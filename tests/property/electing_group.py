@@ -9,12 +9,13 @@ from __future__ import annotations
 from itertools import permutations
 from math import inf
 
+import attrs
 import trio
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, consumes, initialize, multiple, precondition, rule
 
 from property.machine import SEEDS, SimulatedMachine, among, held
-from property.settings import LASTING, SETTINGS
+from property.settings import HARMS, LASTING, SETTINGS, WHENS
 from simulated.broker.secured import PROTECTED, ROOT, SECURED
 from trmq.replica.standing.replica_state import Condition
 from trmq_lab.coverage_goals import SHELL_MOMENTS
@@ -23,7 +24,8 @@ from trmq_lab.features.play import Feature, Run, started
 from trmq_lab.group_clients.clients import id_of
 from trmq_lab.group_clients.locks import Members
 from trmq_lab.group_clients.tables import Operator
-from trmq_lab.testbed.plan import REBOOT_S, Plan
+from trmq_lab.testbed.damage import damage_any_file
+from trmq_lab.testbed.plan import DAMAGE, REBOOT_S, Plan
 from trmq_specs.clause import Verdict
 from trmq_specs.elections import HEALS_S, MajorityServed, WholeAwaited
 from trmq_specs.history import History, RecordRead
@@ -50,6 +52,7 @@ class ElectingGroup(SimulatedMachine):
         "The group heals without an operator": ("P-EL-10",),
         "Consumers get every message": ("P-EL-11", "P-HEAL-1", "P-HEAL-2"),
         "Two brokers serve while the third stays dead, cut off, paused or slow": ("P-EL-18",),
+        "Damaged files alter no message, and are mended without an operator": ("P-DMG-1", "P-DMG-3"),
     }
     CLAUSES = story.CLAUSES  # all clauses about elections judge the whole run too
 
@@ -65,13 +68,17 @@ class ElectingGroup(SimulatedMachine):
         settings=SETTINGS,
         as_cluster_init=st.sampled_from([False, False, True]),
         lasting=LASTING,
+        scrubs=st.booleans(),
     )
-    def start(self, seed, mode, brokers, sync_flush, window, applications, settings=None, as_cluster_init=False, lasting=None):
+    def start(
+        self, seed, mode, brokers, sync_flush, window, applications, settings=None, as_cluster_init=False, lasting=None, scrubs=False
+    ):
         if as_cluster_init:
             mode = "vote"
             brokers = 3
             sync_flush = True
         plan = Plan(seed, brokers, controllers=int(mode == "controller"), sync_flush=sync_flush, window=window, applications=applications)
+        plan = attrs.evolve(plan, kinds=(DAMAGE,) * scrubs)
         keys = (settings or {}) | (CLUSTER_INIT if as_cluster_init else {})
         feature = Feature(story.finish, page=None, config=keys, credentials=ROOT if as_cluster_init else None)
         stage = self.boot(seed, started({"machine": feature}, plan))
@@ -147,6 +154,8 @@ class ElectingGroup(SimulatedMachine):
         if node in self.servers.brokers and not self.servers.plan.sync_flush:
             self.strike_alone(node, "power")
         else:
+            if self.servers.mending:
+                self.run(self.faults.mend)
             self.await_a_send()
             self.servers.crash(node, "power", REBOOT_S)
 
@@ -155,6 +164,13 @@ class ElectingGroup(SimulatedMachine):
     def lose_a_disk(self, node):
         """The broker returns empty. Under a controller this must be the only fault too, so the step waits in the same way."""
         self.strike_alone(node, "disk")
+
+    @precondition(lambda self: DAMAGE in self.servers.plan.kinds and self.sole_faults < SOLE_FAULTS_MAX)
+    @rule(node=among(lambda self: self.servers.brokers), harm=HARMS, when=WHENS)
+    def damage_a_file(self, node, harm, when):
+        """It strikes a whole group. Other faults may come before the repair, but a power cut or a lost disk waits for it."""
+        self.sole_faults += 1
+        self.run(damage_any_file, self.faults, node, harm, when, 0.3)
 
     @precondition(lambda self: self.running_nodes())
     @rule(node=among(lambda self: self.running_nodes()), seconds=DURATIONS)
@@ -181,6 +197,7 @@ class ElectingGroup(SimulatedMachine):
         self.in_background(self.faults.transfer, node)
 
     async def recover(self):
+        await self.faults.mend()
         if self.servers.plan.window and self.last_body:  # few examples draw both `lose_an_ack` and `send_again`
             for master in self.servers.masters()[:1]:
                 await self.clients.send(master, self.last_body)
@@ -238,6 +255,6 @@ class ElectingGroup(SimulatedMachine):
         return [node for node in self.servers.nodes if self.servers.world.is_up(node)]
 
     def history(self):
-        assert not self.servers.failures, "a server has ended with an error"
+        assert not self.servers.failures, f"a server has failed: {self.servers.failures[0]}"
         self.servers.look()
         return History(tuple(self.servers.events))

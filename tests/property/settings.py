@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
+from trmq_lab.testbed import damage, harms
 from trmq_lab.testbed.settings import VARIED
 
 SETTINGS = st.fixed_dictionaries({}, optional={key: st.sampled_from(values) for key, values in VARIED.items()})
 LASTING = st.sampled_from([None, "dead", "cut off", "paused", "slow"])
 """What one broker suffers at the end of an example, while the others must serve."""
+HARMS, WHENS = st.sampled_from(list(harms.HARMS)), st.sampled_from(damage.WHENS)
+"""What a disk does to a file, and the state of the broker meanwhile. The seed chooses the file, the place, and the scrubber's settings."""

@@ -11,8 +11,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
 from property.machine import SEEDS, SimulatedMachine, among
-from property.settings import SETTINGS
+from property.settings import HARMS, SETTINGS, WHENS
 from simulated.failover.sites.two_sites import SILENCE_S, two_sites
+from trmq_lab.testbed.damage import damage_any_file
+from trmq_lab.testbed.plan import DAMAGE
 from trmq_specs import SITES
 
 SIDES, SIZES = st.sampled_from([1, 0]), st.sampled_from([3, 1, 2])
@@ -29,11 +31,15 @@ class StandbySite(SimulatedMachine):
         "Logs with the same epoch are equal": ("P-EL-3",),
     }
     IN_THE_END = {"A switch finishes, and loses only what it tells and sends again": ("P-SITE-2", "P-SITE-3")}
-    CLAUSES = (*SITES, "P-EL-3", "P-HEAL-1")
+    CLAUSES = (*SITES, "P-EL-3", "P-HEAL-1", "P-DMG-1", "P-DMG-3")
 
-    @initialize(seed=SEEDS, standbys=st.sampled_from([3, 1]), sync_flush=st.sampled_from([True, False]), settings=SETTINGS)
-    def start(self, seed, standbys, sync_flush, settings=None):
-        self.group = self.boot(seed, two_sites(seed, standbys=standbys, sync_flush=sync_flush, **(settings or {})))
+    @initialize(
+        seed=SEEDS, standbys=st.sampled_from([3, 1]), sync_flush=st.sampled_from([True, False]), settings=SETTINGS, scrubs=st.booleans()
+    )
+    def start(self, seed, standbys, sync_flush, settings=None, scrubs=False):
+        self.group = self.boot(
+            seed, two_sites(seed, standbys=standbys, sync_flush=sync_flush, kinds=(DAMAGE,) * scrubs, **(settings or {}))
+        )
         self.bed = self.group.bed
         self.repairs = 0
 
@@ -61,6 +67,7 @@ class StandbySite(SimulatedMachine):
     def lose_a_site_and_force(self, side, size, victim, how, saves):
         """`side` survives. The first victim is the broker that the operator asks."""
         voters = self.group.sites[side][:size]
+        self.await_the_repair()
         self.await_a_send()
         self.stop(self.group.sites[1 - side], how)
         self.bed.start(*voters)
@@ -72,6 +79,7 @@ class StandbySite(SimulatedMachine):
     @rule(first=SIDES, sizes=st.tuples(SIZES, SIZES), restart=st.booleans())
     def force_on_both_sides(self, first, sizes, restart):
         """Only the first side reaches the name server. With `restart`, the voters' side has no master when its operator asks."""
+        self.await_the_repair()
         self.split(1 - first)
         if restart:
             self.stop(self.group.servers.brokers, "kill")
@@ -102,6 +110,15 @@ class StandbySite(SimulatedMachine):
         self.await_a_send()
         self.stop([node], how, down_s)
 
+    @precondition(lambda self: DAMAGE in self.bed.plan.kinds and self.repairs < REPAIRS_MAX)
+    @rule(node=among(lambda self: self.bed.brokers), harm=HARMS, when=WHENS)
+    def damage_a_file(self, node, harm, when):
+        """It strikes a settled group. Kills, cuts and planned switches may come before the repair, but a forced switch waits for it."""
+        self.repairs += 1
+        if self.run(self.settle):
+            self.run(self.group.resend)  # no other broker has a tail file
+            self.run(damage_any_file, self.group.faults, node, harm, when, 0.3)
+
     @rule(without_names=st.sampled_from([None, 0, 1]))
     def split(self, without_names):
         self.await_a_send()
@@ -124,8 +141,12 @@ class StandbySite(SimulatedMachine):
         return await self.group.settle()
 
     def stop(self, nodes, how, down_s=float("inf")):
-        """Under ASYNC_FLUSH, a group does not survive several power cuts."""
-        self.group.crash(nodes, how if self.bed.plan.sync_flush else "kill", down_s)
+        """Under ASYNC_FLUSH, a group does not survive several power cuts. Nor does it beside damaged files."""
+        self.group.crash(nodes, how if self.bed.plan.sync_flush and not self.group.servers.mending else "kill", down_s)
+
+    def await_the_repair(self):
+        if self.group.servers.mending:
+            self.run(self.settle)
 
     def victims(self, victim, first, voters):
         return {"the first": [first], "nobody": [], "the list": voters, "all": self.bed.brokers}[victim]

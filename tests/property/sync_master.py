@@ -17,9 +17,11 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, consumes, initialize, precondition, rule
 
 from property.machine import SEEDS, SimulatedMachine, among
-from property.settings import LASTING, SETTINGS
+from property.settings import HARMS, LASTING, SETTINGS, WHENS
 from trmq_lab.cluster import running
 from trmq_lab.manual_group import ManualGroup
+from trmq_lab.testbed.settings import scrubber_keys
+from trmq_lab.verbs.damage import damage_and_wait
 from trmq_lab.verbs.lasting import LastingFaults
 from trmq_specs import CLUSTER
 
@@ -55,7 +57,7 @@ class SyncMaster(SimulatedMachine):
         "The slaves catch up, and sends succeed again, also while a spare slave stays away": ("P-HA-5", "P-ACK-12", "P-ACK-17"),
         "The consumer gets every message": ("P-HIS-8",),
     }
-    CLAUSES = CLUSTER  # the teardown also checks every other clause about clusters
+    CLAUSES = (*CLUSTER, "P-DMG-3")  # the teardown also checks every other clause about clusters
     WINDOWS = (False, True)  # test_two_properties.py allows only one of them
     REPEATS = True
     """The producer marks what it sends again, as trmq's does. Otherwise it only retries, as Apache's do."""
@@ -72,9 +74,11 @@ class SyncMaster(SimulatedMachine):
         consumer=st.booleans(),
         settings=SETTINGS,
         lasting=LASTING,
+        scrubs=st.booleans(),
     )
-    def start(self, seed, quorum, flush, window, consumer, settings=None, lasting=None):
-        keys = QUORUMS[quorum] | (WINDOW if window else {}) | (settings or {})
+    def start(self, seed, quorum, flush, window, consumer, settings=None, lasting=None, scrubs=False):
+        keys = QUORUMS[quorum] | (WINDOW if window else {}) | (settings or {}) | (scrubber_keys(seed) if scrubs else {})
+        self.damages_left = 2 if scrubs else 0
         self.cluster = self.boot(seed, running(seed, sync=True, flush=flush, **keys))
         self.group, self.lasting = ManualGroup(self.cluster), LastingFaults(self.cluster)
         self.has_lost_a_disk = False
@@ -129,6 +133,14 @@ class SyncMaster(SimulatedMachine):
         self.has_lost_a_disk = True
         self.choose_moment(during_a_send)
         self.cluster.disk(node)
+
+    @precondition(lambda self: self.damages_left and self.lasting.are_mended and self.group.is_whole())
+    @rule(node=among(lambda self: self.group.nodes), harm=HARMS, when=WHENS)
+    def damage_a_file(self, node, harm, when):
+        """A file changes, shrinks or vanishes. The step lasts until the group has mended it, and sends go on meanwhile."""
+        self.damages_left -= 1
+        self.send(3)
+        self.run(damage_and_wait, self.group, node, harm, when, partial(self.begin_sends, 2))
 
     @rule(target=faults, link=among(lambda self: permutations([*self.group.nodes, "producer"], 2)), how=PARTITIONS)
     def partition(self, link, how):

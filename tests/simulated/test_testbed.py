@@ -11,9 +11,10 @@ from trmq_lab.group_clients.clients import Clients
 from trmq_lab.testbed.cluster import running
 from trmq_lab.testbed.faults import Faults
 from trmq_lab.testbed.nodes import until
-from trmq_lab.testbed.plan import MODES, NEARLY_FULL, plan_of
+from trmq_lab.testbed.plan import DAMAGE, MODES, NEARLY_FULL, plan_of
 from trmq_lab.testbed.table import FAULTS, possible
 from trmq_specs.clause import Verdict
+from trmq_specs.damage import FileDamaged
 from trmq_specs.elections import HEALS_S
 from trmq_specs.history import FaultBegan, FaultEnded, NodeStopped, QueueListed
 from trmq_specs.history import faults as recorded
@@ -32,6 +33,7 @@ SIGNS = {
     "descriptors": lambda bed: any(host.sockets_exhausted for host in bed.world.hosts.values()),
     "transfer": lambda bed: bed.masters(),
     "new-address": lambda bed: [host.ip for host in bed.world.hosts.values()],
+    DAMAGE: lambda bed: len(list(bed.history().all(FileDamaged))),
     "garbage": lambda bed: len(bed.world.hosts),
 }
 """For each fault, something in the simulated world that it changes."""
@@ -81,10 +83,21 @@ def test_each_possible_fault_strikes_and_heals(mode):
         assert began == ended
         assert [span for span in recorded.Faults.of(history).spans if span.ended > trio.current_time()] == []
         assert clients.acknowledged <= {id for id, _ in next(history.all(QueueListed)).records}
-        assert set(faults.struck) == {name for name, kind in FAULTS.items() if mode in kind.modes} - {NEARLY_FULL}
+        assert set(faults.struck) == {name for name, kind in FAULTS.items() if mode in kind.modes} - {NEARLY_FULL, DAMAGE}
         await check_up(bed.first, clients)
 
     in_a_cluster(plan_of(mode, 1, sync_flush=True, host_names=True), story)
+
+
+def test_a_power_cut_waits_until_damage_is_mended():
+    async def story(bed, clients, faults):
+        await strike_and_heal(bed, clients, faults, DAMAGE)
+        assert await faults.strike(DAMAGE, "b0", 0.5)
+        assert bed.first.mending
+        assert await faults.strike("power", "b1", 0.5)
+        assert Verdict().judge(bed.history(), ["P-DMG-3"]).witnesses["P-DMG-3"] == 2
+
+    in_a_cluster(plan_of("vote", 1, sync_flush=True, kinds=(DAMAGE,)), story)
 
 
 def test_no_fault_takes_the_only_copy():

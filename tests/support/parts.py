@@ -72,6 +72,7 @@ SLOW_PARTS = {
         "simulated/rates",
         "simulated/broker/replication/test_role_change.py",
     ),
+    "damage": ("simulated/damage/test_matrix.py",),
     "chaos": ("chaos", "models"),
     "processes": ("host", "process"),
     "clients": ("interop/abilities", "interop/clients", "interop/comparison", "interop/features", "interop/frameworks", "interop/oracle"),

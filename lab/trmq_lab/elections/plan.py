@@ -6,7 +6,7 @@ import random
 
 import attrs
 
-from trmq_lab.testbed.plan import KINDS, NEARLY_FULL, Plan, has_busy_slaves
+from trmq_lab.testbed.plan import KINDS, NEARLY_FULL, Plan, has_busy_slaves, with_drawn_damage
 
 
 def draw(seed: int) -> Plan:
@@ -31,7 +31,7 @@ def draw(seed: int) -> Plan:
     also = (NEARLY_FULL,) if rng.random() < 0.3 and "full" not in plan.kinds else ()
     push_consumers = rng.random() < 0.6
     spread = rng.random() < 0.2 and not plan.preferred
-    return attrs.evolve(plan, kinds=plan.kinds + also, push_consumers=push_consumers, spread=spread)
+    return with_drawn_damage(attrs.evolve(plan, kinds=plan.kinds + also, push_consumers=push_consumers, spread=spread))
 
 
 def draw_with_proxy(seed: int) -> Plan:

@@ -13,7 +13,7 @@ from trmq_lab.group_clients.tables import Operator
 from trmq_lab.testbed.servers import Servers
 from trmq_specs import ELECTIONS
 
-CLAUSES = (*ELECTIONS, "P-ONCE-1", "P-HEAL-1", "P-HEAL-2", "P-HEAL-4", "P-PXY-1")
+CLAUSES = (*ELECTIONS, "P-ONCE-1", "P-HEAL-1", "P-HEAL-2", "P-HEAL-4", "P-PXY-1", "P-DMG-1", "P-DMG-3")
 DRAIN_PATIENCE = 4
 """Consumers get this many times the patience of the plan. A client may refresh its routes only every 30 s, and rebalance every 20 s."""
 
@@ -50,6 +50,7 @@ async def finish(run: Run) -> None:
     servers = run.servers
     clients = run.clients
     patience_s = run.servers.plan.patience_s
+    await run.faults.mend()
     run.faults.heal()
     with trio.move_on_after(patience_s):
         while await servers.whole(patience_s) and not await clients.send(servers.masters()[0]):

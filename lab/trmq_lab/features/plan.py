@@ -7,7 +7,7 @@ from collections.abc import Collection
 
 import attrs
 
-from trmq_lab.testbed.plan import KINDS, UNREADABLE, Plan, has_busy_slaves
+from trmq_lab.testbed.plan import KINDS, UNREADABLE, Plan, has_busy_slaves, with_drawn_damage
 from trmq_specs.clause import FEATURE_MODES
 
 
@@ -32,6 +32,7 @@ def draw(seed: int, without: Collection[str] = ()) -> Plan:
         faults=rng.randrange(4, 9),
         busy_slaves=has_busy_slaves(seed),
     )
+    plan = with_drawn_damage(plan)
     return with_kind(plan, UNREADABLE) if rng.random() < 0.2 and UNREADABLE not in without else plan
 
 

@@ -49,6 +49,7 @@ class Stage:
 
     async def end_faults(self) -> None:
         """Heal the cluster, and let each story come to its end."""
+        await self.faults.mend()
         self.faults.heal()
         assert await self.bed.whole(4 * self.bed.plan.patience_s), f"the cluster did not heal: {self.bed.failures[:1]}"
         assert await until(lambda: not self.disturbing, STUCK_S), f"the commands of {sorted(self.disturbing)} did not end"

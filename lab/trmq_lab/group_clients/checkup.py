@@ -6,6 +6,7 @@ import trio
 
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq_lab.group_clients.clients import SEND, Clients
+from trmq_lab.testbed.mending import logs_are_equal
 from trmq_lab.testbed.servers import Servers
 from trmq_specs.elections import HEALS_S
 
@@ -24,10 +25,7 @@ async def takes_a_send(servers: Servers, clients: Clients) -> bool:
 
 def logs_agree(servers: Servers) -> bool:
     """Whether the serving brokers have the same bytes in the part of the log that all have."""
-    stores = [broker.store for broker in servers.serving.values()]
-    start = max((store.min_phy for store in stores), default=0)
-    end = min((store.max_phy for store in stores), default=0)
-    return end <= start or len({servers.log(node).read(start, end - start) for node in servers.serving}) == 1
+    return logs_are_equal(servers.serving)
 
 
 async def check_up(servers: Servers, clients: Clients) -> None:

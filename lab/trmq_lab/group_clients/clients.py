@@ -22,8 +22,10 @@ from trmq.wire.headers.admin import CreateTopic
 from trmq.wire.headers.pull import PullMessage
 from trmq.wire.headers.send import SendMessageV2
 from trmq_lab.clients import TOPIC
+from trmq_lab.group_clients.content import content_sent, content_served
 from trmq_lab.taps.network_tap import PORT
 from trmq_lab.testbed.nodes import until
+from trmq_lab.testbed.plan import DAMAGE
 from trmq_lab.testbed.servers import Servers
 from trmq_lab.testbed.settings import SEGMENT
 from trmq_specs.history import (
@@ -80,6 +82,7 @@ class Clients:
         self._remoting = RemotingClient(self._host, servers.nursery, connect_timeout=1.0)
         self._rng = servers.world.rng("clients")
         self._numbers = count(1)
+        self._judges_content = DAMAGE in servers.plan.kinds
 
     def sign_with(self, credentials: Credentials | None) -> None:
         self._remoting.credentials = credentials
@@ -112,6 +115,8 @@ class Clients:
             self.note_try(id, node)
         if self._servers.plan.window or self._servers.plan.tapped:
             fields = replace(SEND, properties=encode_properties({UNIQ_KEY: id}).decode())
+        if self._judges_content:
+            self._events.append(content_sent(id, fields, body))
         answer = await self.ask(node, RequestCode.SEND_MESSAGE_V2, fields, body)
         if answer is None or answer.code not in SUCCESS:
             return False
@@ -175,6 +180,8 @@ class Clients:
         now = trio.current_time()
         found = [RecordRead(id_of(one.body), node, one.queue_offset, one.phy_offset, began, now) for one in decode_records(answer.body)]
         self._events += found
+        if self._judges_content:
+            self._events += [content_served(id_of(one.body), node, one) for one in decode_records(answer.body)]
         return found
 
     async def keep_reading(self, node: str) -> None:

@@ -93,6 +93,8 @@ class Choices:
     modes: Sequence[str] = ("single", "single", "sync-pair", *MODES, "vote", "controller")
     groups: Sequence[int] = (1, 1, 1, 1, 2, 2, 2, 3)
     waits: Sequence[float] = (*THEN_S * 20, QUARTER_HOUR_S)
+    always: Sequence[str] = ()
+    """Each example has these faults, if its mode and its workloads allow them."""
 
 
 def _can_share(one: str, other: str) -> bool:
@@ -100,7 +102,7 @@ def _can_share(one: str, other: str) -> bool:
 
 
 def draw_setup(rng: Random, choices: Choices) -> Setup:
-    mode = rng.choice(choices.modes)
+    mode = rng.choice([mode for mode in choices.modes if all(mode in FAULTS[fault].modes for fault in choices.always)] or choices.modes)
     workloads = list[str]()
     fitting = [name for name in choices.workloads if mode in features()[name].modes]
     for _ in range(rng.choice((1, 2, 2, 3, 3))):
@@ -111,7 +113,8 @@ def draw_setup(rng: Random, choices: Choices) -> Setup:
     groups = max([groups, *(features()[name].groups_min for name in workloads)])
     setup = Setup(rng.randrange(2**32), mode, groups, tuple(sorted(workloads)), (), sync_flush=rng.choice((False, True)))
     changes_of_master = [fault for fault in CHANGES_OF_MASTER if fault in choices.faults]
-    for faults in [changes_of_master] * rng.choice((0, 1, 1, 1)) + [list(choices.faults)] * rng.choice((1, 2, 3, 4)):
+    drawn_from = [changes_of_master] * rng.choice((0, 1, 1, 1)) + [list(choices.faults)] * rng.choice((1, 2, 3, 4))
+    for faults in [[fault] for fault in choices.always] + drawn_from:
         larger = [attrs.evolve(setup, faults=(*setup.faults, fault)) for fault in faults if fault not in setup.faults]
         setup = rng.choice([one for one in larger if one.is_possible()] or [setup])
     return attrs.evolve(setup, busy_slaves=has_busy_slaves(setup.seed), settings=_draw_settings(setup.seed))

@@ -17,6 +17,7 @@ from trmq_lab.features.stage import Stage
 from trmq_lab.group_clients.checkup import check_up
 from trmq_lab.mixed.example import QUARTER_HOUR_S, THEN_S, Choices, Example, Setup, Step, draw
 from trmq_lab.testbed.stops import AWAY_S
+from trmq_specs import DAMAGE
 from trmq_specs.clause import Verdict
 from trmq_specs.history import History
 
@@ -106,6 +107,8 @@ class Mix:
             else:
                 verdict.judge(self.stage.history_of(name), feature.clauses)
             assert verdict.witnesses.total() > witnesses_before, f"no clause of {name} had anything to judge"
+        for servers in self.bed.groups.values():
+            verdict.judge(servers.history(), DAMAGE)
         return verdict
 
 

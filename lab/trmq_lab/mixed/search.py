@@ -23,6 +23,7 @@ from trmq_lab.mixed.example import Choices, Example
 from trmq_lab.mixed.play import Mixed
 from trmq_lab.reports import records
 from trmq_lab.reports.mixed_cells import empty_cells, table
+from trmq_lab.testbed.table import FAULTS
 
 COMMAND = "python -m trmq_lab.mixed"
 CPU_S_MAX = 600
@@ -36,7 +37,7 @@ def seeds_from(first: int, campaign: Mixed, tally: Tally) -> Iterator[int]:
     seeds = count(first)
     while True:
         yield next(seeds)
-        empty = empty_cells(tally.cells)
+        empty = set() if campaign.choices.always else empty_cells(tally.cells)
         for seed in islice(seeds, CANDIDATES if empty else 0):
             example = campaign.draw(seed)
             if empty.intersection(product(example.setup.workloads, [step.fault for step in example.steps])):
@@ -142,6 +143,7 @@ def _parser() -> argparse.ArgumentParser:
     for name in NARROWING:
         known = list(dict.fromkeys(getattr(Choices(), name)))
         parser.add_argument(f"--{name}", nargs="+", choices=known, metavar="NAME", help=f"only some of: {', '.join(known)}")
+    parser.add_argument("--always", nargs="+", choices=list(FAULTS), metavar="FAULT", help="give each example these faults")
     parser.add_argument("--record", action="store_true", help=f"write the figures to {records.FOLDER} and {records.PAGE}")
     parser.add_argument("--renew", nargs="*", choices=list(records.CAMPAIGNS), help="then record these other campaigns again, or all")
     parser.add_argument("--seed", type=int, help="replay one example, and print it as a test")
@@ -153,7 +155,7 @@ def _parser() -> argparse.ArgumentParser:
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = _parser()
     given = parser.parse_args(arguments)
-    narrowed = {name: getattr(given, name) for name in NARROWING if getattr(given, name)}
+    narrowed = {name: getattr(given, name) for name in (*NARROWING, "always") if getattr(given, name)}
     campaign = Mixed(Choices(**narrowed))
     writes = given.record or given.renew is not None
     if given.jobs < 1 or not given.minutes >= 0:

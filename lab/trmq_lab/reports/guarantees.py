@@ -23,6 +23,7 @@ from trmq_lab.elections import promises
 from trmq_lab.reports import mixed_cells
 from trmq_lab.scenario import FLUSHES, MODES, PAIRS, Mode
 from trmq_lab.spec_manual import link_to
+from trmq_specs import DAMAGE
 from trmq_specs.loss import ASYNC_PAIR, MASTERS, PROMOTED, RETURNS, SINGLE, SYNC_PAIR, may_lose
 
 LEVELS = {"cores": "L2", "shell": "L3", "L4": "L4"}
@@ -42,7 +43,7 @@ CLAUSES: Mapping[str, tuple[str, ...]] = {
     "link": ("P-HA-7", "P-DUP-1"),
     "disk-full": ("P-LOG-5", "P-LOSS-1"),
     "io-error": ("P-FLUSH-6", "P-LOSS-1"),
-    "rot": ("P-REC-4",),
+    "rot": ("P-REC-4", "P-DMG-1"),
     "clock": ("P-LOG-4", "P-ACK-4"),
     "rogue-peer": ("P-STR-1", "P-STR-4"),
 }
@@ -54,7 +55,7 @@ WITH_SLAVE: Mapping[str, tuple[str, ...]] = {
     "pause": ("P-ACK-1", "P-HA-6"),
     "cut": ("P-ACK-1", "P-HA-5", "P-SLV-4"),
     "link": ("P-HA-2", "P-HA-3"),
-    "rot": ("P-SLV-1",),
+    "rot": ("P-SLV-1", "P-DMG-2", "P-DMG-3"),
     "rogue-peer": ("P-HA-4", "P-ACK-1"),
 }
 LOST = {
@@ -71,9 +72,10 @@ OTHERS: Mapping[str, str] = {
     "disk-full": "nothing; sends are refused",
     "io-error": "nothing that was flushed; a broker whose fsync fails stops",
     "clock": "nothing",
-    "rot": "the altered record: no consumer gets an altered body; a broker that finds it refuses to start",
+    "rot": "the damaged record; no consumer gets it altered",
     "rogue-peer": "nothing; other clients are served",
 }
+ROT_IN_A_GROUP = "nothing that another broker of the group has: the damaged one copies it from there"
 NO_MACHINE = "a test cannot destroy the real page cache; a real broker's disk calls are replayed on a simulated disk instead"
 REASONS: Mapping[tuple[str, str], str] = {
     ("L4", "os-crash"): NO_MACHINE,
@@ -125,6 +127,8 @@ def cells_of(runs: Sequence[Mapping[str, Any]]) -> Cells:
 
 def promise(mode: Mode, flush: str, fault: str) -> str:
     """Which messages may be lost although they were answered SEND_OK."""
+    if fault == "rot" and mode in PAIRS:
+        return ROT_IN_A_GROUP
     if fault not in TABLE_B:
         return OTHERS[fault]
     endings = (RETURNS, PROMOTED) if mode in PAIRS and fault not in ("machine", "disk") else (PROMOTED if mode in PAIRS else RETURNS,)
@@ -174,6 +178,7 @@ def elected_table(cells: Cells, mode: str, flush: str) -> Iterator[str]:
         place = mode, flush, fault
         figures = "".join(f" {figure(cells, level, *place)} |" for level in levels)
         yield f"| {fault} | {promises.promise(*place)} | {links(promises.clauses(*place))} |{figures}"
+    yield f"| rot | {ROT_IN_A_GROUP} | {links(DAMAGE)} |" + " – |" * len(levels)
     yield ""
 
 

@@ -38,11 +38,12 @@ class DiskLog:
     """The commit log on one disk. Call `restart` after a truncation or a restart of the node.
 
     The observer hides injected corruption: a corrupted sector reads as it was written, until the node overwrites it. `corruptions` maps
-    an offset to its current and its original bytes.
+    an offset to its current and its original bytes. `originals` stands in for whole segments that are damaged, by path.
     """
 
     def __init__(self, disk: SimDisk, segment_size: int, corruptions: dict[int, tuple[bytes, bytes]] | None = None) -> None:
         self.corruptions = {} if corruptions is None else corruptions
+        self.originals: dict[str, Pages] = {}
         self.disk = disk
         self.segment_size = segment_size
         self.same = 0  # the log equals the master's below this offset
@@ -74,6 +75,8 @@ class DiskLog:
         return path
 
     def _layer(self, offset: int, durable: bool) -> Pages | None:
+        if self.originals and self._path(offset) in self.originals:
+            return self.originals[self._path(offset)]
         platter = self.disk._platter
         node = (platter.durable_names if durable else platter.names).get(self._path(offset))
         return None if node is None else node.durable if durable else node.cache
@@ -136,7 +139,7 @@ class DiskLog:
     def start(self) -> int:
         names = self.disk._platter.names
         if self._first not in names:
-            self._first = min((path for path in names if path.startswith(f"{FOLDER}/")), default="")
+            self._first = min((path for path in (*names, *self.originals) if path.startswith(f"{FOLDER}/")), default="")
         return int(self._first[len(FOLDER) + 1 :] or 0)
 
     @property

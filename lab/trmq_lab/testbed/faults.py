@@ -38,6 +38,8 @@ class Faults(ScriptedFaults):
     async def _apply(self, kind: str, strike: Strike) -> bool:
         if not FAULTS[kind].possible(self.bed.plan) or strike.node not in self.bed.nodes:
             return False
+        if FAULTS[kind].takes_data:
+            await self.mend()
         outcome = FAULTS[kind].apply(strike)
         has_struck = outcome if isinstance(outcome, bool) else await outcome
         if has_struck:

@@ -68,7 +68,11 @@ class Observer:
         if config.broker_id == 0:
             self.masters[self.group_of(node)] = node
             self.tap.ha.master_began()
-        log = self.logs[node] = DiskLog(host.disk, SEGMENT, self.logs[node].corruptions if node in self.logs else None)
+        former = self.logs.get(node)
+        log = self.logs[node] = DiskLog(host.disk, SEGMENT, former and former.corruptions)
+        if former is not None and former.originals:
+            log.originals = former.originals
+            log.restart()
         for other in self.logs.values():
             other.same = 0
         self.roles[node] = config.broker_id

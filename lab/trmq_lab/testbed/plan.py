@@ -22,6 +22,8 @@ KINDS = ("kill", "power", "blackout", "disk", "stop", "pause", "isolate", "cut",
 UNREADABLE = "unreadable"
 NEARLY_FULL = "nearly-full"
 """A plan with this kind switches forced deletion on. So it never has "full", which would let masters delete."""
+DAMAGE = "damage"
+"""A plan with this kind has a quick scrubber, so that a run can wait for its passes."""
 LASTS_S = (0.0, 0.05, 0.3, 1.2, 2.5, 2.5, 4.0)
 REBOOT_S = 5.0
 PINNED_SEEDS = range(1000)
@@ -92,6 +94,12 @@ class Plan:
 def has_busy_slaves(seed: int) -> bool:
     """For a third of the seeds. It uses a generator of its own, so it changes no other draw."""
     return seed not in PINNED_SEEDS and Random(f"busy slaves/{seed}").random() < 1 / 3
+
+
+def with_drawn_damage(plan: Plan) -> Plan:
+    """Add `DAMAGE` to the kinds for a quarter of the seeds. This too uses a generator of its own."""
+    is_drawn = plan.seed not in PINNED_SEEDS and Random(f"damage/{plan.seed}").random() < 1 / 4
+    return attrs.evolve(plan, kinds=(*plan.kinds, DAMAGE)) if is_drawn and plan.brokers > 1 and not plan.reckless else plan
 
 
 def plan_of(mode: str, seed: int, **fields: Any) -> Plan:

@@ -56,7 +56,15 @@ class ScriptedFaults:
         bed.start(*bed.nodes)
         bed.note_for_all(FaultsHealed(trio.current_time()))
 
+    async def mend(self) -> None:
+        """If a broker has damaged files, end all other faults, and wait for the repair. A group that fails at that adds to `failures`."""
+        for servers in [servers for servers in self.bed.groups.values() if servers.mending is not None]:
+            self.heal()
+            if not await servers.mended():
+                self.bed.failures.append(f"the group {servers.name} has not mended itself (P-DMG-3): {servers.events[-2]}")
+
     async def make_whole(self) -> bool:
+        await self.mend()
         self.heal()
         return await self.wait_until_whole(HEALS_S)
 

@@ -18,9 +18,10 @@ from trmq.replica.standing.assignment import PATH as EPOCHS
 from trmq.sim.disk import Call
 from trmq.sim.world import SimHost
 from trmq_lab.taps.disks import DiskLog
+from trmq_lab.testbed.mending import Mending
 from trmq_lab.testbed.nodes import LOOK_S
-from trmq_lab.testbed.plan import NEARLY_FULL
-from trmq_lab.testbed.settings import CONTROLLER_PORT, ENDPOINT, SEGMENT, SMALL, VOTE_PORT
+from trmq_lab.testbed.plan import DAMAGE, NEARLY_FULL
+from trmq_lab.testbed.settings import CONTROLLER_PORT, ENDPOINT, SEGMENT, SMALL, VOTE_PORT, scrubber_keys
 from trmq_lab.testbed.supervisor import Supervisor
 from trmq_specs.healing import LogSpans
 from trmq_specs.history import (
@@ -28,6 +29,7 @@ from trmq_specs.history import (
     BrokerStarted,
     EpochsSeen,
     Event,
+    FaultEnded,
     GroupFormed,
     GroupWhole,
     History,
@@ -143,6 +145,8 @@ class Servers:
         self.on_moment: Callable[[str, str], None] = lambda moment, node: None
         self.before_master: Callable[[str], None] = lambda node: None
         """Called before a new master derives its state from the log."""
+        self.mending: Mending | None = None
+        """Set from a damage until the group has mended it."""
         self._states: list[BrokerGroup] = []
         self.events = GroupEvents(bed.events)
         self.events.append(GroupFormed(plan.mode, self.brokers, plan.sync_flush))
@@ -167,6 +171,8 @@ class Servers:
         keys["flush_disk_type"] = "SYNC_FLUSH" if plan.sync_flush else "ASYNC_FLUSH"
         if NEARLY_FULL in plan.kinds:
             keys |= {"clean_file_forcibly_enable": True, "clean_resource_interval": 500}
+        if DAMAGE in plan.kinds:
+            keys |= scrubber_keys(plan.seed)
         if plan.window:
             keys |= {"duplicate_window_keys": WINDOW_KEYS, "duplicate_window_ms": WINDOW_S * 1000}
         if plan.spread:
@@ -271,13 +277,15 @@ class Servers:
         return self.log(node).read(offset, size, durable=self.plan.sync_flush)
 
     def look(self) -> None:
-        """Record the log and the epochs of each serving broker. A manual group has no epochs."""
+        """Record the log and the epochs of each serving broker. A manual group has no epochs, and damaged files prove nothing."""
         if self.bed.observer:
             self.bed.observer.look(self.serving)
         if self.plan.manual:
             return
         self.events += log_spans(self.serving)
         for node, broker in self.serving.items():
+            if self.mending is not None and node == self.mending.node:
+                continue
             assert broker.failover is not None
             log = self.log(node)
             epochs = tuple((number, start) for number, start in broker.failover.epochs.entries)
@@ -309,6 +317,15 @@ class Servers:
         await trio.sleep(LOOK_S + 4 * self.plan.network_s)
         now = self._connected()
         return bool(before and now and before[0] == now[0] and all(one.store.max_phy >= before[1] for one in self.serving.values()))
+
+    async def mended(self) -> bool:
+        """Wait until the group has mended its damage, and record the result. The caller has ended all other faults."""
+        if self.mending is None:
+            return True
+        awaited = await self.mending.wait(self.is_whole)
+        self.events += awaited, FaultEnded(awaited.node, DAMAGE, trio.current_time())
+        self.mending = None
+        return not awaited.flaws
 
     async def whole(self, within: float) -> bool:
         """Wait until the group is whole, and record that. The caller has ended all faults."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any
 
 from trmq_lab.taps.network_tap import HA_PORT, PORT
@@ -39,3 +40,10 @@ VARIED: dict[str, tuple[Any, ...]] = {
     "ha_max_time_slave_not_catchup": (500,),
 }
 """Other values that an example may draw for a key. Tiny files and short timeouts reach rare states sooner. Each promise holds for them."""
+SCRUBBERS: dict[str, tuple[int, ...]] = {"scrub_pause_ms": (1000, 1000, 10_000), "scrub_bytes_per_second": (2 << 20, 2 << 20, 128 << 10)}
+
+
+def scrubber_keys(seed: int) -> dict[str, int]:
+    """The scrubber's settings for a run with damage. This uses a generator of its own, so it changes no other draw."""
+    rng = Random(f"scrubber/{seed}")
+    return {key: rng.choice(values) for key, values in SCRUBBERS.items()}

@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import attrs
 
-from trmq_lab.testbed import hindrances, stops
+from trmq_lab.testbed import damage, hindrances, stops
 from trmq_lab.testbed.cluster import Testbed
-from trmq_lab.testbed.plan import MODES, NEARLY_FULL, UNREADABLE, Plan
+from trmq_lab.testbed.plan import DAMAGE, MODES, NEARLY_FULL, UNREADABLE, Plan
 from trmq_lab.testbed.scripted import Strike
 
 REPLICATED = tuple(mode for mode in MODES if mode != "single")
@@ -24,6 +24,8 @@ class Kind:
     modes: tuple[str, ...] = MODES
     needs: Callable[[Plan], bool] = lambda plan: True
     slow: bool = False
+    takes_data: bool = False
+    """It waits until damaged files are mended, because together they might take each copy."""
 
     def possible(self, plan: Plan) -> bool:
         return plan.mode in self.modes and self.needs(plan)
@@ -64,9 +66,18 @@ FAULTS: Mapping[str, Kind] = {
     "kill": Kind("kill -9", stops.kill, _running),
     "stop": Kind("an orderly stop", stops.stop, _brokers),
     "pause": Kind("a paused process", hindrances.pause, _running),
-    "power": Kind("a power cut", stops.power, _may_lose_power, needs=lambda plan: plan.sync_flush or plan.brokers > 1, slow=True),
-    "blackout": Kind("a power cut of many nodes", stops.blackout, _brokers, needs=lambda plan: plan.sync_flush or plan.reckless, slow=True),
-    "disk": Kind("a wiped node", stops.wipe, _with_a_copy, REPLICATED, needs=lambda plan: not plan.reckless, slow=True),
+    "power": Kind(
+        "a power cut", stops.power, _may_lose_power, needs=lambda plan: plan.sync_flush or plan.brokers > 1, slow=True, takes_data=True
+    ),
+    "blackout": Kind(
+        "a power cut of many nodes",
+        stops.blackout,
+        _brokers,
+        needs=lambda plan: plan.sync_flush or plan.reckless,
+        slow=True,
+        takes_data=True,
+    ),
+    "disk": Kind("a wiped node", stops.wipe, _with_a_copy, REPLICATED, needs=lambda plan: not plan.reckless, slow=True, takes_data=True),
     "away": Kind("a node is away for long", stops.away, _with_data),
     "group-down": Kind("a whole broker group is down", stops.group_down, _brokers),
     "isolate": Kind("a node is cut off", hindrances.isolate, _running),
@@ -92,6 +103,7 @@ FAULTS: Mapping[str, Kind] = {
     "garbage": Kind("garbage from a stranger", hindrances.garbage, _running),
     "no-names": Kind("a broker loses only the name server", hindrances.no_names, _brokers),
     "slow-work": Kind("a disk is slow in one kind of work", hindrances.slow_work, _brokers),
+    DAMAGE: Kind("a file changes, shrinks or vanishes", damage.damage, _brokers, REPLICATED, lambda plan: DAMAGE in plan.kinds, slow=True),
 }
 
 

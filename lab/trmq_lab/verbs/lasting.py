@@ -97,6 +97,10 @@ class LastingFaults:
         self._cluster.quick_disk(node)
         self._cluster.writes_work(node)
 
+    @property
+    def are_mended(self) -> bool:
+        return not self._in_force.faults
+
     def mend(self, fault: Fault) -> None:
         self._in_force.end(fault)
         if not self._in_force.faults:

@@ -14,7 +14,8 @@ Other sources: `CommitLog#recoverNormally`, `#recoverAbnormally` and `truncateDi
 - That the unsynced tail survives a power loss under ASYNC_FLUSH.
 - That the queue offset of a lost message is not reused.
 - The duration of a start.
-- That a start continues by itself when it finds damage in a record that was proven durable.
+- That a store without a broker group starts by itself when it has damage in a record that was proven durable. The page `damage` says
+  what a group promises.
 """
 
 from __future__ import annotations
@@ -209,7 +210,7 @@ def power_cut_leaves_a_prefix(history: History) -> Witnesses:
 
 @clause(
     "P-REC-4",
-    "A damaged record is never served, and all earlier records stay. If it was proven durable, the broker refuses to start.",
+    "A damaged record is never served, and all earlier records stay. If it was proven durable, the store does not open before it is repaired.",
     source="org.apache.rocketmq.store.CommitLog#checkMessageAndReturnSize",
     mutants=("no_crc", "no_private_checksum", "cuts_proven"),
     upstream="broken for header and properties (only the body has a CRC), and it does not refuse to start (ref:store#S20, #S21)",

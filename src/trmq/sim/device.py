@@ -107,6 +107,17 @@ class SimDevice:
         node.cache.write(offset, data)
         node.durable.write(offset, data)
 
+    def shrink(self, path: str, size: int) -> None:
+        """Truncate a file in both layers. Programs that have the file open are not told."""
+        node = self._platter.names[path]
+        node.cache.resize(size)
+        node.durable.resize(min(size, node.durable.size))
+
+    def lose(self, path: str) -> None:
+        """Let a file vanish for good. Programs that have it open go on using it."""
+        del self._platter.names[path]
+        self._platter.durable_names.pop(path, None)
+
     def evict(self, path: str) -> None:
         """Drop a file from the page cache. The next read waits for the disk."""
         self._platter.names[path].cold = True

@@ -165,6 +165,7 @@ class TwoSites:
 
     async def settle(self) -> bool:
         """End all faults. Returns whether the group has settled in time."""
+        await self.faults.mend()
         self.faults.heal()
         with trio.move_on_after(sites.SETTLES_S) as waiting:
             while not (await self.servers.is_whole() and (settled := self._agreement())):
@@ -194,9 +195,11 @@ class TwoSites:
 
 
 @asynccontextmanager
-async def two_sites(seed: int, *, standbys: int = 3, sync_flush: bool = True, **config) -> AsyncIterator[TwoSites]:
+async def two_sites(
+    seed: int, *, standbys: int = 3, sync_flush: bool = True, kinds: tuple[str, ...] = (), **config
+) -> AsyncIterator[TwoSites]:
     """A settled group with one message and a consumer. `config` has further keys for the brokers."""
-    plan = Plan(seed, brokers=len(MAIN) + standbys, sync_flush=sync_flush)
+    plan = Plan(seed, brokers=len(MAIN) + standbys, sync_flush=sync_flush, kinds=kinds)
     peers = [f"n{number}-10.0.1.{number + 1}:{VOTE_PORT}" for number in range(plan.brokers)]
     keys = {"dleger_peers": ";".join(peers[: len(MAIN)]), "standby_peers": ";".join(peers[len(MAIN) :])}
     async with running(plan, **keys, **config) as bed:

@@ -1,0 +1,44 @@
+"""Each kind of file in a store has a row in the matrix of damage. This plays a sample, and `test_matrix.py` plays all cases."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from simulated.damage.rows import ABSENT, MODES, ROLES, ROWS, cases
+from simulated.damage.scene import check, filled, run, scene
+from trmq.common.store_layout import PARTS, part_of
+from trmq_lab.testbed.damage import WHENS, at_a_moment
+from trmq_lab.testbed.harms import files_of
+from trmq_specs import DAMAGE
+from trmq_specs.clause import checks
+
+
+def test_each_part_of_a_store_has_a_row_or_a_reason():
+    with_rows = {part.path for row in ROWS if (part := part_of(row.pattern))}
+    assert sorted([*with_rows, *ABSENT]) == sorted(part.path for part in PARTS)
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("when", WHENS)
+@pytest.mark.parametrize("role", ROLES)
+def test_the_rows_cover_each_file_that_a_broker_has(mode, when, role):
+    start, paths = filled(mode), []
+
+    async def main():
+        async with scene(start, mode, 0) as made:
+            node = made.node_in(role)
+            await made.order()
+            await at_a_moment(made.servers, node, when, lambda: paths.extend(files_of(made.bed.disk_of(node))))
+
+    run(main, 0)
+    rows = [row for row in ROWS if mode in row.modes and when in row.whens and role in row.roles]
+    assert [row.name for row in rows if not row.files(paths)] == []
+    assert sorted(set(paths).difference(*(row.matches(paths) for row in rows))) == []
+
+
+@checks(*DAMAGE)
+@pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
+def test_a_group_mends_damage_to_each_kind_of_file(row, seed):
+    check(Random(seed).choice([case for case in cases() if case.row == row]), seed)
