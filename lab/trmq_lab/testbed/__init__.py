@@ -7,5 +7,6 @@
 
 `nodes` starts, stops and hinders servers, also for scripted tests. `supervisor` starts them again, and `cluster` lays them out as a `plan`
 says. `servers` is the view of one broker group. `table` names the faults, and `faults` strikes them: as told, or at random.
-`damage` strikes files with one of the `harms`, and `mending` waits for their repair. An `observer` can tap the connections and the disks of manual groups.
+`damage` strikes files with one of the `harms`, and `mending` waits for their repair.
+An `observer` can tap the connections and the disks of manual groups.
 """

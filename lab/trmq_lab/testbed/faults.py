@@ -9,7 +9,7 @@ import trio
 from trmq_lab.coverage_goals import SHELL_MOMENTS
 from trmq_lab.testbed.plan import LASTS_S
 from trmq_lab.testbed.scripted import ScriptedFaults, Strike
-from trmq_lab.testbed.table import FAULTS
+from trmq_lab.testbed.table import FAULTS, TAKE_DATA
 
 
 class Faults(ScriptedFaults):
@@ -38,7 +38,7 @@ class Faults(ScriptedFaults):
     async def _apply(self, kind: str, strike: Strike) -> bool:
         if not FAULTS[kind].possible(self.bed.plan) or strike.node not in self.bed.nodes:
             return False
-        if FAULTS[kind].takes_data:
+        if kind in TAKE_DATA:
             await self.mend()
         outcome = FAULTS[kind].apply(strike)
         has_struck = outcome if isinstance(outcome, bool) else await outcome

@@ -24,8 +24,6 @@ class Kind:
     modes: tuple[str, ...] = MODES
     needs: Callable[[Plan], bool] = lambda plan: True
     slow: bool = False
-    takes_data: bool = False
-    """It waits until damaged files are mended, because together they might take each copy."""
 
     def possible(self, plan: Plan) -> bool:
         return plan.mode in self.modes and self.needs(plan)
@@ -66,9 +64,7 @@ FAULTS: Mapping[str, Kind] = {
     "kill": Kind("kill -9", stops.kill, _running),
     "stop": Kind("an orderly stop", stops.stop, _brokers),
     "pause": Kind("a paused process", hindrances.pause, _running),
-    "power": Kind(
-        "a power cut", stops.power, _may_lose_power, needs=lambda plan: plan.sync_flush or plan.brokers > 1, slow=True, takes_data=True
-    ),
+    "power": Kind("a power cut", stops.power, _may_lose_power, needs=lambda plan: plan.sync_flush or plan.brokers > 1, slow=True),
     "blackout": Kind(
         "a power cut of many nodes",
         stops.blackout,
@@ -77,7 +73,7 @@ FAULTS: Mapping[str, Kind] = {
         slow=True,
         takes_data=True,
     ),
-    "disk": Kind("a wiped node", stops.wipe, _with_a_copy, REPLICATED, needs=lambda plan: not plan.reckless, slow=True, takes_data=True),
+    "disk": Kind("a wiped node", stops.wipe, _with_a_copy, REPLICATED, needs=lambda plan: not plan.reckless, slow=True),
     "away": Kind("a node is away for long", stops.away, _with_data),
     "group-down": Kind("a whole broker group is down", stops.group_down, _brokers),
     "isolate": Kind("a node is cut off", hindrances.isolate, _running),
@@ -105,6 +101,8 @@ FAULTS: Mapping[str, Kind] = {
     "slow-work": Kind("a disk is slow in one kind of work", hindrances.slow_work, _brokers),
     DAMAGE: Kind("a file changes, shrinks or vanishes", damage.damage, _brokers, REPLICATED, lambda plan: DAMAGE in plan.kinds, slow=True),
 }
+TAKE_DATA = ("power", "blackout", "disk")
+"""These wait until damaged files are mended, because together they might take each copy."""
 
 
 def possible(plan: Plan) -> tuple[str, ...]:

@@ -210,7 +210,7 @@ def power_cut_leaves_a_prefix(history: History) -> Witnesses:
 
 @clause(
     "P-REC-4",
-    "A damaged record is never served, and all earlier records stay. If it was proven durable, the store does not open before it is repaired.",
+    "A damaged record is never served, and all earlier records stay. If it was proven durable, the store opens only after a repair.",
     source="org.apache.rocketmq.store.CommitLog#checkMessageAndReturnSize",
     mutants=("no_crc", "no_private_checksum", "cuts_proven"),
     upstream="broken for header and properties (only the body has a CRC), and it does not refuse to start (ref:store#S20, #S21)",

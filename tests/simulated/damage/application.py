@@ -144,8 +144,9 @@ class Application:
                 answer = await ask(await self.client(node))
                 if answer.code not in RETRIED or trio.current_time() > deadline:
                     return answer
-            except TrmqError as error:
-                assert trio.current_time() <= deadline, f"{node} does not answer: {error}"
+            except TrmqError:
+                if trio.current_time() > deadline:
+                    raise
             await trio.sleep(0.25)
 
     def _served(self, node: str, body: bytes) -> list[StoredMessage]:
