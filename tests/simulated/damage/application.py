@@ -163,9 +163,10 @@ class Application:
         while True:
             answer = await self._insist(node, lambda client, at=offset: client.pull(topic, at, consumer_group="reader", subscription="tag"))
             ids += map(_id_of, self._served(node, answer.body) if answer.code == OK else ())
-            if int(answer.ext.get("nextBeginOffset", offset)) <= offset:
+            following = max(int(answer.ext.get(name, 0)) for name in ("nextBeginOffset", "minOffset"))  # a slave moves no consumer
+            if following <= offset:
                 return tuple(ids)
-            offset = int(answer.ext["nextBeginOffset"])
+            offset = following
 
     async def _query(self, node: str, key: str) -> tuple[str, ...]:
         answer = await self._ask(node, Code.QUERY_MESSAGE, QueryMessage("orders", key, 32, 0, 1 << 62))

@@ -33,6 +33,9 @@ class Row(NamedTuple):
     def name(self) -> str:
         return self.pattern if self.place == "all" else f"{self.place} of {self.pattern}"
 
+    def is_in(self, when: When, role: str, mode: str) -> bool:
+        return when in self.whens and role in self.roles and mode in self.modes
+
     def matches(self, paths: list[str]) -> list[str]:
         return [path for path in paths if fnmatchcase(path, self.pattern)]
 
@@ -48,7 +51,7 @@ def each_place(pattern: str) -> list[Row]:
 
 OPEN: tuple[When, ...] = ("running", "killed")
 CLOSED: tuple[When, ...] = ("stopped",)
-ROWS = (
+OF_MESSAGES = (
     *each_place("commitlog/*"),
     Row("trmq/checksums/*", "first"),
     Row("trmq/checksums/*", "last"),
@@ -63,32 +66,37 @@ ROWS = (
     Row("trmq/checkpoint"),
     Row("abort", whens=OPEN),
     Row("trmq/abort", whens=CLOSED),
-    Row("lock", harms=("remove",)),  # it is empty
+)
+"""The log, and the files that are derived from it or describe it."""
+SMALL = (
     Row("config/topics.json"),
     Row("config/subscriptionGroup.json"),
     Row("config/consumerOffset.json"),
     Row("config/delayOffset.json"),
     Row("config/topicQueueMapping.json"),
     Row("config/messageRequestMode.json"),
-    Row("config/timercheck", whens=CLOSED),
-    Row("timerlog/*", whens=CLOSED),
-    Row("*.bak"),
-    Row("trmq/tables-position"),
-    Row("trmq/topic-changes.json", whens=OPEN),
-    Row("trmq/offset-changes.json", whens=OPEN),
     Row("trmq/updated-config.json"),
     Row("trmq/role.json"),
     Row("trmq/users.json"),
-    Row("trmq/clock.json"),
     Row("trmq/deleted-topics.json"),
+    Row("trmq/tables-position"),
     Row("trmq/inventory.json"),
     Row("trmq/group.json"),
-    Row("trmq/reserve", modes=ELECTED),
+    Row("*.bak"),
+    Row("trmq/topic-changes.json", whens=OPEN),
+    Row("trmq/offset-changes.json", whens=OPEN),
     Row("epochFileCheckpoint", modes=ELECTED),
     Row("brokerIdentity", modes=("controller",)),
     Row("trmq/vote.json", modes=("vote",)),
     Row("trmq/committed.json", modes=("vote",)),
+    Row("trmq/clock.json"),
+    Row("trmq/reserve", modes=ELECTED),
+    Row("config/timercheck", whens=CLOSED),
+    Row("timerlog/*", whens=CLOSED),
+    Row("lock", harms=("remove",)),  # it is empty
 )
+"""The tables, and the files about the broker itself. The later ones share their cases with the first: see `packed_cases`."""
+ROWS = (*OF_MESSAGES, *SMALL)
 OF_APACHE = "only Apache's broker writes it"
 AFTER_A_LOSS = "it exists only after a fault that takes data, and damage beside that is outside the fault model"
 ABSENT = {
@@ -115,19 +123,29 @@ ABSENT = {
 
 
 class Case(NamedTuple):
-    row: Row
+    """One run, in which the files of these rows get the same harm."""
+
+    rows: tuple[Row, ...]
     harm: str
     when: When
     role: str
     mode: str
 
     def __str__(self) -> str:
-        return f"{self.row.name}, {self.harm}, {self.when}, {self.role}, {self.mode}"
+        return f"{' + '.join(row.name for row in self.rows)}, {self.harm}, {self.when}, {self.role}, {self.mode}"
 
 
 def cases() -> Iterator[Case]:
+    """The matrix, with one row in each case."""
     for row in ROWS:
-        yield from (Case(row, *rest) for rest in product(row.harms, row.whens, row.roles, row.modes))
+        yield from (Case((row,), *rest) for rest in product(row.harms, row.whens, row.roles, row.modes))
+
+
+def packed_cases() -> Iterator[Case]:
+    """The matrix in less than half of the runs. Each row of `OF_MESSAGES` meets small files, whose repair does not touch its own."""
+    for harm, when, role, mode in product(HARMS, WHENS, ROLES, MODES):
+        large, small = ([row for row in rows if harm in row.harms and row.is_in(when, role, mode)] for rows in (OF_MESSAGES, SMALL))
+        yield from (Case((row, *small[at :: len(large)]), harm, when, role, mode) for at, row in enumerate(large))
 
 
 def case_of(text: str) -> Case:

@@ -14,6 +14,7 @@ import trio
 from simulated.broker import secured
 from simulated.damage.application import Application
 from simulated.damage.rows import Case
+from trmq.broker.membership.mending import mender
 from trmq.broker.tables import offset_changes, topics
 from trmq.sim.determinism import run_seeded
 from trmq.sim.disk import SimDisk
@@ -45,8 +46,9 @@ class Filled(NamedTuple):
 
 
 def run(main: Callable[[], Awaitable[T]], seed: object) -> T:
-    """Even small tables get their files of changes."""
+    """Even small tables get their files of changes, and the scrubber begins early."""
     with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(mender, "FIRST_PASS_S", 1.5)
         patch.setattr(topics, "SMALL_TABLE", 0)
         patch.setattr(offset_changes, "SMALL_TABLE", 0)
         return run_seeded(main, seed, END_S)
@@ -89,7 +91,9 @@ class Scene:
     async def order(self) -> None:
         """Send a message, and wait until all brokers show it."""
         await self.application.order()
-        await trio.sleep(0.05)
+        stores = [broker.store for broker in self.servers.serving.values()]
+        end = max(store.max_phy for store in stores)
+        assert await until(lambda: all(store.confirm >= end for store in stores), HEALS_S)
 
     async def look(self, node: str) -> None:
         messages = tuple((name, tuple(ids)) for name, ids in self.application.messages.items())
@@ -138,12 +142,14 @@ def play(case: Case, seed: int, *, reads_first: bool | None = None) -> History:
 
             def harm() -> bool:
                 disk = made.bed.disk_of(node)
-                paths = [path for path in case.row.files(files_of(disk)) if can_harm(disk, path, case.harm)]
-                for path in paths:
-                    harm_file(servers, node, path, case.harm, rng)
-                return bool(paths)
+                for row in case.rows:
+                    paths = [path for path in row.files(files_of(disk)) if can_harm(disk, path, case.harm)]
+                    assert paths, f"{node} has no file for the row {row.name}"
+                    for path in paths:
+                        harm_file(servers, node, path, case.harm, rng)
+                return True
 
-            assert await at_a_moment(servers, node, case.when, harm), f"{node} has no such file: correct the row"
+            assert await at_a_moment(servers, node, case.when, harm), f"{node} does not stop"
             if reads_first:
                 await made.look(node)
             if not await servers.mended():
@@ -155,8 +161,9 @@ def play(case: Case, seed: int, *, reads_first: bool | None = None) -> History:
             await made.order()
             for one in servers.brokers:
                 await made.look(one)
-            assert not made.bed.failures
-            assert not [broker.damage.findings for broker in servers.serving.values() if broker.damage.findings]
+            assert not made.bed.failures, made.bed.failures
+            findings = [finding for broker in servers.serving.values() for finding in broker.damage.findings.values()]
+            assert not findings, findings
             return servers.history()
 
     return run(main, seed)
@@ -164,5 +171,5 @@ def play(case: Case, seed: int, *, reads_first: bool | None = None) -> History:
 
 def check(case: Case, seed: int) -> None:
     verdict = Verdict().judge(play(case, seed), DAMAGE)
-    assert [(id, witness) for id, witness, _ in verdict.violations] == []
+    assert not verdict.violations, [(id, witness) for id, witness, _ in verdict.violations]
     assert set(verdict.witnesses) == set(DAMAGE)

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from simulated.damage.rows import ABSENT, MODES, ROLES, ROWS, cases
+from simulated.damage.rows import ABSENT, MODES, ROLES, ROWS, cases, packed_cases
 from simulated.damage.scene import check, filled, run, scene
 from trmq.common.store_layout import PARTS, part_of
 from trmq_lab.testbed.damage import WHENS, at_a_moment
@@ -18,6 +18,10 @@ from trmq_specs.clause import checks
 def test_each_part_of_a_store_has_a_row_or_a_reason():
     with_rows = {part.path for row in ROWS if (part := part_of(row.pattern))}
     assert sorted([*with_rows, *ABSENT]) == sorted(part.path for part in PARTS)
+
+
+def test_the_packed_cases_have_the_whole_matrix():
+    assert {case._replace(rows=(row,)) for case in packed_cases() for row in case.rows} == set(cases())
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -33,7 +37,7 @@ def test_the_rows_cover_each_file_that_a_broker_has(mode, when, role):
             await at_a_moment(made.servers, node, when, lambda: paths.extend(files_of(made.bed.disk_of(node))))
 
     run(main, 0)
-    rows = [row for row in ROWS if mode in row.modes and when in row.whens and role in row.roles]
+    rows = [row for row in ROWS if row.is_in(when, role, mode)]
     assert [row.name for row in rows if not row.files(paths)] == []
     assert sorted(set(paths).difference(*(row.matches(paths) for row in rows))) == []
 
@@ -41,4 +45,4 @@ def test_the_rows_cover_each_file_that_a_broker_has(mode, when, role):
 @checks(*DAMAGE)
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
 def test_a_group_mends_damage_to_each_kind_of_file(row, seed):
-    check(Random(seed).choice([case for case in cases() if case.row == row]), seed)
+    check(Random(seed).choice([case for case in cases() if case.rows == (row,)]), seed)
