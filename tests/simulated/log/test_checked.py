@@ -6,6 +6,7 @@ import random
 
 import attrs
 import pytest
+import trio
 
 from simulated.log.store_world import WIDE, Machine, everything, put, serving
 from trmq import kernel
@@ -126,3 +127,15 @@ async def test_the_scrubber_finds_each_damaged_record_and_keeps_its_rate(autojum
         await Scrubber(service.durability, DamageReport(), lambda: 1000).run_pass()
         assert [place.start for place in service.store.log.damage.places] == [hit.phy_offset for hit in hits]
         assert autojump_clock.current_time() - began >= service.store.max_phy / 1000
+
+
+async def test_a_truncation_during_a_pass_is_no_damage(autojump_clock, seed):
+    async with serving(Machine(), CONFIG) as service, trio.open_nursery() as nursery:
+        places = fill(service, random.Random(seed))
+        await service.flush()
+        scrubber = Scrubber(service.durability, DamageReport(), lambda: 1000)
+        nursery.start_soon(scrubber.run_pass)
+        await trio.sleep(1)
+        await service.truncate(places[-5].phy_offset)
+        await trio.sleep(1000)
+        assert (scrubber.passes, service.store.log.damage.places) == (1, [])

@@ -161,6 +161,9 @@ async def test_a_record_forged_in_a_body_does_not_show_the_next_message(autojump
         await client.send("T", bytes(head))
         await root.send("S", b"top secret" * 100)
         fields = {"offset": str(start + body_at)}
+        assert (await root.ask(RequestCode.VIEW_MESSAGE_BY_ID, fields)).body == b"", "the checksums show that it is no record"
+        lab.broker.store.disk.remove(f"trmq/checksums/{0:020d}")  # as in a log that Apache's broker has written
+        lab.broker.store.log.checked.saved.forget(0)
         assert b"top secret" in (await root.ask(RequestCode.VIEW_MESSAGE_BY_ID, fields)).body, "the forgery works"
         assert (await client.ask(RequestCode.VIEW_MESSAGE_BY_ID, fields)).body == b""
 

@@ -136,8 +136,9 @@ async def test_the_check_for_damage_tells_nothing_about_other_bytes(autojump_clo
         forged[8:12], forged[28:36] = bytes(4), at.to_bytes(8)
         await client.send("T", bytes(forged))
         fields = {"offset": str(at), "checked": "true"}
-        assert "damaged" in (await (await signing(lab, ROOT)).ask(RequestCode.VIEW_MESSAGE_BY_ID, fields)).remark, "the forgery works"
-        assert "can not find" in (await client.ask(RequestCode.VIEW_MESSAGE_BY_ID, fields)).remark
+        for asker in (await signing(lab, ROOT), client):
+            assert "can not find" in (await asker.ask(RequestCode.VIEW_MESSAGE_BY_ID, fields)).remark
+        assert not lab.broker.damage.found
 
 
 @pytest.mark.parametrize(("resource", "advice"), [("Namespace:ns", "Topic:NAMESPACE%*"), ("Topic:%RETRY%g", "Group:")])

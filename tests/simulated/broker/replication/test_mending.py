@@ -111,3 +111,30 @@ async def test_a_broker_of_another_group_gets_no_copy(autojump_clock):
         assert (await client.ask(RequestCode.TRMQ_READ_LOG, ReadLog(cluster, "a", 0, 100))).body
         refused = await client.ask(RequestCode.TRMQ_READ_LOG, ReadLog(cluster, "other", 0, 100))
         assert (refused.code, bytes(refused.body)) == (ResponseCode.NO_PERMISSION, b"")
+
+
+async def test_a_removed_newest_file_is_written_again_from_its_open_handle(autojump_clock):
+    async with pair(slaves=0, **SMALL | {"broker_role": "ASYNC_MASTER"}) as two:
+        await fill(two)
+        disk = disk_of(two, "a")
+        sound = log_of(disk)
+        disk.remove(f"commitlog/{max(sound)}")
+        await trio.sleep(30)
+        assert log_of(disk) == sound
+        assert await read_all(await two.client()) == SENT
+
+
+async def test_damage_that_the_master_has_deleted_costs_a_starting_slave_no_later_record(autojump_clock):
+    async with pair(slave=SMALL, **SMALL) as two:
+        await fill(two)
+        two.lab.crash("a1")
+        master, disk = two.lab.brokers["a"], disk_of(two, "a1")
+        assert await master.opened.store_service.cleaner.drop_lost(master.store.log.segments[0])
+        flip(disk, path(0), SENT[5])
+        for name in disk.names("index"):  # so that recovery reads the whole log
+            disk.remove(f"index/{name}")
+        slave = await two.slave(**SMALL)
+        assert slave.store.min_phy == SIZE
+        assert slave.lost_tail.former is None
+        assert log_of(disk)[segment_name(SIZE)] == log_of(disk_of(two, "a"))[segment_name(SIZE)]
+        assert not [name for name in disk.names("trmq") if name.startswith("tail-")]

@@ -9,12 +9,14 @@ from functools import partial
 
 import trio
 
+from trmq.broker.membership.failover.vote import configured_group
 from trmq.broker.membership.roles.slave_role import TABLE_BYTES_MAX
 from trmq.broker.state.process import BrokerProcess
 from trmq.errors import CorruptRecord, DiskFull, StoreMismatch
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.damage import Damaged, Place
 from trmq.log.commitlog.checked import PIECE_BYTES
+from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.mending.lost_files import restore_file
 from trmq.log.mending.note import read_note
@@ -39,7 +41,12 @@ ServeLog = Callable[[BrokerProcess, CommitLog, EpochList], Awaitable[None]]
 
 def has_members(broker: BrokerProcess) -> bool:
     """Whether other brokers may have a copy of this log."""
-    return broker.config.elects or broker.is_slave or has_had_slaves(broker.host.disk)
+    config = broker.config
+    if has_had_slaves(broker.host.disk):
+        return True
+    if config.enable_dleger_commit_log:
+        return len(configured_group(config).with_standbys) > 1
+    return config.elects or broker.is_slave
 
 
 @asynccontextmanager
@@ -83,6 +90,7 @@ async def repair_at_start(broker: BrokerProcess, serve: ServeLog, log: CommitLog
                 if not await _repair(repair, log, damaged.place, error):
                     return await _give_up_tail(broker, log, damaged.place, epochs)
                 has_repaired = True
+                at = max(at, log.min_phy)
     # Recovery has refused a record that is sound. Another attempt would do the same.
     if not has_repaired:
         raise error
@@ -99,12 +107,25 @@ async def _repair(repair: LogRepair, log: CommitLog, place: Place, error: Corrup
             refusals = await repair.attempt(place)
             if refusals is None:
                 return True
-            if any(copy.is_master and copy.verdict != "damaged" for copy in refusals):
+            verdict = next((copy.verdict for copy in refusals if copy.is_master), None)
+            # The group has deleted this segment, and the later ones may be a copy that it needs.
+            if verdict == "expired" and segment.end < log.max_phy:
+                await _drop_up_to(log, segment.end)
+                return True
+            if verdict not in (None, "damaged"):
                 return False
             if refusals and all(copy.verdict == "unable" for copy in refusals):
                 raise error
             repair.note_lasting(place)
         await trio.sleep(RETRY_S)
+
+
+async def _drop_up_to(log: CommitLog, end: int) -> None:
+    """Remove the segments below this log offset, as retention would."""
+    while log.min_phy < end:
+        dropped = log.drop_first()
+        logger.warning("%s is removed: the log is damaged there or later, and the master has deleted that part", dropped.path)
+        await log.disk.sync_all((), [folder for folder in (CHECKSUM_FOLDER, log.folder) if log.disk.is_folder(folder)])
 
 
 async def _give_up_tail(broker: BrokerProcess, log: CommitLog, place: Place, epochs: EpochList) -> int:
