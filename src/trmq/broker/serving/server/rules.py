@@ -15,7 +15,7 @@ Source: ref:features#5.2, #A1; `DefaultAuthorizationContextBuilder`. Upholds P-A
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import partial
+from functools import cache, partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -202,8 +202,12 @@ class _Field(NamedTuple):
     is_list: bool
 
 
+_fields_of = cache(msgspec.structs.fields)
+"""Each round of a broker builds the rules again, and msgspec would evaluate all annotations each time."""
+
+
 def _fields(header: type[msgspec.Struct]) -> Iterator[_Field]:
-    for field in msgspec.structs.fields(header):
+    for field in _fields_of(header):
         if field.name in FIELDS:
             others = TOPIC_SPELLINGS if field.name == "topic" and field.required else ()
             yield _Field(tuple({field.encode_name, *others}), FIELDS[field.name], field.required, field.name == "topic_list")
