@@ -123,6 +123,7 @@ SHELL_MODULES = {
     "log/service.py",
     "log/durability/checkpoint.py",
     "log/base/config_file.py",
+    "log/base/inventory.py",
     "relay/broker_ports.py",
     "relay/channel.py",
     "relay/copying.py",

@@ -37,6 +37,7 @@ from .membership.naming.unfinished import find_unfinished
 from .membership.roles.loading import refit_tables
 from .membership.roles.manual_roles import ManualRoles
 from .membership.roles.truncation import note_damage, truncate_log
+from .membership.small_files.running import check_small_files
 from .serving.reports.capacity import usages
 from .serving.server.ports import Ports
 from .serving.switching.forwarding import forwards
@@ -46,6 +47,7 @@ from .serving.upkeep.leftovers import Leftovers
 from .serving.upkeep.sweep import Sweep, may_sweep
 from .state.open_store import LoadedStore, OpenStore
 from .state.round import Role, Round
+from .tables.log.change_reader import PATH as POSITION_PATH
 from .tables.log.change_reader import ChangeReader
 from .tables.log.changes import log_topic
 
@@ -143,6 +145,7 @@ class Rounds:
                     await self._round(remoting, change)
                 first = False
             if broker.rounds.failure is None:
+                await check_small_files(self._opened)
                 await self._roles.save()
         # The disk has failed while the round was ending, so `_leave` has not raised the error.
         if broker.rounds.failure is not None:
@@ -292,6 +295,7 @@ def _new_roles(opened: OpenStore, latest_round: Latest[Round], nursery: trio.Nur
         from_apache=opened.last_stop.startswith("apache"),
     )
     nursery.start_soon(reader.run)
+    broker.inventory.rewriters[POSITION_PATH] = reader.write_again
     if opened.failover is None:
         return ManualRoles(opened, reader)
     return ElectedRoles(opened, latest_round, opened.failover, reader, nursery, remoting)

@@ -33,6 +33,7 @@ from .membership.failover.roles import prepare_store
 from .membership.failover.vote import broker_ids, configured_group, forget_vote
 from .membership.naming.addresses import find_own_ip
 from .membership.roles.loading import load_tables
+from .membership.small_files.at_start import keep_inventory, mend_small_files
 from .released import ReleasedBroker
 from .round import Rounds
 from .services.cluster.cluster_lookup import refuse_duplicate_broker
@@ -181,7 +182,7 @@ class Broker(BrokerProcess, ReleasedBroker):
 
     async def _attach(self, service: StoreService) -> OpenStore:
         """Make the parts for a store that was just opened, and put them in the place of the former store's. Raises `StoreMismatch`."""
-        group_file = GroupFile(service.store)
+        group_file = GroupFile(service.store, self.inventory)
         identity = load_identity(self.host)
         if warning := identity.renamed(self.config):
             logger.warning("%s", warning)
@@ -189,12 +190,15 @@ class Broker(BrokerProcess, ReleasedBroker):
             await forget_vote(self.host.disk)  # it may leave a marker, which `Failover` reads
         opened = OpenStore(self, service, group_file, identity)
         self.latest_store.value = opened
+        keep_inventory(opened)
         self.attach(service)
         return opened
 
     async def _open_and_serve(self) -> None:
         """Open the store, load the tables, serve rounds until the store must be closed, and close it."""
         await find_own_ip(self)
+        if not await unless(self.rounds.stopping, partial(mend_small_files, self)):
+            return
         drop_log = self.rounds.drops_log
         self.rounds.drops_log = False
         progress = ProgressLog(trio.current_time)

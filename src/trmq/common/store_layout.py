@@ -29,6 +29,7 @@ ROLE = "trmq/role.json"
 VOTE = "trmq/vote.json"
 TABLES_POSITION = "trmq/tables-position"
 OWN_CHECKPOINT = "trmq/checkpoint"
+INVENTORY = "trmq/inventory.json"
 TAILS = "trmq/tail-*.log"
 ASIDE_PREFIX = "aside-"
 """Begins the name of a folder into which resync or forget has moved parts. The date and the time follow."""
@@ -63,6 +64,17 @@ class Resync(Enum):
     KEEPS = auto()
 
 
+class Mend(Enum):
+    """Where a starting broker of a group gets a small file that is damaged. A running broker writes it again from memory."""
+
+    FROM_MEMBER = auto()
+    """It is a table, which each broker of the group has."""
+    FROM_COPY = auto()
+    """It is this broker's own, and the inventory has a copy."""
+    BY_OWNER = auto()
+    """The broker can start without it, and makes it again."""
+
+
 class Part(NamedTuple):
     """One kind of file or folder in a store. `path` may be a pattern."""
 
@@ -76,6 +88,10 @@ class Part(NamedTuple):
     """What follows if `trmq store forget` sets the part aside. Without this text, it takes the part only as a table."""
     shows_store: bool = False
     """A folder that has this part is a store, even without a log."""
+    mend: Mend | None = None
+    """Set for the small files that the inventory lists."""
+    is_sealed: bool = True
+    """Whether such a file ends with a checksum (`file_seal`)."""
 
     @property
     def paths(self) -> tuple[str, ...]:
@@ -103,27 +119,54 @@ PARTS = (
         Resync.MOVES,
         spare=TEMP,
         if_forgotten="the controller gives this broker a new id",
+        mend=Mend.FROM_COPY,
+        is_sealed=False,
     ),
     # --- the tables in Apache's formats
     Part(CONFIG, "the tables that Apache's broker has too", Backup.COPIES, Resync.KEEPS, shows_store=True),
-    Part(TOPICS, "topics", Backup.COPIES, Resync.KEEPS, spare=BAK),
-    Part("config/subscriptionGroup.json", "consumer groups", Backup.COPIES, Resync.KEEPS, spare=BAK),
-    Part("config/consumerOffset.json", "consumer offsets", Backup.COPIES, Resync.KEEPS, spare=BAK),
-    Part("config/delayOffset.json", "the progress of each delay level", Backup.COPIES, Resync.KEEPS, spare=BAK),
-    Part("config/topicQueueMapping.json", "the mappings of static topics", Backup.COPIES, Resync.KEEPS, spare=BAK),
-    Part("config/messageRequestMode.json", "which groups pop", Backup.COPIES, Resync.KEEPS, spare=BAK),
+    Part(TOPICS, "topics", Backup.COPIES, Resync.KEEPS, spare=BAK, mend=Mend.FROM_MEMBER),
+    Part("config/subscriptionGroup.json", "consumer groups", Backup.COPIES, Resync.KEEPS, spare=BAK, mend=Mend.FROM_MEMBER),
+    Part("config/consumerOffset.json", "consumer offsets", Backup.COPIES, Resync.KEEPS, spare=BAK, mend=Mend.FROM_MEMBER),
+    Part("config/delayOffset.json", "the progress of each delay level", Backup.COPIES, Resync.KEEPS, spare=BAK, mend=Mend.FROM_MEMBER),
+    Part("config/topicQueueMapping.json", "the mappings of static topics", Backup.COPIES, Resync.KEEPS, spare=BAK, mend=Mend.FROM_MEMBER),
+    Part("config/messageRequestMode.json", "which groups pop", Backup.COPIES, Resync.KEEPS, spare=BAK, mend=Mend.FROM_MEMBER),
     Part("config/timercheck", "the progress of timers, for Apache's broker", Backup.COPIES, Resync.KEEPS),
     # --- trmq's own tables
     Part(OWN, "trmq's own files", Backup.COPIES, Resync.MOVES),
-    Part(TABLES_POSITION, "up to where the tables have the log's changes", Backup.COPIES_FIRST, Resync.MOVES),
-    Part("trmq/topic-changes.json", "the changes since the topics were saved", Backup.COPIES_FIRST, Resync.KEEPS, spare=BAK),
-    Part("trmq/offset-changes.json", "the changes since the offsets were saved", Backup.COPIES_FIRST, Resync.KEEPS, spare=BAK),
-    Part("trmq/updated-config.json", "the keys that admin commands have changed", Backup.COPIES, Resync.KEEPS, spare=BAK),
-    Part(ROLE, "the store's broker and its last role", Backup.COPIES, Resync.KEEPS, spare=BAK),
-    Part("trmq/users.json", "users and their policies", Backup.COPIES, Resync.MOVES, spare=BAK),
-    Part("trmq/divergences.json", "where consumers may have read another log", Backup.COPIES, Resync.MOVES, spare=BAK),
-    Part("trmq/clock.json", "the broker group's clock", Backup.COPIES, Resync.MOVES, spare=BAK),
-    Part("trmq/pop-database", "the state of kvStore that the offsets include", Backup.COPIES, Resync.MOVES),
+    Part(TABLES_POSITION, "up to where the tables have the log's changes", Backup.COPIES_FIRST, Resync.MOVES, mend=Mend.BY_OWNER),
+    Part(
+        "trmq/topic-changes.json",
+        "the changes since the topics were saved",
+        Backup.COPIES_FIRST,
+        Resync.KEEPS,
+        spare=BAK,
+        mend=Mend.FROM_MEMBER,
+    ),
+    Part(
+        "trmq/offset-changes.json",
+        "the changes since the offsets were saved",
+        Backup.COPIES_FIRST,
+        Resync.KEEPS,
+        spare=BAK,
+        mend=Mend.FROM_MEMBER,
+    ),
+    Part(
+        "trmq/updated-config.json", "the keys that admin commands have changed", Backup.COPIES, Resync.KEEPS, spare=BAK, mend=Mend.FROM_COPY
+    ),
+    Part(ROLE, "the store's broker and its last role", Backup.COPIES, Resync.KEEPS, spare=BAK, mend=Mend.FROM_COPY),
+    Part("trmq/users.json", "users and their policies", Backup.COPIES, Resync.MOVES, spare=BAK, mend=Mend.FROM_MEMBER),
+    Part(
+        "trmq/divergences.json", "where consumers may have read another log", Backup.COPIES, Resync.MOVES, spare=BAK, mend=Mend.FROM_MEMBER
+    ),
+    Part("trmq/clock.json", "the broker group's clock", Backup.COPIES, Resync.MOVES, spare=BAK, mend=Mend.BY_OWNER),
+    Part(
+        "trmq/pop-database",
+        "the state of kvStore that the offsets include",
+        Backup.COPIES,
+        Resync.MOVES,
+        mend=Mend.FROM_COPY,
+        is_sealed=False,
+    ),
     Part(
         "trmq/deleted-topics.json",
         "where the log ended at each deletion or purge",
@@ -131,6 +174,7 @@ PARTS = (
         Resync.MOVES,
         spare=BAK,
         if_forgotten="recently deleted topics and purged messages may return",
+        mend=Mend.FROM_MEMBER,
     ),
     # --- trmq's files about the log
     Part(
@@ -152,8 +196,10 @@ PARTS = (
         Backup.COPIES,
         Resync.MOVES,
         if_forgotten="the broker gives up the damaged records, and can be elected without them",
+        mend=Mend.FROM_COPY,
     ),
     # --- trmq's files about the disk
+    Part(INVENTORY, "which small files the store must have, and copies of some", Backup.SKIPS, Resync.MOVES),
     Part("trmq/abort", "the room for `abort` while no broker runs", Backup.COPIES, Resync.MOVES),
     Part("trmq/reserve", "room for an election on a full disk", Backup.SKIPS, Resync.MOVES),
     Part("trmq/unreadable", "the last read that the disk has refused", Backup.SKIPS, Resync.MOVES),
@@ -164,6 +210,7 @@ PARTS = (
         Backup.SKIPS,
         Resync.MOVES,
         if_forgotten="the voter joins again when all others are reachable",
+        mend=Mend.BY_OWNER,
     ),
     Part(
         "trmq/group.json",
@@ -171,9 +218,10 @@ PARTS = (
         Backup.SKIPS,
         Resync.MOVES,
         if_forgotten="the broker forgets its slaves, and gives up the older records that its log lacks",
+        mend=Mend.FROM_COPY,
     ),
-    Part("trmq/committed.json", "the place of a committed record", Backup.SKIPS, Resync.MOVES),
-    Part("trmq/newcomer", "marks a log from other elections", Backup.SKIPS, Resync.MOVES),
+    Part("trmq/committed.json", "the place of a committed record", Backup.SKIPS, Resync.MOVES, mend=Mend.BY_OWNER),
+    Part("trmq/newcomer", "marks a log from other elections", Backup.SKIPS, Resync.MOVES, mend=Mend.FROM_COPY, is_sealed=False),
     Part("trmq/rebooted", "marks a log that may have lost its tail", Backup.SKIPS, Resync.MOVES),
     Part("trmq/epochs", "a file of earlier releases, which nothing reads", Backup.COPIES, Resync.MOVES),
     Part(
@@ -183,6 +231,8 @@ PARTS = (
         Resync.MOVES,
         spare=BAK,
         if_forgotten="the broker no longer knows which master wrote which part of its log",
+        mend=Mend.FROM_COPY,
+        is_sealed=False,
     ),
     # --- the other servers of `trmq serve`
     Part(NAMESRV, "the files of the name server in the broker's process", Backup.COPIES, Resync.KEEPS),

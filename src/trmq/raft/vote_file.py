@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 import msgspec
 
+from trmq.common.file_seal import sealed
 from trmq.errors import StoreMismatch
 from trmq.host import Address, Disk
 from trmq.runtime.durable_file import replace_file, sync_name
@@ -111,6 +112,6 @@ class VoteFile:
             passed=self._passed,
             configured_standbys=group.standbys,
         )
-        await replace_file(self._disk, self._path, msgspec.json.encode(content))
+        await replace_file(self._disk, self._path, sealed(msgspec.json.encode(content)))
         self._has_floor = vote.floor is not None
         self.saved_view = view

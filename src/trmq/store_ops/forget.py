@@ -12,11 +12,12 @@ from pathlib import Path
 import msgspec
 import trio
 
-from trmq.common.store_layout import ASIDE_PREFIX, MIXED_FOLDERS, PARTS, SPARE_ENDINGS
+from trmq.common.store_layout import ASIDE_PREFIX, INVENTORY, MIXED_FOLDERS, PARTS, SPARE_ENDINGS
 from trmq.config import updates
 from trmq.errors import ConfigError
 from trmq.log.base.config_file import load_json_text, persist
 from trmq.real_host import RealDisk
+from trmq.runtime.durable_file import remove_file
 
 from .aside import set_aside
 
@@ -72,6 +73,9 @@ class ForgetPlan:
         aside = f"{ASIDE_PREFIX}{now:%Y%m%d-%H%M%S-%f}"
         # A file comes twice if the operator has named both a part and its spare file.
         moves = dict.fromkeys(name for names in self._files.values() for name in names)
+        # The inventory goes first. Otherwise the next start would take the forgotten files for damage, and bring them back.
+        if self._files or self._settings:
+            trio.run(remove_file, self._disk, INVENTORY)
         set_aside(self._disk, self._store, moves, aside, note=note)
         return self._store / aside
 

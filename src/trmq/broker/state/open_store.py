@@ -213,7 +213,7 @@ class OpenStore:
         """Make the state of the elections, from what the last stop may have taken from the log."""
         loss = loss_at_start(self.identity, self.last_stop, self.broker.host.boot_id, sync_flush=self.store.config.sync_flush)
         self.identity.catches_up = loss is not Loss.NOTHING  # saved with the new boot id, before a port is opened
-        return Failover(self.store, self.replica, self.broker.rounds.restart_role, loss)
+        return Failover(self.store, self.replica, self.broker.rounds.restart_role, loss, self.broker.inventory)
 
     # --- for handlers and roles
 

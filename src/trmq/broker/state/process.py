@@ -41,6 +41,7 @@ from trmq.broker.tables.deletion import DeletedTopics
 from trmq.broker.tables.divergences import Divergences
 from trmq.broker.tables.forced_tails import ForcedTails
 from trmq.broker.tables.groups import GroupTable
+from trmq.broker.tables.inspection import Inspection
 from trmq.broker.tables.metadata import Metadata
 from trmq.broker.tables.offset_writer import OffsetWriter
 from trmq.broker.tables.offsets import OffsetTable
@@ -54,7 +55,7 @@ from trmq.config.updates import Update
 from trmq.errors import ConfigError
 from trmq.host import Address, Host
 from trmq.log import StoreService
-from trmq.log.base.config_file import load_json_text
+from trmq.log.base.inventory import Inventory
 from trmq.message import CLUSTER, MSG_REGION, READ, TRACE_ON, WRITE, encode_host, encode_properties
 from trmq.remoting import Budget, Connection
 from trmq.remoting.local import LocalPort
@@ -112,6 +113,7 @@ class BrokerProcess:
     rounds: Transitions
     reserve: Reserve
     damage: DamageReport
+    inventory: Inventory
     lost_tail: LostTail
     forced_tails: OnceStoreIsLoaded[ForcedTails]
 
@@ -182,12 +184,14 @@ class BrokerProcess:
         self._service: StoreService | None = None
         """Of the store that was opened last. None before the first."""
         self.damage = DamageReport(lambda: host.uptime_ms() / 1000)
+        self.inventory = Inventory(host.disk, self.damage)
+        found = Inspection(host.disk, config)
         self.zone = zone
         self.budget = budget
         self.group_count = group_count
         self.local_port = LocalPort(lambda: self.public_address) if config.grpc_server_port >= 0 or config.definitions_file else None
         self.configured = Loaded(config, dict.fromkeys(attributes(BrokerConfig), "default") | dict(origins or {}), ())
-        self.updates = UpdateTable(self.configured, load_json_text(host.disk, updates.PATH), self.now_ms, self._updates_changed)
+        self.updates = UpdateTable(self.configured, found.sound_text(updates.PATH), self.now_ms, self._updates_changed)
         if (problem := self.updates.config_at_start.role_problem) is not None:
             raise ConfigError(f"{problem}. {ROLE_FROM_UPDATE}")
         config = self.updates.config_at_start.resolved(host.name, host.local_ip())
@@ -196,7 +200,7 @@ class BrokerProcess:
         self.own_ip = fixed_ip(config.broker_ip1) or self.host.local_ip()
         self.rounds = Transitions()
         self.reserve = Reserve(self.host, self.rounds)
-        self.lost_tail = LostTail(host.disk)
+        self.lost_tail = LostTail(host.disk, self.inventory, found.lost_tail())
         self.forced_tails = ForcedTails(host.disk)
         self.on_topics = lambda: None
         self._make_tables(config)
@@ -205,7 +209,7 @@ class BrokerProcess:
 
     def _make_tables(self, config: BrokerConfig) -> None:
         """Make the tables and register their files. They are loaded and copied in the order in which they are added here."""
-        self.metadata = Metadata(self.host.disk, self._flush_log)
+        self.metadata = Metadata(self.host.disk, self._flush_log, self.inventory)
         self.tables = Tables(self.metadata)
         self.tables.add(self.updates)
         self.users = self.tables.add(UserTable(config, partial(self.metadata.mark, users.PATH)))

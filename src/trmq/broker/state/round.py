@@ -51,6 +51,9 @@ class Role(Protocol):
     def clean_as_slave(self) -> WhileRoundServes[Callable[[], Awaitable[None]]] | None:
         """A slave removes unused topics with this function, because only its master knows which topics are unused. None on a master."""
 
+    def tables_below(self) -> str:
+        """The log offset below which the tables have each change, as text. "" if another broker must not mend its tables from them."""
+
     def handlers(self) -> RoleHandlers:
         """The handler of each request. A role whose handlers change during its round passes the new ones to `use_handlers`."""
 

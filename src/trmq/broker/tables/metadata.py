@@ -13,14 +13,18 @@ writes, not one each. A failed disk stops the broker; on a full one the tables s
 from __future__ import annotations
 
 import logging
+import zlib
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import closing
 from typing import Protocol
 
 import trio
 
 from trmq.broker.base.turns import gathered
+from trmq.common.file_seal import seal_of
 from trmq.errors import DiskFull, RemoteProtocolError
 from trmq.host import Disk
+from trmq.log.base.inventory import Inventory, is_copied
 from trmq.runtime.durable_file import Replacement
 from trmq.runtime.signals import Signal
 from trmq.runtime.watermark import Watermark
@@ -52,8 +56,9 @@ class Metadata:
     until all changes up to its own are durable.
     """
 
-    def __init__(self, disk: Disk, flush_log: Callable[[], Awaitable[object]]) -> None:
+    def __init__(self, disk: Disk, flush_log: Callable[[], Awaitable[object]], inventory: Inventory | None = None) -> None:
         self._disk = disk
+        self.inventory = inventory or Inventory(disk)
         self._flush_log = flush_log
         self._encoders: dict[str, Callable[[], Iterable[bytes]]] = {}
         self._supplements: dict[str, Supplement] = {}
@@ -116,6 +121,12 @@ class Metadata:
         self._marked.set()
         if self.on_mark is not None:
             self.on_mark(path)
+
+    def mark_whole(self, path: str) -> None:
+        """Like `mark`, for a table with a damaged file. A supplement is not enough then."""
+        self._as_encoded.discard(path)
+        self.whole.discard(path)
+        self.mark(path)
 
     def is_marked(self, path: str) -> bool:
         """Whether this table waits for a write.
@@ -221,17 +232,24 @@ class Metadata:
         self.whole.add(path)
 
     async def _replace(self, path: str, encode: Callable[[], Iterable[bytes]]) -> None:
-        """Encode a file in steps, flush the log, and then put the new file in place. The former file becomes the `.bak`."""
+        """Encode a file in steps, flush the log, and then seal the new file and put it in place. The former file becomes the `.bak`."""
         await self._disk.ready()  # until a write would probably not block the event loop
-        fresh = Replacement(self._disk, path, backup=True)
-        try:
-            for piece in gathered(encode()):
-                fresh.write(piece)
-                await trio.lowlevel.checkpoint()
-            await self._log_is_durable()
-            await fresh.finish()
-        finally:
-            fresh.close()
+        async with self.inventory.holding(path):
+            with closing(Replacement(self._disk, path, backup=True)) as fresh:
+                crc = 0
+                kept = bytearray()
+                for piece in gathered(encode()):
+                    fresh.write(piece)
+                    crc = zlib.crc32(piece, crc)
+                    if is_copied(path):
+                        kept += piece
+                    await trio.lowlevel.checkpoint()
+                await self._log_is_durable()
+                fresh.write(seal_of(crc))
+                content = bytes(kept) + seal_of(crc)
+                with self.inventory.renaming(path, content):
+                    await fresh.finish()
+            await self.inventory.written(path, content)
 
     async def _log_is_durable(self) -> None:
         """Flush the log. The encoded table refers to nothing beyond its current end."""

@@ -13,6 +13,7 @@ import re
 
 import msgspec
 
+from trmq.common.file_seal import sealed
 from trmq.common.remedies import forget, forget_table
 from trmq.errors import StoreMismatch, Unreadable
 from trmq.host import Disk
@@ -85,8 +86,8 @@ def _read(disk: Disk, path: str) -> bytes | None:
 
 
 async def persist(disk: Disk, path: str, data: bytes) -> None:
-    """Replace a file that `load_json_text` reads, and keep the old content as its `.bak`. Raises `DiskFull` or `DiskFailed`."""
-    await replace_file(disk, path, data, backup=True)
+    """Seal and replace a file that `load_json_text` reads, and keep the old content as its `.bak`. Raises `DiskFull` or `DiskFailed`."""
+    await replace_file(disk, path, sealed(data), backup=True)
 
 
 def _is_json_object(text: bytes) -> bool:

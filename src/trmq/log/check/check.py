@@ -23,6 +23,7 @@ from trmq.host import Disk, File
 from trmq.log.check.check_checksums import ChecksumCheck
 from trmq.log.check.check_index import IndexCheck
 from trmq.log.check.check_queues import QueueCheck
+from trmq.log.check.check_seals import check_seals
 from trmq.log.check.report import CheckReport, Progress
 from trmq.message import BORN_HOST_V6, HOSTS_V6, STORE_HOST_V6
 
@@ -70,6 +71,7 @@ def check_store(
         report.add("info", "not-stopped", ABORT, None, "the store was not stopped cleanly, or a broker is running on it")
     log = LogCheck(disk, commit_log, report, progress)
     topics = check_config(disk, report)
+    check_seals(disk, report)
     queues = QueueCheck(disk, report, topics, clean=facts["clean"], min_phy=log.min_phy)
     index = IndexCheck(disk, report, index_layout, clean=facts["clean"], keys_max=keys_max)
     last_ms = 0

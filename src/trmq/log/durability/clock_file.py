@@ -13,10 +13,12 @@ from contextlib import suppress
 import msgspec
 import trio
 
+from trmq.common.file_seal import sealed
 from trmq.errors import StoreMismatch
 from trmq.host import Host
 from trmq.log.base.clock import Corrections, GroupClock, Step, fitted
-from trmq.log.base.config_file import load_json_text, persist
+from trmq.log.base.config_file import load_json_text
+from trmq.log.base.inventory import Inventory
 from trmq.log.store import Store
 
 PATH = "trmq/clock.json"
@@ -44,6 +46,8 @@ class ClockFile:
         self._host = host
         self._store = store
         self._writing = trio.Lock()
+        self.inventory = Inventory(host.disk)
+        """A broker puts its own here."""
         uptime_ms = host.uptime_ms  # unlike Trio's clock, it goes on while the machine sleeps
         self.clock = GroupClock(host.wall_ms, lambda: uptime_ms() / 1000)
         self._saved = Saved()
@@ -89,4 +93,4 @@ class ClockFile:
         clock = self.clock
         async with self._writing:
             saved = Saved(clock.now_ms(), host.boot_id, host.uptime_ms(), clock.doubt, clock.corrections, clock.stops)
-            await persist(host.disk, PATH, msgspec.json.encode(saved))
+            await self.inventory.replace(PATH, sealed(msgspec.json.encode(saved)), backup=True)

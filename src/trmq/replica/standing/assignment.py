@@ -26,11 +26,12 @@ import trio
 from trmq.errors import ConfigError, DiskFull, StoreMismatch, Unreadable
 from trmq.host import Disk
 from trmq.log import Store
+from trmq.log.base.inventory import Inventory
 from trmq.replica.commit import CommitRule
 from trmq.replica.epoch_session import common_end
 from trmq.replica.epochs import Epoch, EpochList
 from trmq.replica.slave_session import CannotFollow
-from trmq.runtime.durable_file import read_file, remove_file, replace_file
+from trmq.runtime.durable_file import read_file, remove_file
 from trmq.runtime.signals import Signal
 from trmq.wire.bodies.sites import SiteState
 
@@ -118,8 +119,11 @@ class Failover:
     elector: Elector
     """Set before the first round."""
 
-    def __init__(self, store: Store, replica: ReplicaState, end_round: Callable[[], None], loss: Loss) -> None:
+    def __init__(
+        self, store: Store, replica: ReplicaState, end_round: Callable[[], None], loss: Loss, inventory: Inventory | None = None
+    ) -> None:
         self._store = store
+        self._inventory = inventory or Inventory(store.disk)
         self._end_round = end_round
         self.replica = replica
         self.own_id = 0
@@ -130,7 +134,7 @@ class Failover:
         """The assignment with which the present round began."""
         self.epochs = _load(store.disk)
         """Always durable. A slave's list is its master's, so it can name epochs beyond the slave's log."""
-        self.marks = CommittedMarks(store, lambda phy: self.epochs.at(phy).number, self.committed)
+        self.marks = CommittedMarks(store, lambda phy: self.epochs.at(phy).number, self.committed, self._inventory)
         self.spent_epoch = self.epochs.last_number
         """This broker must not become the master of this epoch or an earlier one. It may have lost records that it wrote there. It would
         write others at their offsets, and a slave that has the lost ones could not tell the two logs apart."""
@@ -284,12 +288,12 @@ class Failover:
         # The log has epochs, which this controller has not given out: the group comes from a vote, or from a controller that is lost.
         has_epochs = self.position()[0] > 0
         if has_epochs and not self.replica.holds(Condition.NEWCOMER):
-            await replace_file(self._store.disk, NEWCOMER_PATH, b"")
+            await self._inventory.replace(NEWCOMER_PATH, b"")
             self.replica.became_newcomer()
 
     async def _unmark_newcomer(self) -> None:
         if self.replica.holds(Condition.NEWCOMER):
-            await remove_file(self._store.disk, NEWCOMER_PATH)
+            await self._inventory.remove(NEWCOMER_PATH)
             self.replica.joined_group()
 
     # --- epochs
@@ -350,7 +354,7 @@ class Failover:
         return epochs
 
     async def _save(self, epochs: EpochList) -> None:
-        await replace_file(self._store.disk, PATH, epochs.encode())
+        await self._inventory.replace(PATH, epochs.encode())
         self.epochs = epochs
 
 

@@ -17,9 +17,11 @@ from contextlib import suppress
 import msgspec
 import trio
 
+from trmq.common.file_seal import sealed
 from trmq.errors import DiskFull, Unreadable
 from trmq.log import Store, StoreService
-from trmq.runtime.durable_file import read_file, replace_file
+from trmq.log.base.inventory import Inventory
+from trmq.runtime.durable_file import read_file
 from trmq.runtime.signals import Signal
 
 PATH = "trmq/committed.json"
@@ -45,7 +47,11 @@ class CommittedMarks:
     It lives as long as the store is open. `committed` gives the end of the committed log, as far as this broker knows it.
     """
 
-    def __init__(self, store: Store, epoch_at: Callable[[int], int], committed: Callable[[], int]) -> None:
+    def __init__(
+        self, store: Store, epoch_at: Callable[[int], int], committed: Callable[[], int], inventory: Inventory | None = None
+    ) -> None:
+        self._inventory = inventory or Inventory(store.disk)
+        self._inventory.rewriters[PATH] = self._write_again
         self._store = store
         self._epoch_at = epoch_at
         self._committed = committed
@@ -94,5 +100,12 @@ class CommittedMarks:
             if (mark := self.newest()) is not None and mark != self._saved:
                 await service.flushed.reach(mark.phy + 1)
                 with suppress(DiskFull):
-                    await replace_file(self._store.disk, PATH, msgspec.json.encode(mark))
+                    await self._write(mark)
                     self._saved = mark
+
+    async def _write(self, mark: Mark) -> None:
+        await self._inventory.replace(PATH, sealed(msgspec.json.encode(mark)))
+
+    async def _write_again(self) -> None:
+        """Replace a damaged file. Without a saved mark, it gets one that names no record."""
+        await self._write(self._saved or Mark(0, -1))

@@ -23,10 +23,12 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
+from trmq.common.file_seal import sealed
 from trmq.common.remedies import forget
 from trmq.errors import DiskFull, StoreMismatch, Unreadable
 from trmq.log import Store
-from trmq.runtime.durable_file import read_file, replace_file
+from trmq.log.base.inventory import Inventory
+from trmq.runtime.durable_file import read_file
 
 PATH = "trmq/group.json"
 GIVE_UP = f"to give them up, stop all brokers of the group and {forget(PATH)} on each"
@@ -50,7 +52,8 @@ class GroupFile:
     It lives as long as the store is open. Raises `StoreMismatch` if the file is damaged.
     """
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, inventory: Inventory | None = None) -> None:
+        self._inventory = inventory or Inventory(store.disk)
         self._store = store
         self._writing = trio.Lock()
         self._handed_over = False
@@ -161,5 +164,5 @@ class GroupFile:
             async with self._writing:
                 with suppress(DiskFull):
                     if (known := self.known) != self._saved:
-                        await replace_file(self._store.disk, PATH, msgspec.json.encode(known))
+                        await self._inventory.replace(PATH, sealed(msgspec.json.encode(known)))
                         self._saved = known

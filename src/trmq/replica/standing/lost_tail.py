@@ -10,10 +10,13 @@ from __future__ import annotations
 
 import msgspec
 
+from trmq.common.file_seal import sealed
 from trmq.common.remedies import forget
 from trmq.errors import StoreMismatch, Unreadable
 from trmq.host import Disk
-from trmq.runtime.durable_file import read_file, remove_file, replace_file
+from trmq.log.base.inventory import Inventory
+from trmq.replica.quorum import EVERYTHING
+from trmq.runtime.durable_file import read_file
 
 PATH = "trmq/lost.json"
 GIVE_UP = f"to give those records up, stop this broker and {forget(PATH)}"
@@ -26,20 +29,25 @@ class FormerEnd(msgspec.Struct, frozen=True, order=True):
     end: int
 
 
+UNKNOWN_END = FormerEnd(0, EVERYTHING)
+"""Stands for an end that is not known any more. The log is complete when it has all that a master has."""
+
+
 class LostTail:
     """Whether this broker lacks a tail of its log, as `PATH` says. The constructor raises `StoreMismatch` if the file is damaged.
 
     The order of calls is `note`, then `save` before the log is truncated, and `forget` when the records are no longer missing.
+    `stand_in` is read in the place of a damaged file.
     """
 
-    def __init__(self, disk: Disk) -> None:
-        self._disk = disk
+    def __init__(self, disk: Disk, inventory: Inventory | None = None, stand_in: bytes | None = None) -> None:
+        self._inventory = inventory or Inventory(disk)
         self.former: FormerEnd | None = None
         """The end that the log had. None while the log lacks nothing."""
         self.damaged_at: int | None = None
         """The offset of the damage, while the log is not truncated yet."""
         try:
-            if (content := read_file(disk, PATH)) is not None:
+            if (content := stand_in or read_file(disk, PATH)) is not None:
                 self.former = msgspec.json.decode(content, type=FormerEnd)
         except (ValueError, Unreadable) as error:
             raise StoreMismatch(f"{PATH} in the store cannot be read ({error}): run `trmq store resync` on this store") from None
@@ -65,9 +73,9 @@ class LostTail:
 
     async def save(self) -> None:
         """Make the noted loss durable. Raises `DiskFull`."""
-        await replace_file(self._disk, PATH, msgspec.json.encode(self.former))
+        await self._inventory.replace(PATH, sealed(msgspec.json.encode(self.former)))
 
     async def forget(self) -> None:
         """Remove the file durably. The loss then no longer keeps this broker from becoming the master."""
-        await remove_file(self._disk, PATH)
+        await self._inventory.remove(PATH)
         self.former = self.damaged_at = None

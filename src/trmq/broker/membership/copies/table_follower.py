@@ -119,6 +119,8 @@ class TableFollower:
         """The log offset below which the records are applied."""
         self.lacking = set(self._followed)
         """The tables without a snapshot of the present or the last link."""
+        self.has_copied_all = False
+        """Each table has had a snapshot in this round."""
         self._linked_at = -inf
         # The saved users and rights may come from a snapshot that is newer than this log. Old records must not replace them.
         self._hold(table for table in self._tables if table.decides_access)
@@ -298,6 +300,7 @@ class TableFollower:
         if link != self._source.link:
             raise ConnectionLost("the link to that master has ended", definite=True)
         self.lacking.discard(table.path)
+        self.has_copied_all |= not self.lacking
         self._release(table.path)
         await self._on_copied(table.path)
 

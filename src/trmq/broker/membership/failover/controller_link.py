@@ -40,7 +40,7 @@ from trmq.replica.standing.identity import CLEAN
 from trmq.replica.standing.replica_state import Permission
 from trmq.replica.sync_state_set import SyncStateSet
 from trmq.route.controller_client import ControllerClient
-from trmq.runtime.durable_file import remove_file
+from trmq.runtime.durable_file import read_file, remove_file
 from trmq.runtime.signals import Broadcast
 from trmq.wire.bodies import controller as bodies
 from trmq.wire.bodies import decode_body, encode_body
@@ -465,6 +465,7 @@ class ControllerLink(ControllerSession):
                 self._complain(f"this new broker waits for an id from the controller: {error}")
                 await trio.sleep(self._config.broker_heartbeat_interval / 1000)
         await remove_file(disk, CLAIM_PATH)  # a kill may have left it, and it would bring this id back to an emptied store
+        await broker.inventory.written(PATH, read_file(disk, PATH) or b"")
         self._was_slave = opened.identity.role == "SLAVE" and opened.store.max_phy > 0
         self._was_member = opened.store.max_phy > 0 or not opened.group_file.is_empty
         # A master that has stopped cleanly has the group's whole log. After any other past, another store may have a better one.

@@ -122,6 +122,7 @@ class GroupVote:
         """The election's deadline as `_decline_while_starting` has last set it. Each deadline is delayed only once."""
         failover.sites = self._switch = SiteSwitch(opened, latest_round, failover, self._election, self._voters, self)
         self._note_sites()
+        broker.inventory.rewriters[PATH] = self._write_again
 
     def on_loss(self) -> None:
         """Tell the election if the log has lost a damaged tail.
@@ -262,13 +263,20 @@ class GroupVote:
                 await self._flush_for(vote)
                 self._vote = vote
                 self._broker.reserve.lend_for_vote()
-                return await self._file.save(vote, view)
+                async with self._broker.inventory.holding(PATH):
+                    await self._file.save(vote, view)
+                    return await self._broker.inventory.written(PATH)
             except DiskFull as error:
                 self._failover.problem = f"this voter cannot save its vote: {error}"
                 await trio.sleep(FULL_DISK_S)
                 # The term of a forced switch must not be saved beside the voters that it has replaced.
                 vote = self._election.ready().vote or vote
                 view = self._voters.view
+
+    async def _write_again(self) -> None:
+        """Have the next turn save the vote again, because its file is damaged."""
+        self._file.saved_view = None
+        self._failover.wake.set()
 
     async def save_now(self) -> None:
         """Wake the loop, and return when the present roster or a newer one is durable."""

@@ -22,6 +22,7 @@ import msgspec
 from trmq.broker.base.turns import finished
 from trmq.broker.features.delay import service as delay
 from trmq.broker.features.pop.apache_database import expect_pops, take_over_pops
+from trmq.broker.membership.small_files.replay import replay_into_mended
 from trmq.broker.serving.positions.divergence import adopt_earlier_releases_doubt, note_new_master
 from trmq.broker.serving.upkeep.removed_queues import inferred_removals, unlisted_queues
 from trmq.broker.serving.upkeep.topic_removal import end_with_log
@@ -53,6 +54,8 @@ async def load_tables(opened: OpenStore) -> LoadedStore | None:
     if from_apache:
         await expect_pops(broker.host.disk)
     _read_files(broker)
+    has_foreign_offsets = offsets.PATH in broker.inventory.listed.replay_from  # their source may have a longer log
+    await replay_into_mended(opened)
     await adopt_earlier_releases_doubt(opened)
     if had_topics and (from_apache or not opened.identity.notes_removals):
         changed_ms = broker.topics.version.timestamp
@@ -63,9 +66,11 @@ async def load_tables(opened: OpenStore) -> LoadedStore | None:
         return None
     await _fit_topics(opened, adopt=not had_topics or how not in ("clean", "new"))
     succeeds_apache = broker.topics.copied is not None and not broker.is_slave  # Apache's offsets can be beyond its own queues
-    await _lower_offsets(opened, "all" if how == "trmq" and opened.identity.offsets_follow_log and not succeeds_apache else "none")
+    follow_log = how == "trmq" and opened.identity.offsets_follow_log and not succeeds_apache and not has_foreign_offsets
+    await _lower_offsets(opened, "all" if follow_log else "none")
     await take_over_pops(opened.store, broker.offsets, broker.metadata, from_apache=from_apache)
     await _save_delay(opened)
+    await broker.inventory.take_stock()
     _warn_of_replaced(opened)
     broker.guard.warn_of_idle_policies()
     if not broker.is_slave:

@@ -10,7 +10,8 @@ from contextlib import suppress
 
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.round import Round
-from trmq.broker.tables.log.change_reader import ChangeReader, forget_position
+from trmq.broker.tables.log.change_reader import PATH as POSITION_PATH
+from trmq.broker.tables.log.change_reader import ChangeReader
 from trmq.errors import DiskFull
 
 from .loading import refit_tables
@@ -41,7 +42,7 @@ class ManualRoles:
             await reader.fit_to_log()
         except DiskFull:  # the broker must start all the same; without the file, the next start goes on at the log's end
             with suppress(DiskFull):
-                await forget_position(broker.host.disk)
+                await broker.inventory.remove(POSITION_PATH)
         before = reader.position
         await reader.apply(opened.store.max_phy, opened.deletion_copy().forget, only_deletions=opened.identity.was_master)
         # The log may end between the removal of an entry and that of its messages. And a start trusts the offsets that are saved next.

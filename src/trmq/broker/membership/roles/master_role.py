@@ -79,13 +79,18 @@ class MasterRole(ABC):
         """A slave has come or gone: compare the clocks soon, and note the slaves in the group file."""
         self._opened.clock_keeper.compare_soon()
         self._opened.group_file.note_slaves(self._replication.replicas.present)
-        if self._opened.group_file.unsaved:
-            self._unsaved.set()
+        if not self._broker.config.namesrv_addresses:
+            self._broker.inventory.note_members(slave.address for slave in self.master.sessions.admitted())
+        self._unsaved.set()
 
     async def _keep_group_file(self) -> None:
         while True:
             await self._opened.group_file.save()
+            await self._broker.inventory.save()
             await self._unsaved.wait()
+
+    def tables_below(self) -> str:
+        return str(self._reader.position) if self._opened.replica.may(Permission.SERVE_AS_MASTER) else ""
 
     def handlers(self) -> RoleHandlers:
         return self._working_handlers() if self._refusal is None else RoleHandlers(handlers(self._refusal), accepts_sends=False)

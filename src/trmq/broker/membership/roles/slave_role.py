@@ -128,6 +128,11 @@ class SlaveRole:
         round_.replication.slave = self.slave
         round_.opened.system_queues[self._reader.topic] = lambda queue_id, max_offset: self.tables.arrival.set()
 
+    def tables_below(self) -> str:
+        # A new slave has its first records before its first snapshots.
+        is_new = self._opened.last_stop == "new" and not self.tables.has_copied_all
+        return "" if is_new else str(self._reader.position)
+
     def handlers(self) -> RoleHandlers:
         by_code = handlers(as_slave)
         for code, handler in by_code.items():

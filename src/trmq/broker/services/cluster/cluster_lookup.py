@@ -87,7 +87,7 @@ async def has_run(client: RemotingClient, config: BrokerConfig) -> bool:
         if group is not None and group.cluster == config.broker_cluster_name:
             found.append(not group.broker_addrs)
             for address in group.broker_addrs.values():
-                found.append((await _runtime_info(client, address)).get("commitLogMaxOffset") != "0")
+                found.append((await runtime_of(client, address)).get("commitLogMaxOffset") != "0")
 
     async with trio.open_nursery() as nursery:
         for name_server in config.namesrv_addresses:
@@ -103,7 +103,7 @@ async def member_runtimes(client: RemotingClient, config: BrokerConfig) -> dict[
         group = info.broker_addr_table.get(config.broker_name) if info is not None else None
         if group is not None and group.cluster == config.broker_cluster_name:
             addresses.update(group.broker_addrs.values())
-    return {address: await _runtime_info(client, address) for address in sorted(addresses)}
+    return {address: await runtime_of(client, address) for address in sorted(addresses)}
 
 
 async def broker_config(client: RemotingClient, address: str) -> dict[str, str]:
@@ -171,12 +171,12 @@ async def vacant(client: RemotingClient, config: BrokerConfig, own: str) -> bool
 async def _state_version(client: RemotingClient, address: str) -> int:
     """The state version of the master at an address. -1 if it does not answer or is an Apache broker."""
     try:
-        return int((await _runtime_info(client, address)).get("haReign", "-1"))
+        return int((await runtime_of(client, address)).get("haReign", "-1"))
     except ValueError:
         return -1
 
 
-async def _runtime_info(client: RemotingClient, address: str) -> dict[str, str]:
+async def runtime_of(client: RemotingClient, address: str) -> dict[str, str]:
     """The runtime info of the broker at an address. Empty if the broker does not answer."""
     try:
         return (await finished(decode_in_steps(await _about(client, address, RequestCode.GET_BROKER_RUNTIME_INFO), KVTable))).table

@@ -22,6 +22,9 @@ from trmq.replica.write_policy import ElectedPolicy, WritePolicy
 from trmq.runtime.signals import Broadcast, Signal
 from trmq.wire.codes import ResponseCode
 
+TABLES_BELOW = "trmqTablesBelow"
+"""A key of GET_BROKER_RUNTIME_INFO: the log offset below which the tables have each change. Empty if they are no source for others."""
+
 
 class Replication:
     """The replication state of one round. The round's role sets `master` or `slave`."""

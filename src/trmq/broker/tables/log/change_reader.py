@@ -30,11 +30,12 @@ from trmq.broker.tables.metadata import Metadata
 from trmq.broker.tables.offset_keys import of_any
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.broker.tables.table import Table, Tables
+from trmq.common.file_seal import SEAL_SIZE, sealed
 from trmq.errors import DiskFull, RemoteProtocolError
 from trmq.host import Disk
 from trmq.log import Store
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
-from trmq.runtime.durable_file import read_file, remove_file, replace_file, sync_name
+from trmq.runtime.durable_file import read_file, remove_file, sync_name
 from trmq.runtime.pacing import Pace
 from trmq.runtime.signals import Signal
 
@@ -124,7 +125,7 @@ class ChangeReader:
             if not disk.exists(PATH):
                 raise
             with closing(disk.open(PATH)) as file:
-                file.write_at(0, (b"%d\n" % position).rjust(file.size))
+                file.write_at(0, _text_of_size(position, file.size))
                 await file.sync()
             await sync_name(disk, PATH)
             self._saved = position
@@ -200,8 +201,19 @@ class ChangeReader:
                 await self._write(min(position, self._saving))
 
     async def _write(self, position: int) -> None:
-        await replace_file(self._store.disk, PATH, b"%d\n" % position)
+        await self._metadata.inventory.replace(PATH, sealed(b"%d" % position))
         self._saved = position
+
+    async def write_again(self) -> None:
+        """Replace a damaged file. Raises `DiskFull`."""
+        async with self._writing:
+            await self._write(self._saved or 0)
+
+
+def _text_of_size(position: int, size: int) -> bytes:
+    """A text with this position that fills a file of `size` bytes. The file of an earlier release has no room for a seal."""
+    digits = b"%d" % position
+    return sealed(digits.rjust(size - SEAL_SIZE)) if size >= len(digits) + SEAL_SIZE else (digits + b"\n").rjust(size)
 
 
 async def forget_position(disk: Disk) -> None:

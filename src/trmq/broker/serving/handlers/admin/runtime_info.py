@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import msgspec
 
+from trmq.broker.services.cluster.replication import TABLES_BELOW
 from trmq.broker.services.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS
 from trmq.broker.serving.handlers.cold import waits_for_the_disk
 from trmq.broker.serving.reports import capacity
@@ -46,6 +47,10 @@ def runtime_info(round_: Round, conn: Connection, command: Command) -> Answer:
     table |= round_.replication.report() | _about_loop() | broker.clients.conflicts.report()
     table |= broker.guard.report() | opened.log_start.report() | opened.retention.report() | capacity.report(round_)
     table |= opened.fitness.report()
+    if opened.group_file.known.slaves:
+        table[TABLES_BELOW] = round_.role.tables_below()
+    elif broker.is_slave:  # it has never followed a master
+        table[TABLES_BELOW] = ""
     for feature in opened.features:
         table |= feature.report()
     if opened.failover is not None:
