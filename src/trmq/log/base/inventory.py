@@ -11,7 +11,6 @@ inventory before it returns. If the disk has no room for that, the inventory's f
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime
@@ -109,7 +108,8 @@ class Inventory:
         """The files that another program or an operator has written last. Only their loss can be noticed."""
         self._saved: bytes | None = None
         """The content of the file, None if there is none."""
-        self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
+        self._held: dict[str, trio.Event] = {}
+        """The paths that a task holds now. Each event is set when the task lets go."""
 
     def begin(self, listed: Listed | None) -> None:
         """Take the list that a start has found in the store."""
@@ -128,15 +128,13 @@ class Inventory:
     @asynccontextmanager
     async def holding(self, path: str) -> AsyncIterator[None]:
         """Keep other tasks from changing this file. It waits only if one does so now."""
-        lock = self._locks[path]
-        try:
-            lock.acquire_nowait()
-        except trio.WouldBlock:
-            await lock.acquire()
+        while path in self._held:
+            await self._held[path].wait()
+        self._held[path] = trio.Event()
         try:
             yield
         finally:
-            lock.release()
+            self._held.pop(path).set()
 
     async def replace(self, path: str, content: bytes, *, backup: bool = False, how: str = WRITTEN) -> None:
         """Replace a small file durably, and list it. `how` is for `written`. Raises `DiskFull` or `DiskFailed`."""
