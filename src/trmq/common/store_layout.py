@@ -200,6 +200,7 @@ PARTS = (
     ),
     # --- trmq's files about the disk
     Part(INVENTORY, "which small files the store must have, and copies of some", Backup.SKIPS, Resync.MOVES),
+    Part("trmq/damage.json", "the damaged places of the log, and the scrubber's position", Backup.SKIPS, Resync.MOVES),
     Part("trmq/abort", "the room for `abort` while no broker runs", Backup.COPIES, Resync.MOVES),
     Part("trmq/reserve", "room for an election on a full disk", Backup.SKIPS, Resync.MOVES),
     Part("trmq/unreadable", "the last read that the disk has refused", Backup.SKIPS, Resync.MOVES),

@@ -66,8 +66,8 @@ async def load_tables(opened: OpenStore) -> LoadedStore | None:
         return None
     await _fit_topics(opened, adopt=not had_topics or how not in ("clean", "new"))
     succeeds_apache = broker.topics.copied is not None and not broker.is_slave  # Apache's offsets can be beyond its own queues
-    follow_log = how == "trmq" and opened.identity.offsets_follow_log and not succeeds_apache and not has_foreign_offsets
-    await _lower_offsets(opened, "all" if follow_log else "none")
+    log_has_offsets = how == "trmq" and opened.identity.offsets_follow_log and not opened.store_service.report.has_lost_durable
+    await _lower_offsets(opened, "all" if log_has_offsets and not succeeds_apache and not has_foreign_offsets else "none")
     await take_over_pops(opened.store, broker.offsets, broker.metadata, from_apache=from_apache)
     await _save_delay(opened)
     await broker.inventory.take_stock()
