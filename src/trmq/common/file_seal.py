@@ -27,9 +27,19 @@ def sealed(text: bytes) -> bytes:
     return text + seal_of(zlib.crc32(text))
 
 
+def without_seal(content: bytes) -> bytes:
+    """The text of a file, whether its seal fits or not."""
+    found = _find(content)
+    return content if found is None else content[: found.start()]
+
+
 def seal_holds(content: bytes) -> bool | None:
     """Whether the seal of a file's content fits its text. None if it has no seal."""
-    found = _SEAL.search(content, max(0, len(content) - 2 * SEAL_SIZE))
+    found = _find(content)
     if found is None:
         return None
     return int(found[1].translate(_TO_DIGITS), 2) == zlib.crc32(memoryview(content)[: found.start()])
+
+
+def _find(content: bytes) -> re.Match[bytes] | None:
+    return _SEAL.search(content, max(0, len(content) - 2 * SEAL_SIZE))

@@ -13,7 +13,7 @@ import re
 
 import msgspec
 
-from trmq.common.file_seal import sealed
+from trmq.common.file_seal import sealed, without_seal
 from trmq.common.remedies import forget, forget_table
 from trmq.errors import StoreMismatch, Unreadable
 from trmq.host import Disk
@@ -36,7 +36,8 @@ def without_table(path: str) -> str:
 def load_json_text(disk: Disk, path: str, whole: set[str] | None = None) -> bytes | None:
     """Return the content of `path` if it is a complete JSON object, else that of its `.bak`. None if both are missing.
 
-    The text is not parsed, and may be in fastjson's dialect. `path` is added to `whole` if it needs no `.bak`.
+    The text is not parsed, and may be in fastjson's dialect. Its seal is removed, and not checked. `path` is added
+    to `whole` if it needs no `.bak`.
 
     Raises `StoreMismatch` if neither file is complete, or if the disk cannot read one that is needed.
     """
@@ -48,7 +49,7 @@ def load_json_text(disk: Disk, path: str, whole: set[str] | None = None) -> byte
         if content is not None and is_whole(content):
             if name == path and whole is not None:
                 whole.add(path)
-            return content
+            return without_seal(content)
         damaged = True
     if damaged:
         raise StoreMismatch(f"{path} in the store is damaged and has no whole .bak: {without_table(path)}")

@@ -16,7 +16,7 @@ import msgspec
 import trio
 
 from trmq.broker.membership.failover import vote
-from trmq.broker.membership.roles.slave_role import TABLE_BYTES_MAX
+from trmq.broker.membership.mending.at_start import member_client
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.process import BrokerProcess
 from trmq.broker.tables import mappings, offsets, topics
@@ -31,11 +31,9 @@ from trmq.config import updates
 from trmq.errors import StoreMismatch, TrmqError
 from trmq.log.base.inventory import SMALL_FILES, State, is_interrupted, keep_aside, read_listed
 from trmq.log.durability import clock_file
-from trmq.remoting import Limits, RemotingClient
 from trmq.replica.standing import assignment, group_file, identity, lost_tail
 from trmq.runtime.durable_file import remove_file, sync_name
 from trmq.wire.bodies import encode_body
-from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX
 
 from .table_fetch import fetch_files, find_sources
 
@@ -197,9 +195,7 @@ async def _get_tables(broker: BrokerProcess, damaged: list[str]) -> None:
 async def _wait_for_tables(broker: BrokerProcess, paths: list[str], damaged: list[str]) -> tuple[str, int, dict[str, bytes]]:
     """Ask until a broker supplies these files. Returns its address, the log offset below which they have each change, and the texts."""
     config = broker.config
-    limits = Limits(frame_bytes_max=TABLE_BYTES_MAX, header_bytes_max=ANSWER_HEADER_BYTES_MAX)
-    async with trio.open_nursery() as nursery:
-        client = RemotingClient(broker.host, nursery, limits=limits, credentials=config.inner_credentials)
+    async with member_client(broker) as client:
         while True:
             problem = "no other broker of the group answers"
             for source in await find_sources(client, config, broker.inventory.listed.members):
@@ -208,10 +204,8 @@ async def _wait_for_tables(broker: BrokerProcess, paths: list[str], damaged: lis
                 except (TrmqError, OSError) as error:
                     problem = f"the broker at {source.address} does not supply it ({error})"
                     continue
-                nursery.cancel_scope.cancel()
                 return source.address, source.tables_below, texts
             for path in damaged:
                 text = f"{path} in the store is damaged or missing, and {problem}, so this broker waits: start another; or stop this one"
                 broker.damage.note(path, Finding(path, f"{text}, and {forget(path)} to go on without its last changes", is_lasting=True))
             await trio.sleep(RETRY_S)
-    raise AssertionError("only the caller cancels the wait")
