@@ -35,6 +35,8 @@ MODES = ("manual", "controller", "vote")
 USERS = "trmq/users.json"
 DELETED = "trmq/deleted-topics.json"
 OFFSETS = "config/consumerOffset.json"
+UNNOTICED = {(INVENTORY, "remove"), ("trmq/tables-position", "truncate")}
+"""A start cannot tell these from the store of an earlier release. It makes the inventory again, and a lower position is right too."""
 
 
 def flip(disk: SimDisk, path: str) -> None:
@@ -178,7 +180,7 @@ async def test_each_small_file_is_mended(mode, role, when, harm, autojump_clock,
             else:
                 await made.start(name)
             await made.is_whole(expected)
-            leaves_no_trace = when != "running" and (path, harm) == (INVENTORY, "remove")
+            leaves_no_trace = when != "running" and (path, harm) in UNNOTICED
             assert made[name].damage.found == found + (0 if leaves_no_trace else 1), path
             assert made[name].opened.identity.store_id == store_id
             assert not [one for one in check_store(made.disk(name)).findings if one.kind == "seal"], path
