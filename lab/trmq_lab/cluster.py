@@ -21,6 +21,7 @@ from typing import Any, Literal
 import trio
 
 from trmq.broker.service import Broker
+from trmq.common.store_layout import INVENTORY
 from trmq.config import BrokerConfig, NamesrvConfig, updates
 from trmq.errors import TrmqError
 from trmq.route import NameServer
@@ -150,7 +151,7 @@ class Cluster(TappedNodes):
 
     def _new_broker(self, config: BrokerConfig, host: SimHost) -> Broker:
         if host.name in self._switched:  # the history has the configured role, so the stored one must not win
-            for path in (updates.PATH, f"{updates.PATH}.bak"):
+            for path in (updates.PATH, f"{updates.PATH}.bak", INVENTORY):
                 host.disk.remove(path)
         broker = WatchedBroker(host, config)
         broker.on_role = partial(self._role_changed, host)

@@ -17,7 +17,7 @@ VALUES = {"host", "errors", "message", "message_filter", "record", "config", "br
 VALUES |= {"inner_batch", "kernel", "option_names", "pacing", "progress_log", "disk_meter", "usage", "generations", "group_counts"}
 VALUES |= {"damage_report"}
 VALUES |= {"remedies", "bucket", "guesses"}
-VALUES |= {"client_times"}
+VALUES |= {"client_times", "file_seal"}
 """Modules that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
 """Modules that only the shell may use."""
@@ -97,8 +97,10 @@ ARROWS["definitions"] = VALUES | {"wire", "remoting", "replica", "broker", "clie
 ARROWS["processes"] = {"config", "errors", "real_host", "signals"}
 ARROWS["new_cluster"] = {"config", "credentials", "errors", "tls", "relay", "processes"}
 ARROWS["store_layout"] = set()
+ARROWS["file_seal"] = set()
 ARROWS["store_ops"] = VALUES | {"durable_file", "wire", "log", "replica", "real_host", "plain_text", "store_layout"}
 ARROWS["log"] |= {"store_layout"}
+ARROWS["broker"] |= {"store_layout"}
 ARROWS["cli"] |= {"definitions", "processes", "new_cluster", "store_ops", "store_layout"}
 ARROWS["remoting"] |= {"tls"}
 ARROWS = {room: arrows | {"kernel", "installation"} for room, arrows in ARROWS.items()} | {"kernel": set(), "installation": set()}
@@ -131,6 +133,7 @@ SHELL_MODULES = {
     "log/durability/checkpoint.py",
     "log/base/config_file.py",
     "log/base/inventory.py",
+    "log/check/check_seals.py",
     "relay/broker_ports.py",
     "relay/channel.py",
     "relay/copying.py",

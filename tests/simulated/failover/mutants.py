@@ -74,7 +74,10 @@ def a_returning_master_opens_no_epoch(patch: Patch) -> None:
 
 @bug("P-EL-2", stories=(EMPTY_EPOCH,))
 def epochs_are_not_saved(patch: Patch) -> None:
-    patch.setattr(assignment, "replace_file", nothing)
+    async def only_in_memory(self: Failover, epochs: EpochList) -> None:
+        self.epochs = epochs
+
+    patch.setattr(Failover, "_save", only_in_memory)
 
 
 @bug("P-EL-2", stories=(EMPTY_EPOCH,))

@@ -17,7 +17,7 @@ import trio
 from simulated.broker import secured
 from simulated.broker.harness import Client
 from simulated.failover.group import OK, Group, group, until
-from simulated.failover.test_tables import change_everything, commit, done, tables
+from simulated.failover.table_changes import change_everything, commit, done, tables
 from trmq.broker.membership.small_files.running import check_small_files
 from trmq.broker.services.access.users import User
 from trmq.broker.tables import offset_changes, topics

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import errno
-from typing import Any
 
 import pytest
 import trio
 
 from simulated.broker.harness import Client
 from simulated.failover.group import MODES, OK, Group, group, until
+from simulated.failover.table_changes import change_everything, commit, done, tables
 from trmq.broker.membership.copies.table_follower import TableFollower
 from trmq.broker.services.changes.elected import NEW_SLAVE_S
 from trmq.broker.tables.log import change_reader
@@ -20,8 +20,8 @@ from trmq.wire.bodies.group import SubscriptionGroupConfig
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import encode_request
-from trmq.wire.headers.admin import CloneGroupOffset, CreateTopic, DeleteSubscriptionGroup, DeleteTopic, UpdateGroupForbidden
-from trmq.wire.headers.pull import ResetConsumerClientOffset, UpdateConsumerOffset
+from trmq.wire.headers.admin import DeleteSubscriptionGroup, DeleteTopic
+from trmq.wire.headers.pull import UpdateConsumerOffset
 
 
 @pytest.fixture
@@ -33,15 +33,6 @@ def only_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TableFollower, "copy_table", nothing)
 
 
-async def done(client: Client, code: Code, fields: Any = None, body: bytes = b"") -> None:
-    answer = await client.ask(code, fields, body)
-    assert answer.code == OK, answer.remark
-
-
-async def commit(client: Client, offset: int, name: str = "g", topic: str = "T") -> int:
-    return (await client.ask(Code.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset(name, topic, 0, offset))).code
-
-
 async def begin(made: Group) -> tuple[str, Client]:
     """The master has three messages in topic T, and the group g."""
     master = await made.master()
@@ -50,24 +41,6 @@ async def begin(made: Group) -> tuple[str, Client]:
     client = await made.client(master)
     await done(client, Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, None, encode_body(SubscriptionGroupConfig("g", retry_max_times=3)))
     return master, client
-
-
-def tables(made: Group, name: str) -> list[object]:
-    broker = made[name]
-    offsets, forbidden = broker.offsets, {key: bits for key, bits in broker.groups.forbidden.items() if bits}
-    modes = broker.modes.table
-    return [broker.topics.table, broker.groups.table, forbidden, offsets.table, offsets.resets, offsets.began, broker.deleted.table, modes]
-
-
-async def change_everything(client: Client) -> None:
-    assert (await client.send("made-by-a-send", default_topic_queue_nums=2)).code == OK
-    await client.heartbeat("h")
-    await done(client, Code.UPDATE_AND_CREATE_TOPIC, CreateTopic("U", "TBW102", 3, 2, 4, "SINGLE_TAG", True))
-    await done(client, Code.UPDATE_AND_GET_GROUP_FORBIDDEN, UpdateGroupForbidden("g", "U", False))
-    await done(client, Code.SET_MESSAGE_REQUEST_MODE, None, b'{"topic":"U","consumerGroup":"g","mode":"POP"}')
-    assert await commit(client, 2) == OK
-    await done(client, Code.CLONE_GROUP_OFFSET, CloneGroupOffset("g", "clone", "T", True))
-    await done(client, Code.INVOKE_BROKER_TO_RESET_OFFSET, ResetConsumerClientOffset("T", "h", 0, True, 0, 1))
 
 
 @pytest.mark.slow

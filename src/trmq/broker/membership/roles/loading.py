@@ -22,7 +22,6 @@ import msgspec
 from trmq.broker.base.turns import finished
 from trmq.broker.features.delay import service as delay
 from trmq.broker.features.pop.apache_database import expect_pops, take_over_pops
-from trmq.broker.membership.small_files.replay import replay_into_mended
 from trmq.broker.serving.positions.divergence import adopt_earlier_releases_doubt, note_new_master
 from trmq.broker.serving.upkeep.removed_queues import inferred_removals, unlisted_queues
 from trmq.broker.serving.upkeep.topic_removal import end_with_log
@@ -35,6 +34,7 @@ from trmq.errors import RemoteProtocolError, StoreMismatch
 from trmq.log.base.config_file import load_json_text, without_table
 from trmq.log.base.deleted_topics import read_deleted_topics
 
+from .mended_tables import replay_into_mended
 from .offset_fit import Trusted, lower_offsets
 
 logger = logging.getLogger("trmq.broker")
