@@ -14,6 +14,7 @@ from simulated.client.lab import ClusterRig
 from simulated.controller.rig import start_controller
 from trmq.broker.service import Broker
 from trmq.common.record import decode_records
+from trmq.common.store_layout import INVENTORY
 from trmq.sim.world import World
 from trmq.wire.codes import ResponseCode
 
@@ -50,6 +51,12 @@ class Group:
     def crash(self, name: str, how: Any = "kill", **options: Any) -> None:
         self.lab.nodes.halt(f"broker-{name}", how, **options)
         del self.lab.brokers[name]
+
+    def forget(self, name: str, path: str) -> None:
+        """Do as `trmq store forget` does. A file that is only removed would count as damage, and come back."""
+        disk = self.world.host(f"broker-{name}").disk
+        disk.remove(INVENTORY)
+        disk.remove(path)
 
     def cut(self, name: str, *others: str) -> None:
         """Cut a broker off from these hosts, or from all other servers."""

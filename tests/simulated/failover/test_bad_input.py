@@ -56,7 +56,7 @@ async def test_a_claim_that_a_kill_has_left_does_not_bring_the_place_in_the_set_
         await whole(made)
         made.crash("1")
         host = made.world.host("broker-1")
-        host.disk.remove(ID_PATH)
+        made.forget("1", ID_PATH)
         host.disk.latency = 0.05
         made.lab.nursery.start_soon(made.start, "1")
         await until(lambda: host.disk.exists(ID_PATH), 5)
@@ -65,7 +65,7 @@ async def test_a_claim_that_a_kill_has_left_does_not_bring_the_place_in_the_set_
         await whole(made)
         made.crash("0")
         made.crash("1")
-        made.world.host("broker-1").disk.remove(ID_PATH)
+        made.forget("1", ID_PATH)
         await made.start("1")
         await trio.sleep(5)
         assert made["1"].is_slave

@@ -17,7 +17,7 @@ async def new_controller(made: Group) -> None:
     for name in list(made.lab.brokers):
         made.crash(name)
     for name in made.names:
-        made.world.host(f"broker-{name}").disk.remove("brokerIdentity")
+        made.forget(name, "brokerIdentity")
     made.mode, made.controller = "controller", await start_controller(made.world, made.lab.nursery, "n1")
 
 
@@ -39,7 +39,7 @@ async def test_a_broker_that_starts_before_the_last_master_is_not_elected(autoju
         earlier, last = await two_masters(made)
         if first == "apache":
             for path in ("trmq/role.json", "trmq/group.json"):
-                made.world.host(f"broker-{earlier}").disk.remove(path)
+                made.forget(earlier, path)
         name = "empty" if first == "empty" else earlier
         for _ in range(2):
             await made.start(name)

@@ -89,7 +89,7 @@ async def leave_one_behind(made: Group) -> tuple[str, str]:
     for name in made.others(short):
         made.crash(name)
     for name in made.names:
-        made.world.host(f"broker-{name}").disk.remove("brokerIdentity")
+        made.forget(name, "brokerIdentity")
     made.mode, made.controller = "controller", await start_controller(made.world, made.lab.nursery, "n1")
     return master, short
 

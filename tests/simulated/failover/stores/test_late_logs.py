@@ -81,7 +81,7 @@ async def test_an_operator_gives_the_older_records_up(autojump_clock, caplog, mo
         assert "forget STORE trmq/group.json" in caplog.text
         for name in "12":
             made.crash(name)
-            made.world.host(f"broker-{name}").disk.remove("trmq/group.json")
+            made.forget(name, "trmq/group.json")
         for name in "12":
             await made.start(name)
         assert await made.send(await made.master(), b"on") == [OK]
