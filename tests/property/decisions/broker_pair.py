@@ -11,6 +11,7 @@ from property.machine import SimulatedMachine
 from simulated.broker.pair import Pair
 from simulated.client.lab import ClusterRig
 from trmq.common.record import decode_records
+from trmq.common.store_layout import INVENTORY
 from trmq.sim.world import World
 from trmq_lab.testbed.nodes import until
 from trmq_specs.history import BrokerStarted, History, NodeStopped
@@ -75,7 +76,7 @@ class BrokerPair(SimulatedMachine):
     async def start_broker(self, node):
         role, broker_id = ("ASYNC_MASTER", 0) if node == self.master else ("SLAVE", SLAVE_IDS[node])
         disk = self.lab.world.host(f"broker-{node}").disk
-        for path in filter(disk.exists, ROLE_FILES):
+        for path in filter(disk.exists, (*ROLE_FILES, INVENTORY)):
             disk.remove(path)
         await self.lab.start_broker(node, broker_name="a", broker_role=role, broker_id=broker_id, **self.config)
         self.stopped.discard(node)
