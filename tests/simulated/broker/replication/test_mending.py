@@ -6,39 +6,11 @@ import pytest
 import trio
 
 from simulated.broker.harness import bodies
-from simulated.broker.pair import OK, members, pair, put
+from simulated.broker.pair import OK, members, pair
+from simulated.broker.replication.damaging import SENT, SIZE, SMALL, disk_of, fill, flip, log_of, path
 from trmq.log.commitlog.segment import segment_name
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.replica import ReadLog
-
-SIZE = 4096
-SMALL = {"mapped_file_size_commit_log": SIZE, "max_message_size": 1024, "scrub_pause_ms": 20_000}
-SENT = [b"order %03d " % number * 10 for number in range(60)]
-
-
-def path(number):
-    return f"commitlog/{segment_name(number * SIZE)}"
-
-
-def disk_of(two, name):
-    return two.lab.world.host(f"broker-{name}").disk
-
-
-def log_of(disk):
-    return {name: disk.head(f"commitlog/{name}", SIZE) for name in disk.names("commitlog")}
-
-
-def flip(disk, file_path, text):
-    at = disk.head(file_path, SIZE).index(text)
-    disk.open(file_path).write_at(at, bytes([text[0] ^ 1]))
-
-
-async def fill(two):
-    client = await two.client()
-    for body in SENT:
-        assert (await put(client, body, amount="EUR-1")).code == OK
-    await trio.sleep(10)
-    return client
 
 
 async def read_all(client):
@@ -139,3 +111,30 @@ async def test_a_broker_of_another_group_gets_no_copy(autojump_clock):
         assert (await client.ask(RequestCode.TRMQ_READ_LOG, ReadLog(cluster, "a", 0, 100))).body
         refused = await client.ask(RequestCode.TRMQ_READ_LOG, ReadLog(cluster, "other", 0, 100))
         assert (refused.code, bytes(refused.body)) == (ResponseCode.NO_PERMISSION, b"")
+
+
+async def test_a_removed_newest_file_is_written_again_from_its_open_handle(autojump_clock):
+    async with pair(slaves=0, **SMALL | {"broker_role": "ASYNC_MASTER"}) as two:
+        await fill(two)
+        disk = disk_of(two, "a")
+        sound = log_of(disk)
+        disk.remove(f"commitlog/{max(sound)}")
+        await trio.sleep(30)
+        assert log_of(disk) == sound
+        assert await read_all(await two.client()) == SENT
+
+
+async def test_damage_that_the_master_has_deleted_costs_a_starting_slave_no_later_record(autojump_clock):
+    async with pair(slave=SMALL, **SMALL) as two:
+        await fill(two)
+        two.lab.crash("a1")
+        master, disk = two.lab.brokers["a"], disk_of(two, "a1")
+        assert await master.opened.store_service.cleaner.drop_lost(master.store.log.segments[0])
+        flip(disk, path(0), SENT[5])
+        for name in disk.names("index"):  # so that recovery reads the whole log
+            disk.remove(f"index/{name}")
+        slave = await two.slave(**SMALL)
+        assert slave.store.min_phy == SIZE
+        assert slave.lost_tail.former is None
+        assert log_of(disk)[segment_name(SIZE)] == log_of(disk_of(two, "a"))[segment_name(SIZE)]
+        assert not [name for name in disk.names("trmq") if name.startswith("tail-")]

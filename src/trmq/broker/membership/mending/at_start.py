@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 import trio
 
+from trmq.broker.membership.failover.vote import configured_group
 from trmq.broker.membership.roles.slave_role import TABLE_BYTES_MAX
 from trmq.broker.state.process import BrokerProcess
 from trmq.errors import CorruptRecord, DiskFull, StoreMismatch
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.damage import Damaged, Place
 from trmq.log.commitlog.checked import PIECE_BYTES
+from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.mending.lost_files import restore_file
+from trmq.log.mending.note import read_note
 from trmq.log.truncate import save_tail
 from trmq.remoting import Limits, RemotingClient
 from trmq.replica.epochs import EpochList
@@ -31,18 +34,31 @@ logger = logging.getLogger("trmq.broker")
 
 RETRY_S = 1.0
 """The pause between two searches for a copy."""
+GIVE_UP = "stop this broker and run `trmq store give-up STORE --force`"
+ServeLog = Callable[[BrokerProcess, CommitLog, EpochList], Awaitable[None]]
+"""Gives other members the sound records of a log, until cancelled."""
 
 
 def has_members(broker: BrokerProcess) -> bool:
     """Whether other brokers may have a copy of this log."""
-    return broker.config.elects or broker.is_slave or has_had_slaves(broker.host.disk)
+    config = broker.config
+    if has_had_slaves(broker.host.disk):
+        return True
+    if config.enable_dleger_commit_log:
+        return len(configured_group(config).with_standbys) > 1
+    return config.elects or broker.is_slave
 
 
 @asynccontextmanager
-async def member_client(broker: BrokerProcess) -> AsyncIterator[RemotingClient]:
-    """A client for the other members and the name servers. An error in the block leaves it without an exception group."""
+async def member_client(broker: BrokerProcess, beside: Callable[[], Awaitable[None]] | None = None) -> AsyncIterator[RemotingClient]:
+    """A client for the other members and the name servers. The task `beside` runs during the block.
+
+    An error in the block leaves it without an exception group.
+    """
     try:
         async with trio.open_nursery() as nursery:
+            if beside is not None:
+                nursery.start_soon(beside)
             limits = Limits(frame_bytes_max=TABLE_BYTES_MAX)
             yield RemotingClient(broker.host, nursery, limits=limits, credentials=broker.config.inner_credentials)
             nursery.cancel_scope.cancel()
@@ -50,8 +66,10 @@ async def member_client(broker: BrokerProcess) -> AsyncIterator[RemotingClient]:
         raise first_cause(group) from None
 
 
-async def repair_at_start(broker: BrokerProcess, log: CommitLog, error: CorruptRecord, damaged_at: int) -> int | None:
+async def repair_at_start(broker: BrokerProcess, serve: ServeLog, log: CommitLog, error: CorruptRecord, damaged_at: int) -> int | None:
     """Repair the log from `damaged_at` to its end, and wait for the members as long as that takes.
+
+    Meanwhile `serve` runs, because another member may wait for this one.
 
     Returns the log offset at which the log must end instead, because the master's log lacks the damaged record. Raises `error` if the
     members cannot send copies.
@@ -59,8 +77,9 @@ async def repair_at_start(broker: BrokerProcess, log: CommitLog, error: CorruptR
     epochs = EpochList()
     with suppress(StoreMismatch):  # the checksums are usually proof enough
         epochs = load_epochs(log.disk)
-    async with member_client(broker) as client:
-        repair = LogRepair(log, Members(broker, client), broker.damage, lambda: epochs)
+    remembered = read_note(log.disk).members
+    async with member_client(broker, partial(serve, broker, log, epochs)) as client:
+        repair = LogRepair(log, Members(broker, client, lambda: remembered), broker.damage, lambda: epochs, GIVE_UP)
         at = damaged_at
         has_repaired = False
         while at < log.max_phy:
@@ -71,6 +90,7 @@ async def repair_at_start(broker: BrokerProcess, log: CommitLog, error: CorruptR
                 if not await _repair(repair, log, damaged.place, error):
                     return await _give_up_tail(broker, log, damaged.place, epochs)
                 has_repaired = True
+                at = max(at, log.min_phy)
     # Recovery has refused a record that is sound. Another attempt would do the same.
     if not has_repaired:
         raise error
@@ -87,12 +107,25 @@ async def _repair(repair: LogRepair, log: CommitLog, place: Place, error: Corrup
             refusals = await repair.attempt(place)
             if refusals is None:
                 return True
-            if any(copy.is_master and copy.verdict != "damaged" for copy in refusals):
+            verdict = next((copy.verdict for copy in refusals if copy.is_master), None)
+            # The group has deleted this segment, and the later ones may be a copy that it needs.
+            if verdict == "expired" and segment.end < log.max_phy:
+                await _drop_up_to(log, segment.end)
+                return True
+            if verdict not in (None, "damaged"):
                 return False
             if refusals and all(copy.verdict == "unable" for copy in refusals):
                 raise error
             repair.note_lasting(place)
         await trio.sleep(RETRY_S)
+
+
+async def _drop_up_to(log: CommitLog, end: int) -> None:
+    """Remove the segments below this log offset, as retention would."""
+    while log.min_phy < end:
+        dropped = log.drop_first()
+        logger.warning("%s is removed: the log is damaged there or later, and the master has deleted that part", dropped.path)
+        await log.disk.sync_all((), [folder for folder in (CHECKSUM_FOLDER, log.folder) if log.disk.is_folder(folder)])
 
 
 async def _give_up_tail(broker: BrokerProcess, log: CommitLog, place: Place, epochs: EpochList) -> int:
