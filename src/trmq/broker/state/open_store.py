@@ -222,7 +222,7 @@ class OpenStore:
             has_cut_bytes=self.store_service.report.has_cut_bytes,
         )
         self.identity.catches_up = loss is not Loss.NOTHING  # saved with the new boot id, before a port is opened
-        return Failover(self.store, self.replica, self.broker.rounds.restart_role, loss)
+        return Failover(self.store, self.replica, self.broker.rounds.restart_role, loss, self.broker.inventory)
 
     # --- for handlers and roles
 
