@@ -15,6 +15,8 @@ from trmq.host import Disk
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.consumequeue.batch_queues import BATCH_FOLDER
 from trmq.log.consumequeue.queue_ends import ENDS_PATH, topic_names
+from trmq.log.consumequeue.queue_ledger import LEDGER_PATH
+from trmq.log.consumequeue.unit_checks import FOLDER as UNIT_CHECK_FOLDER
 from trmq.log.durability.checkpoint import ABORT_PATH, APACHE_PATH, OWN_PATH
 from trmq.log.recovery.recovery import INDEX_FOLDER
 from trmq.log.store import QUEUE_FOLDER
@@ -39,13 +41,13 @@ async def finish_drop(disk: Disk, log_folder: str) -> None:
     await sync_name(disk, PATH)
     tops = [QUEUE_FOLDER, BATCH_FOLDER]
     queues = list(_queue_folders(disk))
-    folders = [log_folder, CHECKSUM_FOLDER, INDEX_FOLDER, *queues]
+    folders = [log_folder, CHECKSUM_FOLDER, UNIT_CHECK_FOLDER, INDEX_FOLDER, *queues]
     for folder in folders:
         for name in disk.names(folder):
             # In the log's folder, only the segments are removed. Their names are numbers.
             if (name.isdecimal() or folder != log_folder) and not disk.is_folder(f"{folder}/{name}"):
                 await _remove(disk, f"{folder}/{name}")
-    for path in (OWN_PATH, ENDS_PATH, APACHE_PATH, ABORT_PATH):
+    for path in (OWN_PATH, ENDS_PATH, LEDGER_PATH, APACHE_PATH, ABORT_PATH):
         disk.remove(path)
     await disk.sync_all((), [folder for folder in (*folders, "trmq", "") if not folder or disk.is_folder(folder)])
     topics = list(dict.fromkeys(queue.rpartition("/")[0] for queue in queues))

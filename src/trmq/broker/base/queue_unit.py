@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from trmq.errors import Unreadable
-from trmq.log.consumequeue.queue_ends import REMEDY
 from trmq.log.consumequeue.queue_index import QueueIndex
 
 
@@ -22,5 +21,5 @@ def unit_at(queue: QueueIndex, offset: int) -> QueueUnit:
     """The unit at an offset within the queue's range. Raises `Unreadable`."""
     unit = queue.unit(offset)
     if unit is None:
-        raise Unreadable(f"queue {queue.folder}: the file of unit {offset} was cut while in use; {REMEDY}")
+        raise Unreadable(f"queue {queue.folder}: it has no unit {offset}")
     return QueueUnit(offset, *unit)

@@ -2,7 +2,8 @@
 
 After a clean stop the log is not parsed. A queue file that was truncated, zeroed or removed meanwhile would hide its messages, and new
 messages would reuse their queue offsets. So the next start rebuilds queues whose folders are missing. A queue whose files have other ends
-is refused on first use.
+is completed from the log on first use. `queue_ledger` has more evidence, also after a crash. But only this file is known to earlier
+releases, and only it proves that a queue has not grown.
 
     magic 8 | incarnation 4 | flushed 8 | log begin 8 | bytes per queue file 8 | count 4 |
     count x (topic length 2 | topic | queue id 4 | min offset 8 | max offset 8) | crc 4                       big-endian
@@ -25,7 +26,7 @@ from trmq.errors import Unreadable
 from trmq.host import Disk, File
 
 ENDS_PATH = "trmq/queue-ends"
-REMEDY = "stop the broker and run `trmq store forget STORE consumequeue`: the next start builds all queues again from the log"
+REMEDY = "the broker builds that part again from the log, when it reads or scrubs it"
 _MAGIC = b"trmqends"
 _HEAD = struct.Struct(">8sIQQQI")
 _NAME = struct.Struct(">H")

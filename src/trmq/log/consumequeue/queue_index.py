@@ -11,6 +11,7 @@ Rules
   durable. Recovery drops the later units and appends them again, so a torn unit is never kept.
 - The unit number always equals the queue offset. Apache appends after a gap and so shifts the queue (ref:store#S7). Here a gap is an error,
   and the queue must be rebuilt from the log.
+- No read returns a unit that a CRC or its record has not confirmed (`unit_checks`, `queue_repair`).
 - Stale units never come back: a file is truncated at the queue's end before the first new unit is written there.
 - The log may still hold old records of a topic that was deleted and created again. A record that is older than the unit with its queue
   offset belongs to the deleted topic and is skipped. A new record with queue offset 0 restarts the queue.
@@ -23,12 +24,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import pairwise
+from typing import Protocol
 
 from trmq.errors import StoreMismatch, Unreadable
 from trmq.host import Buffer, Disk, File
 from trmq.log.base.dispatch import INNER_TAGS
 from trmq.log.base.index_files import CHUNK_UNITS, UNIT, UNIT_SIZE, CorruptIndex, FileCache, UnitCounter, first_true, valid_prefix
-from trmq.log.consumequeue.queue_ends import REMEDY
+from trmq.log.consumequeue.queue_ledger import Key, QueueRow
+from trmq.log.consumequeue.unit_checks import BLOCK_BYTES, BLOCK_UNITS, UnitChecks
 
 UNITS_PER_FILE = 300_000
 DUMMY = UNIT.pack(0, 0x7FFFFFFF, 0)
@@ -38,10 +41,22 @@ _pack = UNIT.pack
 
 
 class LostUnit(Unreadable):
-    """A unit in the middle of a queue reads as zeros. Without this error it would look like an expired message."""
+    """A unit in the middle of a queue reads as zeros, and the log has no record for it. Without this error it would look expired."""
 
     def __init__(self, folder: str, offset: int) -> None:
-        super().__init__(f"queue {folder}: its file holds zeros in place of unit {offset}; {REMEDY}")
+        super().__init__(f"queue {folder}: its file holds zeros in place of unit {offset}; run `trmq store check`")
+
+
+class Keeper(Protocol):
+    """What a queue needs from the table of all queues."""
+
+    def sound_units(self, queue: QueueIndex, block: int, end: int) -> bytes:
+        """Return the units [block, end) of one block, which no CRC has confirmed."""
+        ...
+
+    def on_cut(self, queue: QueueIndex, *, is_emptied: bool) -> None:
+        """Called before units are dropped from the queue's files."""
+        ...
 
 
 class QueueIndex:
@@ -65,8 +80,17 @@ class QueueIndex:
         *,
         files: FileCache | None = None,
         on_dirty: Callable[[QueueIndex], None] = lambda _queue: None,
+        key: Key = ("", 0),
     ) -> None:
         self.folder = folder
+        self.key = key
+        self.checks = UnitChecks(disk, folder, units_per_file)
+        self.keeper: Keeper | None = None
+        """Set once the queue is open. Until then, reads are not checked."""
+        self.begin_phy = 0
+        """The log offset of unit 0, or 0 if it is unknown."""
+        self.changes = 0
+        """Grows when units leave the files."""
         self.stored_from = self.min_offset = self.max_offset = 0
         self.end_phy = self.corrected_phy = self.hidden_below = 0
         self.new_folders: set[str] = set()
@@ -142,7 +166,7 @@ class QueueIndex:
             if self.stored_from == self.max_offset:
                 return None  # nothing below is retained: a queue may start in the middle
             raise CorruptIndex(
-                f"queue {self.folder}: unit {queue_offset} (log offset {phy}) would leave a gap after unit {self.max_offset - 1}; {REMEDY}"
+                f"queue {self.folder}: unit {queue_offset} (log offset {phy}) would leave a gap after unit {self.max_offset - 1}"
             )
         # The queue begins after this record, so there is no unit to compare it with.
         if queue_offset < self.stored_from and not behind:
@@ -152,12 +176,12 @@ class QueueIndex:
         if there >= phy:
             return there == phy
         raise CorruptIndex(
-            f"queue {self.folder}: unit {queue_offset} points to log offset {there}, but the record with that queue offset is at {phy}; "
-            f"{REMEDY}"
+            f"queue {self.folder}: unit {queue_offset} points to log offset {there}, but the record with that queue offset is at {phy}"
         )
 
     def _restart(self, queue_offset: int) -> None:
         """Forget every unit and go on at `queue_offset`, with dummy units before it in its file as Apache writes them."""
+        self._note_cut(0)
         start = queue_offset // self._per_file * self._per_file
         fill_from = self._base if self._fill_from is None else self._fill_from
         if queue_offset == 0 or start not in self._starts or not start <= fill_from <= queue_offset:
@@ -168,11 +192,22 @@ class QueueIndex:
         self._fill_from = fill_from if fill_from < queue_offset else None
         self._base = self.stored_from = self.min_offset = self.max_offset = queue_offset
 
+    def replace_from(self, queue_offset: int, units: bytes) -> None:
+        """Let the queue end with these units, in place of those from `queue_offset` on. It reads nothing."""
+        if not queue_offset or not self.stored_from <= queue_offset <= self.max_offset:
+            self._restart(queue_offset)
+        elif queue_offset < self.max_offset:
+            self._drop_from(queue_offset)
+        phy = UNIT.unpack_from(units)[0]
+        last_phy, size, _ = UNIT.unpack(units[-UNIT_SIZE:])
+        self.end_phy = min(self.end_phy, phy)
+        self.extend(queue_offset, phy, last_phy + size, units)
+
     # --- read
 
     def units(self, offset: int, count: int) -> Buffer:
-        """The raw units [offset, offset + count), as far as they exist in [stored_from, max_offset). Use at once: the bytes may be
-        a view of the file."""
+        """The raw units [offset, offset + count), as far as they exist in [stored_from, max_offset). Damaged ones are repaired
+        first. Use at once: the bytes may be a view of the file."""
         end = min(offset + count, self.max_offset)
         if offset < self.stored_from or offset >= end:
             return b""
@@ -184,7 +219,7 @@ class QueueIndex:
         while offset < min(end, base):
             start = offset // per_file * per_file
             stop = min(end, base, start + per_file)
-            part = self._file(start).read_at((offset - start) * UNIT_SIZE, (stop - offset) * UNIT_SIZE)
+            part = self._from_file(start, offset, stop)
             if stop == end and not parts:
                 return part
             parts.append(part)
@@ -192,6 +227,18 @@ class QueueIndex:
         if end > base:
             parts.append(self._tail[: (end - base) * UNIT_SIZE])
         return b"".join(parts)
+
+    def _from_file(self, start: int, offset: int, stop: int) -> Buffer:
+        """The units [offset, stop) of the file that begins at `start`. It reads whole blocks, and checks them."""
+        keeper = self.keeper
+        if keeper is None:
+            return self._file(start).read_at((offset - start) * UNIT_SIZE, (stop - offset) * UNIT_SIZE)
+        first = offset - (offset - start) % BLOCK_UNITS
+        count = min(stop + (start - stop) % BLOCK_UNITS, start + self._per_file, self._base) - first
+        units = bytes(self._file(start).read_at((first - start) * UNIT_SIZE, count * UNIT_SIZE))
+        if not self.checks.agree(first, units, count):
+            units = b"".join([keeper.sound_units(self, block, min(block + BLOCK_UNITS, stop)) for block in range(first, stop, BLOCK_UNITS)])
+        return units[(offset - first) * UNIT_SIZE : (stop - first) * UNIT_SIZE]
 
     def units_in_memory(self, offset: int, count: int) -> bytes:
         """Like `units`, but reads no file. The result is empty if the first unit is only in a file, or is hidden."""
@@ -208,6 +255,70 @@ class QueueIndex:
     def _phy(self, offset: int) -> int:
         """The log offset in the unit of queue offset `offset`."""
         return int.from_bytes(bytes(self.units(offset, 1))[:8], "big")
+
+    # --- for checks and repairs
+
+    @property
+    def written_end(self) -> int:
+        """The units below this queue offset are in files."""
+        return self._base
+
+    @property
+    def file_starts(self) -> list[int]:
+        """The first unit of each file."""
+        return self._starts
+
+    def path_of(self, start: int) -> str:
+        return f"{self.folder}/{start * UNIT_SIZE:020d}"
+
+    def unchecked(self, offset: int, count: int) -> bytes:
+        """These units as they are stored. They lie in one file, or in the tail. Bytes that the file has lost read as zeros."""
+        if offset >= self._base:
+            return bytes(self._tail[(offset - self._base) * UNIT_SIZE : (offset + count - self._base) * UNIT_SIZE])
+        within = offset % self._per_file
+        return bytes(self._file(offset - within).read_at(within * UNIT_SIZE, count * UNIT_SIZE)).ljust(count * UNIT_SIZE, b"\0")
+
+    def block(self, block: int) -> bytes:
+        """The unchecked units of one block, as far as they are written."""
+        return self.unchecked(block, min(self.checks.block_end(block), self._base) - block)
+
+    def zeros_around(self, block: int) -> tuple[int, int]:
+        """The queue offsets (first, end) of the adjacent blocks in one file that are all zeros, as this one is."""
+        start = block - block % self._per_file
+        end = min(start + self._per_file, self._base)
+        units = self.unchecked(start, end - start)
+        before = units[: (block - start) * UNIT_SIZE]
+        after = units[len(before) :]
+        rest = after.lstrip(b"\0")
+        first = block - (len(before) - len(before.rstrip(b"\0"))) // BLOCK_BYTES * BLOCK_UNITS
+        return first, block + (len(after) - len(rest)) // BLOCK_BYTES * BLOCK_UNITS if rest else end
+
+    def overwrite(self, offset: int, units: Buffer) -> None:
+        """Replace damaged units in one file. A truncated file gets its size again."""
+        within = offset % self._per_file
+        self._files.drop(self.path_of(offset - within))
+        self._file(offset - within).write_at(within * UNIT_SIZE, units)
+
+    def row(self, mark: int) -> QueueRow | None:
+        """Describe the units in the files, for a checkpoint at log offset `mark`. None if the files lack a change below it."""
+        base = self._base
+        if self._fill_from is not None or self._cut_due:
+            return None
+        if self._tail and (self._before_tail[0] != base or UNIT.unpack_from(self._tail)[0] < mark):
+            return None
+        block = self.checks.block_of(base - 1)
+        count, crc = self.checks.prefixes.get(block, (0, 0))
+        end_phy = self._before_tail[1] if self._tail else self.end_phy
+        return QueueRow(min(self.stored_from, base), base, self.corrected_phy, end_phy, self.begin_phy, crc if block + count == base else None)
+
+    def take_row(self, row: QueueRow) -> None:
+        """Take from the ledger what a damaged last block could falsify. The queue was just read, and has the row's end."""
+        assert row.end == self.max_offset
+        if row.end_phy is not None:
+            self.end_phy = row.end_phy
+        if row.last_crc is not None:
+            block = self.checks.block_of(row.end - 1)
+            self.checks.prefixes[block] = row.end - block, row.last_crc
 
     def after_end(self, count: int, skip: int = 0) -> bytes:
         """Read the file's bytes for `count` units, from `skip` units after the queue's end. `EndCheck` looks there for lost units."""
@@ -259,17 +370,27 @@ class QueueIndex:
         if self._fill_from is not None and (at < end or self._fill_alone):
             file = self._open_to_write(self._fill_from)
             file.write_at(self._fill_from % self._per_file * UNIT_SIZE, DUMMY * (at - self._fill_from))
+            self.checks.add(self._fill_from, DUMMY * (at - self._fill_from))
             self._fill_from = None
             self._fill_alone = False
         # The queue was truncated. Opening the file clears its stale units, even if no new unit follows.
         if self._cut_due and self._rest_unknown and at // self._per_file * self._per_file in self._starts:
             self._open_to_write(at)
+        written: list[tuple[int, bytearray]] = []
         while at < end:
             file = self._open_to_write(at)
             start = at // self._per_file * self._per_file
             stop = min(end, start + self._per_file)
-            file.write_at((at - start) * UNIT_SIZE, self._tail[(at - self._base) * UNIT_SIZE : (stop - self._base) * UNIT_SIZE])
+            units = self._tail[(at - self._base) * UNIT_SIZE : (stop - self._base) * UNIT_SIZE]
+            file.write_at((at - start) * UNIT_SIZE, units)
+            written.append((at, units))
             at = stop
+        # Only now, because a write that fails is repeated from `_base` on.
+        for offset, units in written:
+            self.checks.add(offset, units)
+            self._before_tail = end, sum(UNIT.unpack(units[-UNIT_SIZE:])[:2])
+            if not offset:
+                self.begin_phy = UNIT.unpack_from(units)[0]
         del self._tail[: (end - self._base) * UNIT_SIZE]
         self._base = end
         self._cut_due = False
@@ -316,8 +437,25 @@ class QueueIndex:
         # Exactly the tail is dropped. The end of the record before it is known without a read.
         if end == self._base and self._only_in_tail(phy):
             self.end_phy = self._before_tail[1]
+            self._drop_from(end)
+        elif self.keeper is not None and self.stored_from < end < self._base:
+            # The kept units of the last block need a CRC of their own.
+            block = self.checks.block_of(end - 1)
+            kept = self._from_file(block - block % self._per_file, block, end)
+            self.end_phy = sum(UNIT.unpack(kept[-UNIT_SIZE:])[:2])
+            self._drop_from(end)
+            if end - block < BLOCK_UNITS:
+                self.checks.add(block, kept)
         else:
             self.end_phy = last[0] + last[1] if (last := self.unit(end - 1)) else phy
+            self._drop_from(end)
+        if not followed:
+            self._plan_cut()
+
+    def _drop_from(self, end: int) -> None:
+        """Drop the units from queue offset `end` on."""
+        if end < self._base:
+            self._note_cut(end)
         self.min_offset = min(self.min_offset, end)
         self.max_offset = end
         del self._tail[max(0, end - self._base) * UNIT_SIZE :]
@@ -326,8 +464,13 @@ class QueueIndex:
             self._base = self._tried_end = min(end, self._base)
             self._remove_files(self._base // self._per_file * self._per_file + 1)
             self._rest_unknown = True
-        if not followed:
-            self._plan_cut()
+
+    def _note_cut(self, end: int) -> None:
+        """Note that the units from queue offset `end` on leave the files."""
+        self.changes += 1
+        self.checks.forget_from(end)
+        if self.keeper is not None:
+            self.keeper.on_cut(self, is_emptied=not end)
 
     def _plan_cut(self) -> None:
         """Have the next `write_back` make a truncation durable, even if no new unit follows."""
@@ -341,11 +484,12 @@ class QueueIndex:
         """Let the queue begin with the first unit at or after log offset `min_phy`, and remove the files below it. An emptied queue keeps
         its numbering and its last file."""
         if min_phy > self.corrected_phy:
-            self.stored_from = first_true(self.stored_from, self.max_offset, lambda i: not expired(self, i, min_phy))
+            self.stored_from = self._search(self.stored_from, min_phy)
             self.min_offset = max(self.min_offset, self.stored_from)
             self.corrected_phy = min_phy
-            while len(self._starts) > 1 and self._starts[1] <= self.stored_from:
-                self._remove_file(self._starts[0])
+        while len(self._starts) > 1 and self._starts[1] <= self.stored_from:
+            self._note_cut(self.max_offset)
+            self._remove_file(self._starts[0])
         if self.new_folders:
             self._on_dirty(self)
 
@@ -356,12 +500,26 @@ class QueueIndex:
         """
         if phy > self.hidden_below:
             first = self.max_offset if self.end_phy <= phy else self.min_offset
-            self.min_offset = first_true(first, self.max_offset, lambda i: not expired(self, i, phy))
+            self.min_offset = self._search(first, phy)
         self.hidden_below = phy
 
     def find(self, phy: int) -> int:
         """The queue offset of the first unit that points at or after log offset `phy`, or `max_offset` if there is none."""
-        return first_true(self._base if self._only_in_tail(phy) else self.stored_from, self.max_offset, lambda i: self._phy(i) >= phy)
+        return self._search(self._base if self._only_in_tail(phy) else self.stored_from, phy)
+
+    def _search(self, low: int, phy: int) -> int:
+        """The first queue offset from `low` on whose unit points at or after log offset `phy`, or `max_offset`.
+
+        A check of each probe could read many records. But the units ascend, so only the two on both sides of the result need one.
+        """
+        found = first_true(low, self.max_offset, lambda i: UNIT.unpack(self.unchecked(i, 1))[0] >= phy)
+        first = max(low, found - 1)
+        if self.keeper is None or first >= self._base:
+            return found
+        sides = enumerate(UNIT.iter_unpack(self.units(first, found + 1 - first)), first)
+        if all((unit[0] >= phy) == (offset == found) for offset, unit in sides):
+            return found
+        return first_true(low, self.max_offset, lambda i: self._phy(i) >= phy)
 
     def _only_in_tail(self, phy: int) -> bool:
         """Whether a search for log offset `phy` can skip the files: they have units, and all are known to end at or below `phy`."""
@@ -386,6 +544,7 @@ class QueueIndex:
         """Reset the queue in memory, after its files were removed or moved away. It is empty and starts at 0 again."""
         for known in (self._starts, self._unsynced, self.new_folders, self._tail):
             known.clear()
+        self._note_cut(0)
         self._fill_from = None
         self._base = self.stored_from = self.min_offset = self.max_offset = self.end_phy = 0
 
@@ -400,6 +559,11 @@ class QueueIndex:
     # --- recovery
 
     def recover(self, *, clean: bool = False, min_phy: int = 0, below: int | None = None, counter: UnitCounter | None = None) -> None:
+        """`read_files`, then `correct_min`."""
+        self.read_files(clean=clean, min_phy=min_phy, below=below, counter=counter)
+        self.correct_min(min_phy)
+
+    def read_files(self, *, clean: bool, min_phy: int, below: int | None, counter: UnitCounter | None) -> None:
         """Find the queue's ends in its files. Unless the stop was `clean`, scan the last files for holes.
 
         The units from log offset `below` on are not proven durable. They are left out, and the caller appends them again at once. Files
@@ -430,7 +594,6 @@ class QueueIndex:
         self._remove_files(end // self._per_file * self._per_file + 1)
         last = self.unit(end - 1)
         self.end_phy = last[0] + last[1] if last else 0
-        self.correct_min(min_phy)
         if below is not None:
             self.truncate(below, followed=True)
         # These units are in the file already, so they must not stay in the tail.
@@ -519,7 +682,7 @@ class QueueIndex:
         for before, after in pairwise(self._starts):
             if after != before + self._per_file:
                 if clean:
-                    raise CorruptIndex(f"{self.folder}: the file before {after * UNIT_SIZE:020d} is missing; {REMEDY}")
+                    raise CorruptIndex(f"the file before {after * UNIT_SIZE:020d} is missing")
                 self._remove_files(after)
                 return
 
@@ -539,6 +702,7 @@ class QueueIndex:
         self._unsynced.pop(path, None)
         self._files.drop(path)
         self._disk.remove(path)
+        self.checks.remove_file(start)
         self._starts = [s for s in self._starts if s != start]
         self._note_names()
 
@@ -548,23 +712,6 @@ class QueueIndex:
         if with_parents:
             topic_folder = self.folder.rpartition("/")[0]
             self.new_folders.update((topic_folder, topic_folder.rpartition("/")[0]))
-
-
-def expired(queue: QueueIndex, offset: int, min_phy: int) -> bool:
-    """Whether the unit of queue offset `offset` points below log offset `min_phy`.
-
-    A damaged file may have lost that unit. A unit that follows a lost one may be lost in part. In both cases a later unit decides, or else
-    the end of the queue's last record.
-    """
-    step = 1
-    while offset < queue.max_offset:
-        first = max(offset - 1, queue.stored_from)
-        raw = bytes(queue.units(first, offset + 1 - first))
-        if valid_prefix(raw) > offset - first:
-            return int.from_bytes(raw[-UNIT_SIZE:][:8], "big") < min_phy
-        offset = offset + step
-        step = 2 * step
-    return queue.end_phy <= min_phy
 
 
 __all__ = ["DUMMY", "UNIT", "UNITS_PER_FILE", "UNIT_SIZE", "LostUnit", "QueueIndex", "valid_prefix"]

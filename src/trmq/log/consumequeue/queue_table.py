@@ -9,13 +9,16 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Container, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import chain, count
 
 from trmq.errors import ConfigError, DiskFull
 from trmq.host import Disk
-from trmq.log.base.index_files import OPEN_FILES_MAX, CorruptIndex, FileCache, ToSync, UnitCounter
-from trmq.log.consumequeue.queue_ends import REMEDY, Ends
+from trmq.log.base.index_files import OPEN_FILES_MAX, UNIT, UNIT_SIZE, CorruptIndex, FileCache, ToSync, UnitCounter
+from trmq.log.consumequeue.queue_ends import Ends
 from trmq.log.consumequeue.queue_index import UNITS_PER_FILE, QueueIndex
+from trmq.log.consumequeue.queue_ledger import ROWS_A_STEP, IndexSpans, QueueLedger, QueueRow
+from trmq.log.consumequeue.queue_repair import QueueRepair
 from trmq.log.consumequeue.queue_writer import QUEUES_A_STEP, QueueWriter
 from trmq.log.consumequeue.topic_folders import TopicFolders
 
@@ -39,6 +42,13 @@ class QueueIndexSet:
         self.bins = REMOVED, f"{folder}/.removed"
         """Folders for deleted topics. The second is used if the queues have their own file system. No topic name has a dot."""
         self.files = FileCache(disk, open_files_max)
+        self.ledger = QueueLedger(disk)
+        self.repair: QueueRepair | None = None
+        """Set when the log's end is known. Until then, damage raises `CorruptIndex`, and recovery builds the queue again."""
+        self._changed: dict[QueueIndex, None] = {}
+        """The queues whose row in the ledger may be out of date, as an ordered set."""
+        self._unsaved: dict[tuple[str, int], None] = {}
+        """The queues whose row has changed in memory only, as an ordered set."""
         self._disk = disk
         self._folders = TopicFolders(disk, folder)
         self._per_file = units_per_file
@@ -53,7 +63,7 @@ class QueueIndexSet:
         self.hidden_below: Callable[[str], int] = lambda topic: 0
         """The log offset below which a topic's messages are hidden. When it changes, an open queue needs `hide`."""
         self.check_end: Callable[[QueueIndex, str, int], None] | None = None
-        """Checks a queue when it is opened, if its end was not recorded: see `end_check`."""
+        """Checks a queue when it is opened, if it has no row in the ledger: see `end_check`."""
         self.closed_below = 1 << 63
         """No unopened queue has a record from this log offset on. Recovery sets it."""
         self.removed = 0
@@ -72,40 +82,85 @@ class QueueIndexSet:
     def get(self, topic: str, queue_id: int, below: int | None = None) -> QueueIndex | None:
         """Return the queue, and open it if necessary. Returns None if it never had a record.
 
-        Opening leaves out the units from log offset `below` on: see `QueueIndex.recover`. It may raise `CorruptIndex` or `StoreMismatch`.
+        Opening leaves out the units from log offset `below` on: see `QueueIndex.read_files`. It repairs a queue that has lost an end. During
+        recovery it raises `CorruptIndex` instead. It may raise `StoreMismatch`.
         """
         key = (topic, queue_id)
-        queue = self._open.get(key)
-        if queue is None and key in self._closed:
-            queue = self._make(topic, queue_id)
-            counter = self._closed[key] = self._closed[key] or UnitCounter(self._disk)
-            queue.recover(clean=self._clean, min_phy=self.min_phy, below=below, counter=counter)
-            if self.check_end is not None and key not in self._expected:
-                self.check_end(queue, topic, queue_id)
-            queue.hide_below(self.hidden_below(topic))
-            self._compare(queue, key)
-            self._closed.pop(key, None)
-            self._open[key] = queue
+        while (queue := self._open.get(key)) is None and key in self._closed:
+            if self.repair is None or not self.repair.resume(key):
+                self._open_or_begin_repair(self._make(topic, queue_id), below)
         return queue
 
+    def _open_or_begin_repair(self, queue: QueueIndex, below: int | None) -> None:
+        key = queue.key
+        row = self.ledger.rows.get(key)
+        counter = self._closed[key] = self._closed[key] or UnitCounter(self._disk)
+        try:
+            queue.read_files(clean=self._clean, min_phy=self.min_phy, below=below, counter=counter)
+            if row is None:
+                self._check_without_row(queue)
+            else:
+                self._compare(queue, row)
+        except CorruptIndex as error:
+            if self.repair is None:
+                raise CorruptIndex(f"queue {queue.folder}: {error}") from None
+            self.repair.search_end(queue, row, str(error), self.closed_below, partial(self._admit_repaired, queue))
+            return
+        queue.keeper = self
+        queue.correct_min(self.min_phy)
+        queue.hide_below(self.hidden_below(key[0]))
+        self._admit(queue)
+
+    def _admit_repaired(self, queue: QueueIndex) -> None:
+        queue.correct_min(self.min_phy)
+        queue.hide_below(self.hidden_below(queue.key[0]))
+        self._admit(queue)
+
+    def _admit(self, queue: QueueIndex) -> None:
+        """Let a closed queue be open."""
+        queue.keeper = self
+        self._closed.pop(queue.key, None)
+        self._expected.pop(queue.key, None)
+        self._open[queue.key] = queue
+        self._changed[queue] = None
+
     def expect(self, ends: Ends, min_phy: int) -> None:
-        """Set the queue ends of the last clean stop, when the log began at `min_phy`. A queue with other ends is refused on opening."""
+        """Set the queue ends of the last clean stop, when the log began at `min_phy`. A queue with other ends is repaired on opening."""
         self._expected = {key: ends[key] for key in ends if key not in self._open}
         self._expected_at = min_phy
+        rows = self.ledger.rows
+        rows.update({key: QueueRow(*self._expected[key], min_phy) for key in self._expected if key not in rows})
 
-    def _compare(self, queue: QueueIndex, key: tuple[str, int]) -> None:
-        """Raise `CorruptIndex` if a queue that was just read has other ends than at the last clean stop.
+    def _compare(self, queue: QueueIndex, row: QueueRow) -> None:
+        """Raise `CorruptIndex` if a queue that was just read has other ends than its row. Otherwise take the row's values.
 
-        The queue may begin earlier than it did. It may begin later only if the log's start has moved since.
+        The queue may begin later only if the log's start has moved since. It may end later only with units of later records.
         """
-        low, high = self._expected.get(key, (queue.stored_from, queue.max_offset))
-        if queue.max_offset == high and (queue.stored_from <= low or self.min_phy != self._expected_at):
-            self._expected.pop(key, None)
-            return
-        raise CorruptIndex(
-            f"queue {queue.folder}: its files hold queue offsets {queue.stored_from} to {queue.max_offset} (exclusive) but held {low} to "
-            f"{high} when the store was closed, so they were cut or removed since; {REMEDY}"
-        )
+        held = f"its files hold queue offsets {queue.stored_from} to {queue.max_offset} (exclusive), but held {row.first} to {row.end}"
+        if queue.stored_from > row.first and self.min_phy == row.min_phy and row.first < row.end:
+            queue.forget()  # so the repair keeps no unit, and begins at the log's start
+            raise CorruptIndex(held)
+        if queue.max_offset == row.end:
+            queue.take_row(row)
+            if self.min_phy == row.min_phy and queue.stored_from <= row.first:
+                queue.stored_from = queue.min_offset = row.first
+                queue.corrected_phy = row.min_phy
+            if row.end_phy is None:
+                self._check_last_unit(queue)
+        elif queue.max_offset < row.end or row.end_phy is None:
+            raise CorruptIndex(held)
+        elif queue.stored_from < queue.max_offset and UNIT.unpack(queue.unchecked(queue.max_offset - 1, 1))[0] < row.end_phy:
+            raise CorruptIndex(held)
+
+    def _check_without_row(self, queue: QueueIndex) -> None:
+        if self.check_end is not None:
+            self.check_end(queue, *queue.key)
+        self._check_last_unit(queue)
+
+    def _check_last_unit(self, queue: QueueIndex) -> None:
+        """Raise `CorruptIndex` if the last unit is wrong. The queue would take later records for ones that it has already."""
+        if self.repair is not None and not self.repair.has_sound_end(queue):
+            raise CorruptIndex(f"its last unit, {queue.max_offset - 1}, is damaged")
 
     def unknown(self) -> list[tuple[str, int]]:
         """The queues for which `ends` is missing or out of date until `correct_min` is called."""
@@ -147,6 +202,7 @@ class QueueIndexSet:
         queue = self._open.get((topic, queue_id)) or self.get(topic, queue_id)
         if queue is None:
             queue = self._open[topic, queue_id] = self._make(topic, queue_id)
+            queue.keeper = self
             queue.hide_below(self.hidden_below(topic))
         return queue
 
@@ -160,8 +216,9 @@ class QueueIndexSet:
         if key in self._closed and key not in self._expected:
             queue = self._make(topic, queue_id)
             if queue.resume(queue_offset, self.min_phy, below):
-                self._closed.pop(key, None)
-                self._open[key] = queue
+                if (row := self.ledger.rows.get(key)) is not None and row.end == queue_offset:
+                    queue.take_row(row)
+                self._admit(queue)
                 return queue
         queue = self.get(topic, queue_id, below) or self.get_or_create(topic, queue_id)
         queue.truncate(below, followed=True)
@@ -169,7 +226,45 @@ class QueueIndexSet:
 
     def _make(self, topic: str, queue_id: int) -> QueueIndex:
         folder = f"{self._folders.of(topic)}/{queue_id}"
-        return QueueIndex(self._disk, folder, self._per_file, files=self.files, on_dirty=self._writer.add)
+        queue = QueueIndex(self._disk, folder, self._per_file, files=self.files, on_dirty=self._on_dirty, key=(topic, queue_id))
+        if (row := self.ledger.rows.get(queue.key)) is not None:
+            queue.begin_phy = row.begin_phy
+        return queue
+
+    def _on_dirty(self, queue: QueueIndex) -> None:
+        self._writer.add(queue)
+        self._changed[queue] = None
+
+    def sound_units(self, queue: QueueIndex, block: int, end: int) -> bytes:
+        """See `Keeper`. During recovery the log cannot confirm a unit, so only a contradiction counts: it raises `CorruptIndex`."""
+        if self.repair is not None:
+            return self.repair.sound_units(queue, block, end)
+        units = queue.block(block)
+        if self.ledger.was_valid and queue.checks.sound_count(block, units) is None:
+            raise CorruptIndex(f"its units from queue offset {block} on do not match their CRC")
+        return units[: (end - block) * UNIT_SIZE]
+
+    def on_cut(self, queue: QueueIndex, *, is_emptied: bool) -> None:
+        """See `Keeper`."""
+        if self.repair is not None:
+            self.repair.cancel(queue.key)
+        if is_emptied:
+            self.ledger.drop([queue.key])
+
+    def save_ledger(self, mark: int, index_files: IndexSpans) -> Iterator[ToSync]:
+        """Make the ledger durable for a checkpoint at log offset `mark`, in steps like `write_back`. Call it after that."""
+        rows = self.ledger.rows
+        for number, queue in enumerate(list(self._changed), 1):
+            row = queue.row(mark) if self._open.get(queue.key) is queue else None
+            if not queue.dirty:
+                self._changed.pop(queue, None)
+            if row is not None and row.end and row != rows.get(queue.key):
+                rows[queue.key] = row
+                self._unsaved[queue.key] = None
+            if not number % ROWS_A_STEP:
+                yield ToSync([], [])
+        yield from self.ledger.save(list(self._unsaved), mark, index_files)
+        self._unsaved.clear()
 
     def keys(self) -> list[tuple[str, int]]:
         """Every known (topic, queue id), sorted."""
@@ -230,6 +325,7 @@ class QueueIndexSet:
         queue = self.get(topic, queue_id)
         if queue is not None:
             queue.correct_min(self.min_phy)
+            self._changed[queue] = None
 
     def open_of(self, topics: Container[str]) -> list[tuple[str, int]]:
         """The open queues of these topics."""
@@ -255,6 +351,8 @@ class QueueIndexSet:
         key = (topic, queue_id)
         self.removed += 1
         self._expected.pop(key, None)
+        self.ledger.drop([key])
+        self._cancel_repair(key)
         queue = self._open.pop(key, None)
         if queue is None:
             self._closed.pop(key, None)
@@ -269,9 +367,12 @@ class QueueIndexSet:
         only moved. `StoreService.cleaner` removes it later."""
         folder = self._folders.of(topic)
         self.removed += 1
+        keys = self.of_topic(topic)
+        self.ledger.drop(keys)
         if self._put_aside(folder):
             self.files.drop_below(folder)
-            for key in self.of_topic(topic):
+            for key in keys:
+                self._cancel_repair(key)
                 self._expected.pop(key, None)
                 self._closed.pop(key, None)
                 queue = self._open.pop(key, None)
@@ -288,6 +389,10 @@ class QueueIndexSet:
             self._folders.forget(topic)
         self._writer.forget_folder(folder)
         self._writer.removals.add(self.folder)
+
+    def _cancel_repair(self, key: tuple[str, int]) -> None:
+        if self.repair is not None and (queue := self.repair.cancel(key)) is not None:
+            self._writer.discard(queue)
 
     def _put_aside(self, folder: str) -> bool:
         """Move a topic's folder into one of `bins`, under a name that is no queue id. This needs no file descriptor.
@@ -309,4 +414,6 @@ class QueueIndexSet:
 
     def close(self) -> None:
         """Close all handles without writing. Call `write_back` first."""
+        if self.repair is not None:
+            self.repair.close()
         self.files.close()

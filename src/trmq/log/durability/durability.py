@@ -1,7 +1,7 @@
 """`Durability`: what a store syncs, and in which order. It has no task and no clock: its driver decides when.
 
     flush       stale checksums ─ segments ─ their names ─ `flushed` ─ marks
-    checkpoint  queues ─ key index ─ checksums ─ marks
+    checkpoint  queues ─ key index ─ checksums ─ ledger ─ marks
     truncate    marks ─ queues ─ key index ─ log and checksums
     close       flush ─ queue ends ─ checkpoint ─ `abort` is removed
 
@@ -176,7 +176,14 @@ class Durability:
                         await self._sync_step(step)
                 if write_back:
                     await self._sync_checksums()
+                    await self._save_ledger(target[0])
                 return await self.marks.save_indexed(target, clean=clean)
+
+    async def _save_ledger(self, mark: int) -> None:
+        """Record which queues and key index files a checkpoint at log offset `mark` relies on."""
+        index = self.store.index
+        for step in self.store.indexes.save_ledger(mark, {} if index is None else index.spans()):
+            await self._sync_step(step)
 
     async def _sync_checksums(self) -> None:
         """Make the checksums durable. Otherwise a power cut would leave records whose headers can change unnoticed."""

@@ -104,6 +104,11 @@ class IndexFile:
         return bool(has_changes or (self._left and self._slots.has_loaded))
 
     @property
+    def is_saved(self) -> bool:
+        """Whether the header on the disk counts any entry."""
+        return self._saved > 1
+
+    @property
     def room(self) -> int:
         """How many more entries fit. As in Apache, a file holds `entries_max - 1`."""
         return self.entries_max - self.count

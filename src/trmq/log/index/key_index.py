@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from datetime import datetime, timedelta
 from functools import lru_cache
 from itertools import groupby, islice
@@ -115,6 +115,10 @@ class KeyIndex:
     @property
     def paths(self) -> list[str]:
         return [file.path for file in self._files]
+
+    def spans(self) -> dict[str, tuple[int, int]]:
+        """For each file with durable entries, by path: the log offsets of its first and its last record."""
+        return {file.path: (file.begin_phy, file.end_phy) for file in self._files if file.is_saved}
 
     def _kept(self, files: list[IndexFile]) -> Iterator[IndexFile]:
         """Yield the files that still exist when they are reached. Using an expired file would create it again."""
@@ -294,17 +298,21 @@ class KeyIndex:
 
     # --- load, truncation and retention
 
-    def load(self, *, clean: bool, trusted_ms: int | None = None) -> None:
+    def load(self, *, clean: bool, trusted_ms: int | None = None, needed: Collection[str] = ()) -> None:
         """Open the existing files. After an unclean stop of Apache's broker, pass its checkpoint's indexMsgTimestamp as `trusted_ms`. Files
-        that end later are unreliable and are removed, as Apache does (`IndexService#load`)."""
-        for name in self._disk.names(self.folder):
+        that end later are unreliable and are removed, as Apache does (`IndexService#load`). The files in `needed` must have entries."""
+        names = self._disk.names(self.folder)
+        for name in sorted({*names, *(path.rpartition("/")[2] for path in needed)}):
             if name.isdecimal() and len(name) == 17:
                 self._last_name = name
                 file = IndexFile(self._cache, f"{self.folder}/{name}", self._slots, self._entries_max)
-                if self.rebuild_from is None and self._load_file(file, clean, trusted_ms):
+                if self.rebuild_from is None and name in names and self._load_file(file, clean, trusted_ms):
                     self._files.append(file)
                     self._end = file.end_phy
                 else:
+                    if self.rebuild_from is None and file.path in needed:
+                        self._note(f"{file.path} has vanished, or has lost its entries")
+                        self.rebuild_from = self.end_phy
                     self._remove(file)  # also every file after a lost one, because entries are put in log order only
         if self._files and not clean:
             # A killed broker may not have synced the newest header and the file's name.

@@ -1,6 +1,6 @@
 """Decides whether zeros in a queue's last file are its end or a lost sector.
 
-After a crash, the saved ends of the queues (`queue_ends`) are not available. If a lost sector were taken for the end, it would hide all
+This is for a queue without a row in the ledger, as after Apache ran. If a lost sector were taken for the end, it would hide all
 later messages, and new messages would reuse their queue offsets. Stale units may follow a true end, so a later unit counts only if the log
 has its record.
 """
@@ -13,7 +13,6 @@ import attrs
 
 from trmq.log.base.index_files import UNIT, UNIT_SIZE, CorruptIndex, first_true, valid_prefix
 from trmq.log.commitlog.commit_log import CommitLog
-from trmq.log.consumequeue.queue_ends import REMEDY
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.recovery.reused_offsets import is_message
 
@@ -57,4 +56,4 @@ class EndCheck:
             phy, size = place(number)
             offset = queue.max_offset + number
             if begin <= phy < phy + size <= self.durable and is_message(self.log, phy, size, topic, queue_id, offset):
-                raise CorruptIndex(f"queue {queue.folder}: its file has lost unit {queue.max_offset}, and goes on with {offset}; {REMEDY}")
+                raise CorruptIndex(f"its file has lost unit {queue.max_offset}, and goes on with {offset}")

@@ -44,8 +44,10 @@ from trmq.log.commitlog.parse import Scanned, parse_record
 from trmq.log.commitlog.scan import Scan, ScannedRun, good_after
 from trmq.log.commitlog.segment import load_segments
 from trmq.log.consumequeue.batch_queues import batch_queue_ends
+from trmq.log.consumequeue.log_units import LogUnits
 from trmq.log.consumequeue.queue_ends import Ends, distance, first_file, read_ends
 from trmq.log.consumequeue.queue_index import QueueIndex
+from trmq.log.consumequeue.queue_repair import QueueRepair
 from trmq.log.consumequeue.queue_starts import Starts, read_starts
 from trmq.log.consumequeue.queue_table import QueueIndexSet
 from trmq.log.durability.checkpoint import ABORT_PATH, Checkpoints, Marks
@@ -147,6 +149,8 @@ class Recovery(Slices):
         """Run the recovery, and return its result. The caller carries out each `Step` before it takes the next: see `slices`."""
         self._load_log()
         self.indexes.load(clean=not (self.foreign and self.dirty_stop))
+        if not self.foreign and self.log.segments:
+            self.indexes.ledger.load(self.marks.incarnation, self.marks.queues, self.log.min_phy)
         self.indexes.check_end = EndCheck(self.log, self.marks.queues, self.deleted, self.config.queue_units)
         self.index = self._load_index() if self.config.index_enabled else None
         if not self.log.segments:
@@ -223,7 +227,11 @@ class Recovery(Slices):
     def _load_index(self) -> KeyIndex:
         index = KeyIndex(self.disk, self.now_ms, INDEX_FOLDER, self.config.index_slots, self.config.index_entries)
         clean = not self.dirty_stop if self.foreign else self.marks.clean
-        index.load(clean=clean, trusted_ms=self.checkpoints.apache.index_ms if self.foreign and self.dirty_stop else None)
+        trusted_ms = self.checkpoints.apache.index_ms if self.foreign and self.dirty_stop else None
+        # Retention or a truncation may have removed other files since the ledger was saved.
+        spans = self.indexes.ledger.index_files
+        needed = [path for path, (first, last) in spans.items() if first < self.marks.index and last >= self.log.min_phy]
+        index.load(clean=clean, trusted_ms=trusted_ms, needed=needed)
         return index
 
     @property
@@ -281,6 +289,7 @@ class Recovery(Slices):
         self.indexes.closed_below = queues_from
         lost = self._queues_to_restore(queues_from)
         least_ends = self._take_batch_queues() if self.foreign else self._take_unsaved_queues()
+        least_ends = self._take_vanished_queues(queues_from) | least_ends
         start = max(self.log.min_phy, min(queues_from, index_from))
         scan = self._begin_scan(start, queues_from, index_from)
         rewrite_from = yield from self._replay(scan, queues_from, index_from)
@@ -315,6 +324,26 @@ class Recovery(Slices):
                 self.indexes.expect(self._known_ends(), self.ends.min_phy)
             self.broken |= lost
         return lost
+
+    def _take_vanished_queues(self, queues_from: int) -> Starts:
+        """Mark the queues as `broken` that the ledger has and the disk has not. Returns their ends."""
+        rows = self.indexes.ledger.rows
+        vanished = sorted(rows.keys() - self.indexes.closed)
+        deleted = {key for key in vanished if (rows[key].end_phy or 0) <= self.deleted.get(key[0], -1)}
+        ends = {key: rows[key].end for key in vanished if key not in deleted}
+        if queues_from > self.log.min_phy:
+            self.broken.update(key for key in ends if (rows[key].end_phy or 0) > self.log.min_phy)
+        self.indexes.ledger.drop(deleted)
+        return ends
+
+    def _open_all_queues(self) -> None:
+        """Open the queues of a foreign store, and mark the damaged ones as `broken`."""
+        for key in self.indexes.keys():
+            try:
+                self.indexes.get(*key)
+            except CorruptIndex:
+                self.indexes.remove_queue(*key)
+                self.broken.add(key)
 
     def _take_unsaved_queues(self) -> Starts:
         """Remove the queues that a full disk has kept from being saved, so that their files end before the log's start.
@@ -407,6 +436,7 @@ class Recovery(Slices):
             queues = log.min_phy if marks.has_queues and not self.indexes.keys() else marks.queues
             index = self._index_start() if self._index_gone else marks.index
             return max(queues, log.min_phy), max(index, log.min_phy)
+        self._open_all_queues()
         start = queues_start(log, self.checkpoints, self.indexes.end_phy(), dirty_stop=self.dirty_stop)
         return start, start if self.index is None else min(start, self._index_start())  # an earlier rebuild may have been interrupted
 
@@ -526,6 +556,10 @@ class Recovery(Slices):
         end = scan.end
         self.log_end.make_final(scan, rewrite_from)
         store = Store(self.disk, self.config, self.now_ms, log, self.indexes, self.index)
+        deleted = self.deleted
+        source = LogUnits(log, self.config.delay_levels_ms)
+        self.indexes.repair = QueueRepair(source, lambda topic: deleted.get(topic, 0), lambda: store.confirm)
+        self.indexes.ledger.begin(1 if self.checkpoints.marks is None else self.checkpoints.marks.incarnation + 1)
         store.last_store_ms = scan.last_store_ms or self.marks.last_store_ms
         report = RecoveryReport(
             how,
