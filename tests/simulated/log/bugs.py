@@ -119,13 +119,13 @@ def a_start_writes_every_queue_first(patch: Patch) -> None:
 
 @bug(tests=[f"{SLICES}::test_a_start_after_a_kill_writes_no_queue_and_holds_none_open"])
 def a_start_holds_a_file_open_for_each_queue(patch: Patch) -> None:
-    recover = QueueIndex.recover
+    recover = QueueIndex.read_files
 
     def recover_and_cut(self: QueueIndex, **known: Any) -> None:
         recover(self, **known)
         self._cut_file(self._base)
 
-    patch.setattr(QueueIndex, "recover", recover_and_cut)
+    patch.setattr(QueueIndex, "read_files", recover_and_cut)
 
 
 @bug(tests=[f"{STORE}::test_closing_has_time_while_it_gets_on"])

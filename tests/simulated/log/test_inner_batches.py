@@ -14,7 +14,7 @@ from trmq.common.record import decode_records
 from trmq.log import StoreService
 from trmq.log.base.damage import Damaged
 from trmq.log.base.dispatch import INNER_TAGS
-from trmq.log.base.index_files import UNIT, CorruptIndex
+from trmq.log.base.index_files import UNIT
 from trmq.log.base.results import Put
 from trmq.log.check.check import check_store
 from trmq.log.consumequeue.queue_index import QueueIndex
@@ -133,8 +133,7 @@ async def test_zeros_amid_the_units_of_the_last_batch_are_not_the_end_of_the_que
         await service.durability.checkpoint(write_back=True)
     machine.disk.open(f"consumequeue/B/0/{0:020}").write_at(512, bytes(512))
     async with serving(machine, WIDE, close=False) as service:
-        with pytest.raises(CorruptIndex, match="has lost unit 26"):
-            service.store.queue("B", 0)
+        assert service.store.open_queue("B", 0).next_offset == 60
 
 
 async def test_the_old_end_in_a_batch_queue_of_apache_does_not_lower_an_expired_queue(autojump_clock: MockClock) -> None:

@@ -69,7 +69,7 @@ async def test_retention_opens_long_queues_a_few_at_a_time(autojump_clock: objec
         for queue_id in range(10):
             service.store.indexes.get_or_create("long", queue_id).begin_at(49_000)
     async with serving(machine, WIDE) as service:
-        rows = calls_in_a_step(monkeypatch, QueueIndex, "recover")
+        rows = calls_in_a_step(monkeypatch, QueueIndex, "read_files")
         await service.cleaner.follow_min()
         assert 0 < rows.longest < 10
 

@@ -65,6 +65,9 @@ class FileCache:
             self._evict()
         return file
 
+    def is_open(self, path: str) -> bool:
+        return path in self._open
+
     def _open_file(self, path: str, size: int) -> File:
         file = self.disk.open(path)
         if file.size < size:

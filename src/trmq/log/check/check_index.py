@@ -18,7 +18,7 @@ from trmq.log.index.key_index import INDEX_ENTRIES, INDEX_SLOTS
 from trmq.log.index.slots import PAGE_SLOTS
 from trmq.message import TRANSACTION_MASK, java_hash
 
-REBUILD = "stop the broker and run `trmq store forget STORE index` to have it built again from the log"
+REBUILD = "the broker builds it again from the log when a query meets the damage; `trmq store forget STORE index` has the next start do so"
 _STEPS_MAX = 4_000_000
 """The most index entries that all lookups together may read."""
 _CHUNK_ENTRIES = 200_000

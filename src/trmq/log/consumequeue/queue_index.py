@@ -54,8 +54,12 @@ class Keeper(Protocol):
         """Return the units [block, end) of one block, which no CRC has confirmed."""
         ...
 
-    def on_cut(self, queue: QueueIndex, *, is_emptied: bool) -> None:
-        """Called before units are dropped from the queue's files."""
+    def on_cut(self, queue: QueueIndex, end: int) -> None:
+        """Called before the units from queue offset `end` on are dropped from the queue's files."""
+        ...
+
+    def on_expiry(self, queue: QueueIndex) -> None:
+        """Called before a file below `stored_from` is removed."""
         ...
 
 
@@ -263,10 +267,9 @@ class QueueIndex:
         """The units below this queue offset are in files."""
         return self._base
 
-    @property
-    def file_starts(self) -> list[int]:
-        """The first unit of each file."""
-        return self._starts
+    def file_start(self, offset: int) -> int:
+        """The first unit of the file that has this one."""
+        return offset - offset % self._per_file
 
     def path_of(self, start: int) -> str:
         return f"{self.folder}/{start * UNIT_SIZE:020d}"
@@ -309,7 +312,8 @@ class QueueIndex:
         block = self.checks.block_of(base - 1)
         count, crc = self.checks.prefixes.get(block, (0, 0))
         end_phy = self._before_tail[1] if self._tail else self.end_phy
-        return QueueRow(min(self.stored_from, base), base, self.corrected_phy, end_phy, self.begin_phy, crc if block + count == base else None)
+        last_crc = crc if block + count == base else None
+        return QueueRow(min(self.stored_from, base), base, self.corrected_phy, end_phy, self.begin_phy, last_crc)
 
     def take_row(self, row: QueueRow) -> None:
         """Take from the ledger what a damaged last block could falsify. The queue was just read, and has the row's end."""
@@ -470,7 +474,7 @@ class QueueIndex:
         self.changes += 1
         self.checks.forget_from(end)
         if self.keeper is not None:
-            self.keeper.on_cut(self, is_emptied=not end)
+            self.keeper.on_cut(self, end)
 
     def _plan_cut(self) -> None:
         """Have the next `write_back` make a truncation durable, even if no new unit follows."""
@@ -488,7 +492,9 @@ class QueueIndex:
             self.min_offset = max(self.min_offset, self.stored_from)
             self.corrected_phy = min_phy
         while len(self._starts) > 1 and self._starts[1] <= self.stored_from:
-            self._note_cut(self.max_offset)
+            self.changes += 1
+            if self.keeper is not None:
+                self.keeper.on_expiry(self)
             self._remove_file(self._starts[0])
         if self.new_folders:
             self._on_dirty(self)

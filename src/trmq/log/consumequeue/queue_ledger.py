@@ -120,6 +120,13 @@ class QueueLedger:
         if dropped and self._size:
             self._append([(*key, None) for key in dropped])
 
+    def raise_first(self, key: Key, first: int, min_phy: int) -> None:
+        """Let a row begin at queue offset `first`. Call this before an expired file is removed, for the same reason."""
+        if (row := self.rows.get(key)) is not None and row.first < min(first, row.end):
+            row = self.rows[key] = msgspec.structs.replace(row, first=min(first, row.end), min_phy=min_phy)
+            if self._size:
+                self._append([(*key, row)])
+
     def save(self, changed: list[Key], mark: int, index_files: IndexSpans) -> Iterator[ToSync]:
         """Make the rows of `changed` durable in steps, before a checkpoint at log offset `mark`."""
         if self._incarnation is None or not (self._size or self.rows or index_files):

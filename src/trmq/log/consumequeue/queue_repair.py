@@ -155,7 +155,9 @@ class EndSearch(Search):
     def _take(self, first: int, units: bytes) -> None:
         queue = self.queue
         if first > queue.max_offset > queue.stored_from:
-            raise CorruptRecord(f"the log itself skips queue offset {queue.max_offset} of {queue.folder}; run `trmq store check`; {NEW_COPY}")
+            raise CorruptRecord(
+                f"the log itself skips queue offset {queue.max_offset} of {queue.folder}; run `trmq store check`; {NEW_COPY}"
+            )
         queue.replace_from(first, units)
 
     def finish(self) -> bool:

@@ -14,7 +14,7 @@ from itertools import chain, count
 
 from trmq.errors import ConfigError, DiskFull
 from trmq.host import Disk
-from trmq.log.base.index_files import OPEN_FILES_MAX, UNIT, UNIT_SIZE, CorruptIndex, FileCache, ToSync, UnitCounter
+from trmq.log.base.index_files import OPEN_FILES_MAX, UNIT, UNIT_SIZE, CorruptIndex, FileCache, ToSync, UnitCounter, valid_prefix
 from trmq.log.consumequeue.queue_ends import Ends
 from trmq.log.consumequeue.queue_index import UNITS_PER_FILE, QueueIndex
 from trmq.log.consumequeue.queue_ledger import ROWS_A_STEP, IndexSpans, QueueLedger, QueueRow
@@ -47,6 +47,8 @@ class QueueIndexSet:
         """Set when the log's end is known. Until then, damage raises `CorruptIndex`, and recovery builds the queue again."""
         self._changed: dict[QueueIndex, None] = {}
         """The queues whose row in the ledger may be out of date, as an ordered set."""
+        self._half_open: dict[tuple[str, int], QueueIndex] = {}
+        """Closed queues whose end is known. The search for their start may have to wait for the disk, or for a repair."""
         self._unsaved: dict[tuple[str, int], None] = {}
         """The queues whose row has changed in memory only, as an ordered set."""
         self._disk = disk
@@ -87,7 +89,11 @@ class QueueIndexSet:
         """
         key = (topic, queue_id)
         while (queue := self._open.get(key)) is None and key in self._closed:
-            if self.repair is None or not self.repair.resume(key):
+            if (queue := self._half_open.get(key)) is not None:
+                queue.correct_min(self.min_phy)
+                queue.hide_below(self.hidden_below(topic))
+                self._admit(queue)
+            elif self.repair is None or not self.repair.resume(key):
                 self._open_or_begin_repair(self._make(topic, queue_id), below)
         return queue
 
@@ -104,22 +110,19 @@ class QueueIndexSet:
         except CorruptIndex as error:
             if self.repair is None:
                 raise CorruptIndex(f"queue {queue.folder}: {error}") from None
-            self.repair.search_end(queue, row, str(error), self.closed_below, partial(self._admit_repaired, queue))
+            self.repair.search_end(queue, row, str(error), self.closed_below, partial(self._hold, queue))
             return
-        queue.keeper = self
-        queue.correct_min(self.min_phy)
-        queue.hide_below(self.hidden_below(key[0]))
-        self._admit(queue)
+        self._hold(queue)
 
-    def _admit_repaired(self, queue: QueueIndex) -> None:
-        queue.correct_min(self.min_phy)
-        queue.hide_below(self.hidden_below(queue.key[0]))
-        self._admit(queue)
+    def _hold(self, queue: QueueIndex) -> None:
+        queue.keeper = self
+        self._half_open[queue.key] = queue
 
     def _admit(self, queue: QueueIndex) -> None:
         """Let a closed queue be open."""
         queue.keeper = self
         self._closed.pop(queue.key, None)
+        self._half_open.pop(queue.key, None)
         self._expected.pop(queue.key, None)
         self._open[queue.key] = queue
         self._changed[queue] = None
@@ -134,10 +137,11 @@ class QueueIndexSet:
     def _compare(self, queue: QueueIndex, row: QueueRow) -> None:
         """Raise `CorruptIndex` if a queue that was just read has other ends than its row. Otherwise take the row's values.
 
-        The queue may begin later only if the log's start has moved since. It may end later only with units of later records.
+        The queue may begin later only if its first unit has expired since. It may end later only with units of later records.
         """
         held = f"its files hold queue offsets {queue.stored_from} to {queue.max_offset} (exclusive), but held {row.first} to {row.end}"
-        if queue.stored_from > row.first and self.min_phy == row.min_phy and row.first < row.end:
+        begins_later = row.first < min(queue.stored_from, row.end)
+        if begins_later and (self.min_phy == row.min_phy or int.from_bytes(queue.unchecked(queue.stored_from, 1)[:8]) >= self.min_phy):
             queue.forget()  # so the repair keeps no unit, and begins at the log's start
             raise CorruptIndex(held)
         if queue.max_offset == row.end:
@@ -147,9 +151,11 @@ class QueueIndexSet:
                 queue.corrected_phy = row.min_phy
             if row.end_phy is None:
                 self._check_last_unit(queue)
-        elif queue.max_offset < row.end or row.end_phy is None:
-            raise CorruptIndex(held)
-        elif queue.stored_from < queue.max_offset and UNIT.unpack(queue.unchecked(queue.max_offset - 1, 1))[0] < row.end_phy:
+        elif (
+            queue.max_offset < row.end
+            or row.end_phy is None
+            or (queue.stored_from < queue.max_offset and UNIT.unpack(queue.unchecked(queue.max_offset - 1, 1))[0] < row.end_phy)
+        ):
             raise CorruptIndex(held)
 
     def _check_without_row(self, queue: QueueIndex) -> None:
@@ -213,7 +219,7 @@ class QueueIndexSet:
         `QueueIndex.resume` is tried first.
         """
         key = (topic, queue_id)
-        if key in self._closed and key not in self._expected:
+        if key in self._closed and key not in self._expected and key not in self._half_open:
             queue = self._make(topic, queue_id)
             if queue.resume(queue_offset, self.min_phy, below):
                 if (row := self.ledger.rows.get(key)) is not None and row.end == queue_offset:
@@ -240,16 +246,27 @@ class QueueIndexSet:
         if self.repair is not None:
             return self.repair.sound_units(queue, block, end)
         units = queue.block(block)
-        if self.ledger.was_valid and queue.checks.sound_count(block, units) is None:
-            raise CorruptIndex(f"its units from queue offset {block} on do not match their CRC")
+        has_hole = valid_prefix(units) * UNIT_SIZE < len(units) and block >= queue.stored_from
+        if has_hole or (self.ledger.was_valid and queue.checks.sound_count(block, units) is None):
+            raise CorruptIndex(f"queue {queue.folder}: its units from queue offset {block} on are damaged")
         return units[: (end - block) * UNIT_SIZE]
 
-    def on_cut(self, queue: QueueIndex, *, is_emptied: bool) -> None:
+    def on_cut(self, queue: QueueIndex, end: int) -> None:
         """See `Keeper`."""
         if self.repair is not None:
             self.repair.cancel(queue.key)
-        if is_emptied:
+        if not end:
             self.ledger.drop([queue.key])
+        # A truncation has lowered the checkpoint, so no start trusts the saved row until the next `save_ledger`.
+        elif (row := self.ledger.rows.get(queue.key)) is not None and end < row.end:
+            del self.ledger.rows[queue.key]
+            self._unsaved[queue.key] = None
+
+    def on_expiry(self, queue: QueueIndex) -> None:
+        """See `Keeper`."""
+        if self.repair is not None:
+            self.repair.cancel(queue.key)
+        self.ledger.raise_first(queue.key, queue.stored_from, queue.corrected_phy)
 
     def save_ledger(self, mark: int, index_files: IndexSpans) -> Iterator[ToSync]:
         """Make the ledger durable for a checkpoint at log offset `mark`, in steps like `write_back`. Call it after that."""
@@ -263,8 +280,10 @@ class QueueIndexSet:
                 self._unsaved[queue.key] = None
             if not number % ROWS_A_STEP:
                 yield ToSync([], [])
-        yield from self.ledger.save(list(self._unsaved), mark, index_files)
-        self._unsaved.clear()
+        keys = list(self._unsaved)
+        yield from self.ledger.save(keys, mark, index_files)
+        for key in keys:
+            del self._unsaved[key]
 
     def keys(self) -> list[tuple[str, int]]:
         """Every known (topic, queue id), sorted."""
@@ -352,7 +371,7 @@ class QueueIndexSet:
         self.removed += 1
         self._expected.pop(key, None)
         self.ledger.drop([key])
-        self._cancel_repair(key)
+        self._cancel_opening(key)
         queue = self._open.pop(key, None)
         if queue is None:
             self._closed.pop(key, None)
@@ -372,7 +391,7 @@ class QueueIndexSet:
         if self._put_aside(folder):
             self.files.drop_below(folder)
             for key in keys:
-                self._cancel_repair(key)
+                self._cancel_opening(key)
                 self._expected.pop(key, None)
                 self._closed.pop(key, None)
                 queue = self._open.pop(key, None)
@@ -390,9 +409,11 @@ class QueueIndexSet:
         self._writer.forget_folder(folder)
         self._writer.removals.add(self.folder)
 
-    def _cancel_repair(self, key: tuple[str, int]) -> None:
-        if self.repair is not None and (queue := self.repair.cancel(key)) is not None:
-            self._writer.discard(queue)
+    def _cancel_opening(self, key: tuple[str, int]) -> None:
+        """Forget the repair and the unfinished opening of a queue that is being removed."""
+        for queue in (None if self.repair is None else self.repair.cancel(key), self._half_open.pop(key, None)):
+            if queue is not None:
+                self._writer.discard(queue)
 
     def _put_aside(self, folder: str) -> bool:
         """Move a topic's folder into one of `bins`, under a name that is no queue id. This needs no file descriptor.

@@ -24,9 +24,9 @@ _CRC_SIZE = 4
 _UNKNOWN = bytes(_CRC_SIZE)
 
 
-def check_name(folder: str, start: int) -> str:
-    """The name of the check file for the queue file that begins with unit `start`. It is a hash, because a topic may have 255 bytes."""
-    return f"{hashlib.sha256(folder.encode()).hexdigest()[:16]}-{start}"
+def check_prefix(folder: str) -> str:
+    """How the names of a queue's check files begin. It is a hash, because a topic may have 255 bytes."""
+    return hashlib.sha256(folder.encode()).hexdigest()[:16]
 
 
 class UnitChecks:
@@ -138,7 +138,7 @@ class UnitChecks:
             file.write_at(at, crcs)
 
     def _path(self, start: int) -> str:
-        return f"{FOLDER}/{check_name(self._folder, start)}"
+        return f"{FOLDER}/{check_prefix(self._folder)}-{start}"
 
 
 def _seed(block: int) -> int:

@@ -94,6 +94,8 @@ class IndexFile:
         self._near: tuple[int, bytes] = 0, b""  # first entry, entries: read at once while slots are settled
         self.made = False
         """The file exists on disk. A new file is created by its first write-back."""
+        self.problem: str | None = None
+        """Damage that was found in the slots. Look-ups may miss entries."""
         self.repaired = False
         """The header was damaged and has been derived from slots and entries."""
 
@@ -107,6 +109,10 @@ class IndexFile:
     def is_saved(self) -> bool:
         """Whether the header on the disk counts any entry."""
         return self._saved > 1
+
+    def resting_state(self) -> tuple[int, int] | None:
+        """A value that changes with each change of the file. None while the file lacks a change."""
+        return None if self.dirty else (self._generation, self.count)
 
     @property
     def room(self) -> int:
@@ -218,6 +224,9 @@ class IndexFile:
             except NotInMemory as missing:
                 yield missing
                 continue
+            # Nearly each damaged slot, link or hash leads out of the slot's chain.
+            if entry_hash % self.slots != slot or seconds < 0 or not self.begin_phy <= phy <= self.end_phy or prev < 0:
+                raise CorruptIndex(f"{self.path}: entry {index} does not belong to the chain of slot {slot}; {REMEDY}")
             # In a file of Apache's broker, the seconds of the first entry count from the end of the previous file.
             at = self.begin_ms + (0 if index == 1 else seconds * 1000)
             if entry_hash == key_hash and at + 999 >= begin_ms and at <= end_ms:
@@ -234,19 +243,26 @@ class IndexFile:
                 return KeyEntry(*ENTRY.unpack_from(self._pending, at))
         if not 0 < index < self.entries_max:
             raise CorruptIndex(f"{self.path}: a chain leads to entry {index}, which can't exist; {REMEDY}")
-        return KeyEntry(*ENTRY.unpack(self._file().read_at(self._entries_at + index * ENTRY_SIZE, ENTRY_SIZE)))
+        raw = self._file().read_at(self._entries_at + index * ENTRY_SIZE, ENTRY_SIZE)
+        if len(raw) < ENTRY_SIZE:
+            raise CorruptIndex(f"{self.path} was truncated; {REMEDY}")
+        return KeyEntry(*ENTRY.unpack(raw))
 
     def slots_to_load(self) -> Iterator[NotInMemory]:
         """Load all slots into memory, in steps. Before each step, yield its range of the file for `Disk.load`.
 
         A put may need any slot, and cannot wait for the disk.
         """
+        used = 0
         for at in range(0, self.slots if self.made else 0, LOAD_SLOTS):
             count = min(LOAD_SLOTS, self.slots - at)
             yield NotInMemory(self._file(), HEADER_SIZE + at * 4, count * 4)
             for number in range(at // PAGE_SLOTS, (at + count + PAGE_SLOTS - 1) // PAGE_SLOTS):
                 with suppress(Unreadable):  # a put that needs this page begins a new file
                     self._load_page(number)
+                    used += self._slots.used_in(number)
+        if self.made and used < self.slots_used:
+            self.problem = f"{self.path} has lost {self.slots_used - used} of its slots"
 
     def leave(self) -> None:
         """Note that puts go to a newer file. The slots stay in memory until a `write_back` has made them durable."""
@@ -281,7 +297,10 @@ class IndexFile:
         if not sane or self.entry(count - 1).phy != self.end_phy or self.entry(1).phy != self.begin_phy:
             self._derive_header()
         if not clean:
-            changed, self.slots_used = self._settle(self.entries_max, verify=True)
+            changed, used = self._settle(self.entries_max, verify=True)
+            if used < self.slots_used:
+                raise CorruptIndex(f"{self.path} has lost {self.slots_used - used} of its slots; {REMEDY}")
+            self.slots_used = used
             if changed:
                 self._repair = self._header(), self._slots.for_disk(changed)
 
@@ -509,16 +528,25 @@ class IndexFile:
 
     def _file(self) -> File:
         """Return the open file. A missing file is created, so the caller must be able to handle a full disk."""
+        if self.is_saved and not self._files.is_open(self.path) and not self._has_size():
+            self.problem = f"{self.path} has vanished, or was truncated"
         file = self._files.get(self.path, self.size)
         self.made = True
         return file
+
+    def _has_size(self) -> bool:
+        disk = self._files.disk
+        return disk.exists(self.path) and disk.size_of(self.path) == self.size
 
     def _page_bytes(self, number: int) -> bytes:
         """Read page `number` of the slots from the file. It is all zeros while the file does not exist."""
         slots = min(PAGE_SLOTS, self.slots - number * PAGE_SLOTS)
         if not self.made:
             return bytes(slots * 4)
-        return bytes(self._file().read_at(HEADER_SIZE + number * PAGE_SLOTS * 4, slots * 4))
+        raw = bytes(self._file().read_at(HEADER_SIZE + number * PAGE_SLOTS * 4, slots * 4))
+        if len(raw) < slots * 4:
+            self.problem = f"{self.path} was truncated"
+        return raw.ljust(slots * 4, b"\0")
 
     def _read_page(self, number: int) -> array[int]:
         return slots_from_disk(self._page_bytes(number))
@@ -533,11 +561,15 @@ class IndexFile:
             self._checked.add(number)
             for at in () if raw == _EMPTY_PAGE else slots_from(raw, self.count):
                 page[at] = 0  # Apache also treats a damaged slot as empty
+                self.problem = f"{self.path}: slot {number * PAGE_SLOTS + at} points to no entry"
         self._slots.keep(number, page)
 
     def _slot_on_disk(self, slot: int) -> int:
         """Read a slot without caching its page. An impossible value counts as empty, as in Apache."""
         if not self.made:
             return 0
-        value = int.from_bytes(self._file().read_at(HEADER_SIZE + slot * 4, 4), "big", signed=True)
+        raw = self._file().read_at(HEADER_SIZE + slot * 4, 4)
+        value = int.from_bytes(raw, "big", signed=True)
+        if len(raw) < 4 or not 0 <= value < self.count:
+            self.problem = f"{self.path}: slot {slot} points to no entry"
         return value if 0 < value < self.count else 0

@@ -12,6 +12,7 @@ Rules
 - Some keys are put later. A few keys are *gathered* until there are enough for one put. Very many keys *wait*, and are put in steps.
   `write_back` and queries put both kinds first.
 - The index is derived data. A damaged file is logged, noted in `problems`, and not used. It never prevents a start.
+  A start builds it again from the log, with all later files. So a broker that meets damage opens its store again (`watch`).
 
 Source: ref:store#3; `IndexService`. Upholds P-IDX-1, P-IDX-2, P-IDX-3.
 """
@@ -27,6 +28,8 @@ from itertools import groupby, islice
 from operator import itemgetter
 from typing import TypeAlias
 
+import trio
+
 from trmq import kernel
 from trmq.errors import LogError, Unreadable
 from trmq.host import Disk, File, NotInMemory
@@ -36,8 +39,9 @@ from trmq.message import java_hash_extend
 
 logger = logging.getLogger("trmq.broker")
 
-MAY_MISS = "a query by key can miss messages, so stop the broker and run `trmq store forget STORE index`"
-"""The end of the warning about damage that is found while the broker runs."""
+MAY_MISS = "a query by key can miss messages until the store is opened again"
+"""The end of the warning about damage in an open store that no broker watches."""
+REOPEN_POLL_S = 1.0
 INDEX_SLOTS = 5_000_000
 """Hash slots in each file."""
 INDEX_ENTRIES = 20_000_000
@@ -63,6 +67,16 @@ Indexed: TypeAlias = Keys | bytes
 """The kernel gives the keys of consecutive records as bytes: a `PACKED_KEY` for each."""
 
 
+class IndexDamaged(NotInMemory, LogError):
+    """A query has met damage, and its result could lack records. It waits until the closing of the store cancels it."""
+
+    def __init__(self) -> None:
+        LogError.__init__(self, "the key index is being built again: try again later")
+
+    async def load(self, disk: Disk) -> None:
+        await trio.sleep(REOPEN_POLL_S)
+
+
 class KeyIndex:
     """The key index of one store: all files under `folder`, and the keys that are not put yet.
 
@@ -84,6 +98,11 @@ class KeyIndex:
         """Records whose keys are still to be put; see `put_more`."""
         self.keys_waiting = 0
         """The sum of `_weight` over `waiting`."""
+        self.lacks_record: Callable[[int], bool] = lambda _phy: False
+        """Whether no record begins at a log offset at which one should."""
+        self._damaged: dict[str, str] = {}
+        """By path: the problem of each file that `close` removes, so that the next start builds it again."""
+        self._on_damage: Callable[[str, str], None] | None = None
         self._gathered: list[Indexed] = []
         """Records with few keys, collected for one put. It is empty while records are `waiting`."""
         self._gathered_keys = 0
@@ -115,6 +134,10 @@ class KeyIndex:
     @property
     def paths(self) -> list[str]:
         return [file.path for file in self._files]
+
+    @property
+    def files(self) -> list[IndexFile]:
+        return self._files[:]
 
     def spans(self) -> dict[str, tuple[int, int]]:
         """For each file with durable entries, by path: the log offsets of its first and its last record."""
@@ -243,7 +266,7 @@ class KeyIndex:
         try:
             self._files[-1].put_all(entries)
         except LogError as error:
-            self._note(f"{self._files[-1].path}: new keys go to a new file: {error}", MAY_MISS)
+            self.note_damage(self._files[-1], f"{self._files[-1].path}: new keys go to a new file: {error}")
             self._add_file().put_all(entries)
 
     def _entries_of_last(self) -> int:
@@ -280,7 +303,7 @@ class KeyIndex:
         """Yield the offsets of `query`, once each and without a limit, so that the caller can skip hash collisions and go on.
 
         None is a pause. With `Disk.memory_only`, it also yields the ranges that the caller must load. Other tasks may put and delete
-        between any two steps. A damaged chain ends the search in its file, and is noted in `problems`.
+        between any two steps. Damage is noted in `problems`. Under `watch`, the search then yields only `IndexDamaged`.
         """
         yield from self._catch_up()
         wanted = key_hash(topic, key)
@@ -288,13 +311,48 @@ class KeyIndex:
         for file in self._kept(self._files[::-1]):
             try:
                 for phy in file.find(wanted, begin_ms, end_ms):
+                    if file.problem is not None and self._on_damage is not None:
+                        break  # a newer record may be missing, and the caller would take this one for the newest
+                    if isinstance(phy, int) and phy != last:
+                        yield from self._check_candidate(file, phy)
                     if phy != last:
                         last = phy if isinstance(phy, int) else last
                         yield phy
                     if file not in self._files:
                         break  # expired meanwhile
             except (CorruptIndex, Unreadable) as error:
-                self._note(str(error), MAY_MISS)
+                self.note_damage(file, str(error))
+            if file.problem is not None:
+                self.note_damage(file, file.problem)
+            while self._on_damage is not None and file.path in self._damaged:
+                yield IndexDamaged()
+
+    def _check_candidate(self, file: IndexFile, phy: int) -> Iterator[NotInMemory]:
+        """Raise `CorruptIndex` if no record begins at this log offset. Yields the ranges to load first."""
+        while True:
+            try:
+                # A truncation may have removed the record during a load.
+                if self.lacks_record(phy) and phy <= self._end:
+                    raise CorruptIndex(f"{file.path}: an entry points to log offset {phy}, where no record begins")
+                return
+            except NotInMemory as missing:
+                yield missing
+
+    # --- damage
+
+    def watch(self, on_damage: Callable[[str, str], None]) -> None:
+        """Call `on_damage` with the path and the problem of each damaged file. The caller must then open the store again."""
+        self._on_damage = on_damage
+        for path, problem in self._damaged.items():
+            on_damage(path, problem)
+
+    def note_damage(self, file: IndexFile, problem: str) -> None:
+        """Note that a file of the open store is damaged."""
+        self._damaged.setdefault(file.path, problem)
+        if self._on_damage is None:
+            self._note(problem, MAY_MISS)
+        else:
+            self._on_damage(file.path, problem)
 
     # --- load, truncation and retention
 
@@ -339,6 +397,8 @@ class KeyIndex:
         """The ranges to load before the first put, because puts cannot wait for the disk."""
         for file in self._files[-1:]:
             yield from file.slots_to_load()
+            if file.problem is not None:
+                self.note_damage(file, file.problem)
 
     def truncate(self, phy: int) -> None:
         """Drop the entries from log offset `phy` on. After an unclean stop, pass the last proven point. Pass the log's end only if a
@@ -441,8 +501,10 @@ class KeyIndex:
             self._names_changed |= changed and not done
 
     def close(self) -> None:
-        """Close the handles without writing. Call `write_back` first."""
+        """Close the handles without writing. Call `write_back` first. Damaged files are removed: the ledger tells the next start."""
         self._cache.close()
+        for path in self._damaged:
+            self._disk.remove(path)
 
 
 def _weight(record: Indexed) -> int:

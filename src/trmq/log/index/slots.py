@@ -105,6 +105,11 @@ class Slots:
         """Return a copy of a page, or None if it is not loaded."""
         return None if self.states[number] == ABSENT else self._copy(number)
 
+    def used_in(self, number: int) -> int:
+        """How many slots of a loaded page are not 0."""
+        raw = self._page_for_disk(number)
+        return 0 if raw == bytes(len(raw)) else count_used(raw)
+
     def keep(self, number: int, page: array[int]) -> None:
         """Load or replace a page. A dirty one stays dirty."""
         if isinstance(values := self.values, memoryview):

@@ -20,6 +20,7 @@ from trmq.log.base.damage import Damaged
 from trmq.log.commitlog.checksums import checksum_path, encode_group
 from trmq.log.commitlog.segment import Segment
 from trmq.log.commitlog.walk import walk_records
+from trmq.log.mending.index_scrubber import IndexScrubber
 from trmq.log.mending.patch import Obsolete, overwrite
 from trmq.log.store import Store
 from trmq.runtime.durable_file import Replacement
@@ -39,12 +40,13 @@ class Scrubber:
         self._log = store.log
         self._report = report
         self._bytes_per_s = bytes_per_s
+        self._indexes = IndexScrubber(store, report, self._rest, lambda: bool(bytes_per_s()))
         self._shrinks = 0
         self._unreadable: set[str] = set()
         """The segments that this pass could not read."""
 
     async def run_pass(self) -> None:
-        """Check the log up to its present flushed end. It returns early if the rate becomes 0. Raises `DiskFailed`."""
+        """Check the log up to its present flushed end, then its indexes. It returns early if the rate becomes 0. Raises `DiskFailed`."""
         end = self._store.flushed
         self._unreadable = set()
         while (at := max(self.position, self._log.min_phy)) < min(end, self._log.max_phy):
@@ -60,6 +62,7 @@ class Scrubber:
                 await trio.lowlevel.checkpoint()
             except DiskFull:  # also without a free descriptor: the next pass tries again
                 self.position = segment.end
+        await self._indexes.run_pass()
         self.position = 0
         self.passes += 1
         for key in [key for key in self._report.findings if key.startswith("unreadable ") and key not in self._unreadable]:

@@ -26,6 +26,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import takewhile
 
 import attrs
@@ -36,9 +37,11 @@ from trmq.common.remedies import NEW_COPY
 from trmq.errors import CorruptRecord, StoreMismatch, Unreadable
 from trmq.host import Disk, File
 from trmq.log.base.config import StoreConfig
+from trmq.log.base.damage import Damaged
 from trmq.log.base.deleted_topics import read_deleted_topics
 from trmq.log.base.dispatch import INNER_TAGS, UNINDEXED, UNQUEUED, tags_and_keys
 from trmq.log.base.index_files import UNIT, UNIT_SIZE, CorruptIndex
+from trmq.log.base.results import FRONT_SIZE, record_front
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.parse import Scanned, parse_record
 from trmq.log.commitlog.scan import Scan, ScannedRun, good_after
@@ -298,7 +301,7 @@ class Recovery(Slices):
             self.index.truncate(scan.end)
         if self.ends_at is not None:
             yield from self.save_void()
-            self.indexes.truncate(scan.end)
+            self._truncate_queues(scan.end)
         yield from self._check_deleted()
         if self.broken:
             yield from self._rebuild(scan.end)
@@ -336,12 +339,13 @@ class Recovery(Slices):
         self.indexes.ledger.drop(deleted)
         return ends
 
-    def _open_all_queues(self) -> None:
-        """Open the queues of a foreign store, and mark the damaged ones as `broken`."""
+    def _truncate_queues(self, phy: int) -> None:
+        """Open all queues, and drop their units from log offset `phy` on. Damaged ones are removed, and marked as `broken`."""
         for key in self.indexes.keys():
             try:
-                self.indexes.get(*key)
+                self.indexes.get_or_create(*key).truncate(phy)
             except CorruptIndex:
+                self.queues.pop(key, None)
                 self.indexes.remove_queue(*key)
                 self.broken.add(key)
 
@@ -376,7 +380,7 @@ class Recovery(Slices):
         if self.foreign:
             # Apache's broker may have truncated the log anywhere, and the old checksums would contradict its records.
             self.log_end.forget_checksums(start if self.checkpoints.marks is None else 0)
-            self.indexes.truncate(queues_from)
+            self._truncate_queues(queues_from)
             return Scan(log, start)
         if self.index is not None:
             self.index.truncate(index_from)  # entries above the mark may be old ones whose removal a power cut undid
@@ -416,7 +420,10 @@ class Recovery(Slices):
     def _restore_ends(self, lost: set[tuple[str, int]]) -> None:
         """Check that rebuilt queues reach their old ends. A queue whose messages have all expired keeps its numbering."""
         for key in sorted(lost):
-            queue = self.indexes.get_or_create(*key)
+            try:
+                queue = self.indexes.get_or_create(*key)
+            except CorruptIndex:  # its first use repairs it
+                continue
             high = self._known_ends()[key][1]
             if queue.max_offset >= high:
                 continue
@@ -436,7 +443,7 @@ class Recovery(Slices):
             queues = log.min_phy if marks.has_queues and not self.indexes.keys() else marks.queues
             index = self._index_start() if self._index_gone else marks.index
             return max(queues, log.min_phy), max(index, log.min_phy)
-        self._open_all_queues()
+        self._truncate_queues(1 << 63)  # drops nothing, but `end_phy` must meet no damaged queue
         start = queues_start(log, self.checkpoints, self.indexes.end_phy(), dirty_stop=self.dirty_stop)
         return start, start if self.index is None else min(start, self._index_start())  # an earlier rebuild may have been interrupted
 
@@ -560,6 +567,8 @@ class Recovery(Slices):
         source = LogUnits(log, self.config.delay_levels_ms)
         self.indexes.repair = QueueRepair(source, lambda topic: deleted.get(topic, 0), lambda: store.confirm)
         self.indexes.ledger.begin(1 if self.checkpoints.marks is None else self.checkpoints.marks.incarnation + 1)
+        if self.index is not None:
+            self.index.lacks_record = partial(_lacks_record, log)
         store.last_store_ms = scan.last_store_ms or self.marks.last_store_ms
         report = RecoveryReport(
             how,
@@ -582,6 +591,15 @@ def _append(queue: QueueIndex, record: Scanned, tags: int) -> None:
         queue.extend(queue_offset, phy, phy + size, UNIT.pack(phy, size, INNER_TAGS) * count)
     else:
         queue.append(queue_offset, phy, size, tags)
+
+
+def _lacks_record(log: CommitLog, phy: int) -> bool:
+    """Whether the log is kept and sound at this offset, and no record begins there. It usually reads only a few bytes."""
+    if phy < log.min_phy or record_front(memoryview(log.checked.raw(phy, FRONT_SIZE)), phy) is not None:
+        return False
+    with suppress(Damaged):
+        return log.checked.record(phy) is None
+    return False
 
 
 def queues_start(log: CommitLog, checkpoints: Checkpoints, known: int, *, dirty_stop: bool) -> int:

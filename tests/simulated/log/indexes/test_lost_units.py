@@ -1,4 +1,4 @@
-"""A sector of a queue file reads as zeros. A read of its units fails with an error, and no message is skipped."""
+"""A sector of a queue file reads as zeros. A read of its units repairs them, and no message is skipped."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ import pytest
 from simulated.log.store_world import SMALL, Machine, put, serving
 from trmq.broker.base.queue_unit import unit_at
 from trmq.common.message_filter import Filter
-from trmq.errors import Unreadable
-from trmq.log.base.index_files import CorruptIndex
+from trmq.common.record import decode_records
+from trmq.log.consumequeue.queue_ledger import LEDGER_PATH
 from trmq.message import tags_code
 
 CONFIG = attrs.evolve(SMALL, queue_units=200, index_enabled=False, delete_batch_max=1)
-REMEDY = "forget STORE consumequeue"
 
 
 async def damaged() -> Machine:
@@ -35,14 +34,14 @@ async def test_a_pull_does_not_pass_over_them(expired: bool, tags: Filter | None
             await service.cleaner.clean(0, at_once=True)
         assert [service.store.pull("T", 0, offset, 32, 1 << 20, tags).count for offset in (40, 103)] == [32, 32]
         for offset in (76, 80):
-            with pytest.raises(Unreadable, match=REMEDY):
-                service.store.pull("T", 0, offset, 4, 1 << 20, tags)
+            pull = service.store.pull("T", 0, offset, 4, 1 << 20, tags)
+            assert [message.queue_offset for part in pull.slices for message in decode_records(part)] == list(range(offset, offset + 4))
 
 
 async def test_nor_does_delayed_delivery(autojump_clock: object) -> None:
     async with serving(await damaged(), CONFIG) as service:
-        with pytest.raises(Unreadable, match=REMEDY):
-            unit_at(service.store.open_queue("T", 0).index, 80)
+        unit = unit_at(service.store.open_queue("T", 0).index, 80)
+        assert [message.queue_offset for message in decode_records(service.store.record(unit.phy) or b"")] == [80]
 
 
 async def test_retention_takes_them_for_expired_only_when_later_ones_are(autojump_clock: object) -> None:
@@ -56,7 +55,8 @@ async def test_retention_takes_them_for_expired_only_when_later_ones_are(autojum
 
 @pytest.mark.parametrize("sector", [0, 1])
 @pytest.mark.parametrize("in_use", [False, True])
-async def test_after_a_crash_they_are_not_taken_for_the_end(sector: int, in_use: bool, autojump_clock: object) -> None:
+@pytest.mark.parametrize("has_ledger", [False, True])
+async def test_after_a_crash_they_are_not_taken_for_the_end(sector: int, in_use: bool, has_ledger: bool, autojump_clock: object) -> None:
     machine = Machine()
     async with serving(machine, CONFIG, close=False) as service:
         for _ in range(300):
@@ -69,17 +69,16 @@ async def test_after_a_crash_they_are_not_taken_for_the_end(sector: int, in_use:
         put(service, "T" if in_use else "U", 0, b"")
         service.store.commit()
     machine.disk.rot(f"consumequeue/T/0/{4000:020d}", sector * 512, bytes(512))
+    if not has_ledger:
+        machine.disk.remove(LEDGER_PATH)
     for _ in range(2):
         async with serving(machine, CONFIG) as service:
-            if in_use:  # the start has checked and rebuilt the queue
-                assert service.store.pull("T", 0, 200, 200, 1 << 20).count == 101
-            else:
-                with pytest.raises(CorruptIndex, match=REMEDY):
-                    put(service, "T", 0, b"would get an offset that was given out")
+            assert service.store.pull("T", 0, 200, 200, 1 << 20).count == (101 if in_use else 100)
 
 
 @pytest.mark.parametrize("in_use", [False, True])
-async def test_nor_if_the_units_next_to_them_have_expired(in_use: bool, autojump_clock: object) -> None:
+@pytest.mark.parametrize("has_ledger", [False, True])
+async def test_nor_if_the_units_next_to_them_have_expired(in_use: bool, has_ledger: bool, autojump_clock: object) -> None:
     machine, config = Machine(), attrs.evolve(CONFIG, queue_units=1000, delete_batch_max=60)
     async with serving(machine, config, close=False) as service:
         for _ in range(700):
@@ -91,9 +90,7 @@ async def test_nor_if_the_units_next_to_them_have_expired(in_use: bool, autojump
         put(service, "T" if in_use else "U", 0, b"")
         service.store.commit()
     machine.disk.rot(f"consumequeue/T/0/{0:020d}", 512, bytes(512))
+    if not has_ledger:
+        machine.disk.remove(LEDGER_PATH)
     async with serving(machine, config) as service:
-        if in_use:
-            assert service.store.pull("T", 0, 600, 200, 1 << 20).count == 101
-        else:
-            with pytest.raises(CorruptIndex, match=REMEDY):
-                put(service, "T", 0, b"would get an offset that was given out")
+        assert service.store.pull("T", 0, 600, 200, 1 << 20).count == (101 if in_use else 100)

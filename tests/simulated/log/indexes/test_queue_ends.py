@@ -1,4 +1,4 @@
-"""Queue files that were cut, zeroed or removed after a clean stop: noticed, never served short, and no queue offset is given out twice."""
+"""Queue files that were cut, zeroed or removed after a clean stop: repaired, never served short, and no queue offset is given out twice."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import pytest
 from simulated.log.store_world import Machine, everything, put, serving
 from trmq.errors import StoreMismatch
 from trmq.log import StoreConfig, StoreService, open_store
-from trmq.log.base.index_files import CorruptIndex
 from trmq.log.consumequeue.queue_ends import ENDS_PATH, read_ends
 from trmq.sim.disk import Dead, SimDisk
 
@@ -72,28 +71,18 @@ def remove_all_files(machine: Machine) -> None:
     ("damage", "numbers"),
     [(cut, "0 to 11"), (zero, "0 to 11"), (remove_last, "0 to 10"), (remove_first, "10 to 12"), (remove_all_files, "0 to 0")],
 )
-async def test_damage_refuses_that_queue_until_its_folder_is_removed(
-    damage: Callable[[Machine], None], numbers: str, autojump_clock: object
+async def test_a_damaged_queue_is_repaired_at_its_first_use(
+    damage: Callable[[Machine], None], numbers: str, autojump_clock: object, caplog: pytest.LogCaptureFixture
 ) -> None:
     machine = await stopped()
     damage(machine)
-    for _ in range(2):  # a start and a clean stop must not hide the damage
-        async with serving(machine, CONFIG) as service:
-            assert service.report.how == "clean"
-            says = rf"consumequeue/A/0: .* {numbers} \(exclusive\) but held 0 to 12 .* forget STORE consumequeue"
-            for _ in range(2):
-                with pytest.raises(CorruptIndex, match=says):
-                    service.store.queue("A", 0)
-                with pytest.raises(CorruptIndex, match=says):
-                    put(service, "A", 0, b"would reuse an offset")
-            await service.cleaner.follow_min()  # retention goes on with the others
-            queue = service.store.queue("A", 1)
-            assert queue is not None
-            assert queue.max_offset == 12
-    await remove_tree(machine, "consumequeue")
+    async with serving(machine, CONFIG):  # a start and a clean stop must not hide the damage
+        pass
     async with serving(machine, CONFIG) as service:
+        assert service.report.how == "clean"
         assert everything(service) == content()
         assert put(service, "A", 0, b"next").queue_offset == 12
+    assert f"consumequeue/A/0: its files hold queue offsets {numbers} (exclusive), but held 0 to 12" in caplog.text
 
 
 @pytest.mark.parametrize("folder", ["consumequeue/A/0", "consumequeue/A", "consumequeue"])

@@ -115,7 +115,7 @@ class _Search:
         while True:
             phy = yield from read_in_steps(disk, partial(next, candidates, -1))
             if isinstance(phy, NotInMemory):
-                yield partial(disk.load, phy)
+                yield partial(phy.load, disk)
             elif phy is None:
                 yield None
             # There are no more candidates (-1), or the others have expired.

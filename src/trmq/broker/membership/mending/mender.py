@@ -29,6 +29,7 @@ from trmq.replica.slave_session import TruncationNeeded
 from trmq.runtime.signals import Signal
 
 from .at_start import RETRY_S, has_members, member_client
+from .derived import mend_derived_files
 from .log_repair import LogRepair
 from .members import Copy, Members
 
@@ -74,6 +75,7 @@ class Mender:
                 changed()
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._repair_all, repair)
+                    await nursery.start(mend_derived_files, self._opened)
                     task_status.started()
                     # A reader may wait for a repair before the first round, where nothing else ends its wait.
                     await self._broker.rounds.stopping.wait()

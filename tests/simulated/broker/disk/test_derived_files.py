@@ -1,0 +1,87 @@
+"""A broker repairs its queues and its key index by itself, and its clients get whole answers."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+import trio
+
+from simulated.broker.harness import BrokerRig, bodies, running
+from simulated.log.indexes.test_damaged_indexes import Harm, cut, flip, remove, zero
+from trmq.errors import ConnectionLost
+from trmq.log.index.index_file import HEADER_SIZE
+from trmq.log.index.key_index import key_hash
+from trmq.sim.world import World
+from trmq.wire.codes import RequestCode
+from trmq.wire.headers.pull import QueryMessage
+
+QUEUE = f"consumequeue/T/0/{0:020d}"
+SENT = [b"0", b"1", b"2"]
+
+
+async def fill(lab: BrokerRig) -> None:
+    client = await lab.client()
+    for body in SENT:
+        await client.send("T", body, {"KEYS": "k"})
+    await lab.broker.latest_store.value.store_service.flush()  # type: ignore[union-attr]
+    await lab.broker.latest_store.value.store_service.durability.checkpoint()  # type: ignore[union-attr]
+
+
+@pytest.mark.parametrize("harm", [flip(QUEUE, 27), zero(QUEUE, 20, 512), cut(QUEUE, 30), remove(QUEUE)])
+@pytest.mark.parametrize("is_running", [True, False])
+async def test_a_queue(harm: Harm, is_running: bool, autojump_clock: object) -> None:
+    async with running(world := World(7)) as lab:
+        await fill(lab)
+    if not is_running:
+        harm(world.host("broker").disk)
+    async with running(world) as lab:
+        if is_running:
+            harm(lab.disk)
+        client = await lab.client()
+        await client.send("T", b"3")
+        assert bodies(await client.pull()) == [*SENT, b"3"]
+        damage = lab.broker.damage
+        assert (damage.found, damage.repaired, damage.findings) == (1, 1, {})
+
+
+def index_harm(lab: BrokerRig, name: str) -> Harm:
+    assert lab.broker.store.index is not None
+    [file] = lab.broker.store.index.files
+    slot = HEADER_SIZE + key_hash("T", "k") % file.slots * 4
+    entry = HEADER_SIZE + file.slots * 4 + (file.count - 1) * 20
+    return {
+        "slot flipped": flip(file.path, slot + 2),
+        "slot zeroed": zero(file.path, slot, 4),
+        "hash flipped": flip(file.path, entry + 3),
+        "log offset flipped": flip(file.path, entry + 11),
+        "link flipped": flip(file.path, entry + 18),
+        "entry zeroed": zero(file.path, entry, 20),
+        "truncated": cut(file.path, entry),
+        "removed": remove(file.path),
+    }[name]
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+@pytest.mark.parametrize(
+    "name", ["slot flipped", "slot zeroed", "hash flipped", "log offset flipped", "link flipped", "entry zeroed", "truncated", "removed"]
+)
+async def test_the_key_index(name: str, is_running: bool, autojump_clock: object) -> None:
+    async def found(lab: BrokerRig) -> list[bytes]:
+        while True:
+            with suppress(ConnectionLost):  # the store is being opened again
+                client = await lab.client()
+                return sorted(bodies(await client.ask(RequestCode.QUERY_MESSAGE, QueryMessage("T", "k", 10, 0, 1 << 62))))
+            await trio.sleep(1)
+
+    async with running(world := World(7)) as lab:
+        await fill(lab)
+        harm = index_harm(lab, name)
+        if is_running:
+            harm(lab.disk)
+            assert await found(lab) == SENT
+    if not is_running:
+        harm(world.host("broker").disk)
+    async with running(world) as lab:
+        assert await found(lab) == SENT
+        assert not lab.broker.damage.findings
