@@ -198,13 +198,13 @@ class QueueIndex:
 
     def replace_from(self, queue_offset: int, units: bytes) -> None:
         """Let the queue end with these units, in place of those from `queue_offset` on. It reads nothing."""
+        phy = UNIT.unpack_from(units)[0]
+        last_phy, size, _ = UNIT.unpack(units[-UNIT_SIZE:])
         if not queue_offset or not self.stored_from <= queue_offset <= self.max_offset:
             self._restart(queue_offset)
         elif queue_offset < self.max_offset:
             self._drop_from(queue_offset)
-        phy = UNIT.unpack_from(units)[0]
-        last_phy, size, _ = UNIT.unpack(units[-UNIT_SIZE:])
-        self.end_phy = min(self.end_phy, phy)
+        self.end_phy = phy  # the former value may come from a damaged unit
         self.extend(queue_offset, phy, last_phy + size, units)
 
     # --- read

@@ -154,7 +154,7 @@ class EndSearch(Search):
 
     def _take(self, first: int, units: bytes) -> None:
         queue = self.queue
-        if first > queue.max_offset > queue.stored_from:
+        if first > queue.max_offset > queue.stored_from and queue.end_phy > self._source.log.min_phy:
             raise CorruptRecord(
                 f"the log itself skips queue offset {queue.max_offset} of {queue.folder}; run `trmq store check`; {NEW_COPY}"
             )
@@ -239,7 +239,7 @@ class QueueRepair:
         try:
             log.checked.record(phy)
         except Damaged:  # the log is at fault, and the reader of that record waits for its repair
-            return size > 0
+            return bool(size > 0)
         return False
 
     def _search_units(self, queue: QueueIndex, block: int, units: bytes, *, is_certain: bool) -> None:

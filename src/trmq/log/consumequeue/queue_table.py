@@ -84,8 +84,8 @@ class QueueIndexSet:
     def get(self, topic: str, queue_id: int, below: int | None = None) -> QueueIndex | None:
         """Return the queue, and open it if necessary. Returns None if it never had a record.
 
-        Opening leaves out the units from log offset `below` on: see `QueueIndex.read_files`. It repairs a queue that has lost an end. During
-        recovery it raises `CorruptIndex` instead. It may raise `StoreMismatch`.
+        Opening leaves out the units from log offset `below` on: see `QueueIndex.read_files`. It repairs a queue that has lost an end.
+        During recovery it raises `CorruptIndex` instead. It may raise `StoreMismatch`.
         """
         key = (topic, queue_id)
         while (queue := self._open.get(key)) is None and key in self._closed:
@@ -151,11 +151,7 @@ class QueueIndexSet:
                 queue.corrected_phy = row.min_phy
             if row.end_phy is None:
                 self._check_last_unit(queue)
-        elif (
-            queue.max_offset < row.end
-            or row.end_phy is None
-            or (queue.stored_from < queue.max_offset and UNIT.unpack(queue.unchecked(queue.max_offset - 1, 1))[0] < row.end_phy)
-        ):
+        elif queue.max_offset < row.end or row.end_phy is None or not _ends_beyond(queue, row.end_phy):
             raise CorruptIndex(held)
 
     def _check_without_row(self, queue: QueueIndex) -> None:
@@ -438,3 +434,8 @@ class QueueIndexSet:
         if self.repair is not None:
             self.repair.close()
         self.files.close()
+
+
+def _ends_beyond(queue: QueueIndex, phy: int) -> bool:
+    """Whether the queue has no units, or its last one points at or after this log offset."""
+    return queue.stored_from == queue.max_offset or UNIT.unpack(queue.unchecked(queue.max_offset - 1, 1))[0] >= phy

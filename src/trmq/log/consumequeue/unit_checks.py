@@ -62,7 +62,7 @@ class UnitChecks:
         return 0, _seed(block)
 
     def agree(self, block: int, units: bytes, count: int) -> bool:
-        """Whether `units` are the `count` units from `block` on, and all match their CRCs. They lie in one file, and may fill many blocks."""
+        """Whether `units` are the `count` units from `block` on, and all match their CRCs. They lie in one file."""
         if len(units) != count * UNIT_SIZE:
             return False
         at = 0

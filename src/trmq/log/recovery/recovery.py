@@ -341,7 +341,8 @@ class Recovery(Slices):
 
     def _truncate_queues(self, phy: int) -> None:
         """Open all queues, and drop their units from log offset `phy` on. Damaged ones are removed, and marked as `broken`."""
-        for key in self.indexes.keys():
+        keys = self.indexes.keys()
+        for key in keys:
             try:
                 self.indexes.get_or_create(*key).truncate(phy)
             except CorruptIndex:
