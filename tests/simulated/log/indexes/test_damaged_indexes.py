@@ -126,7 +126,7 @@ async def tagged(service: StoreService, first: int = 0) -> int:
 
 
 async def scrub(service: StoreService) -> None:
-    await Scrubber(service.store, watch(service), lambda: 1 << 30).run_pass()
+    await Scrubber(service.durability, watch(service), lambda: 1 << 30).run_pass()
 
 
 @pytest.fixture(scope="module")
