@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from process.server import PULL, SMALL_STORE_ENV, Finished, Server, pull_fields, trmq
+from process.server import SMALL_STORE_ENV, Finished, Server, trmq
 
 USAGE, FAILED, DAMAGED = 2, 1, 7
 SEGMENT = 65536
@@ -283,16 +283,11 @@ def test_a_missing_segment(copy: Callable[..., Server], how: str) -> None:
 def test_a_damaged_queue_says_so_and_is_built_again(copy: Callable[..., Server]) -> None:
     server = copy("clean")
     flip(sorted((server.store / "consumequeue" / server.topic / "0").iterdir())[1], 5)
-    server.start()
-    answer = server.ask(PULL, pull_fields(server.topic, 0, 0))
-    assert answer.code == 1
-    assert "run `trmq store check`" in answer.remark
-    assert server.end() == 0, server.errors()
-    check = trmq("store", "check", server.store, "-o", "json")
-    assert check.code == DAMAGED
-    assert "forget STORE consumequeue" in check.out
-    shutil.rmtree(server.store / "consumequeue")
+    assert trmq("store", "check", server.store).code == DAMAGED
     server.start().check()
+    assert server.end() == 0, server.errors()
+    assert "is repaired from the log" in server.errors()
+    assert trmq("store", "check", server.store).code == 0
 
 
 def garbage(size: int) -> bytes:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import partial
 from unittest import mock
 
@@ -12,7 +11,6 @@ import trio
 from chaos.store_faults.lab import SMALL
 from chaos.store_faults.roles import RoleRig
 from property.decisions.drilled import Drilled
-from trmq.log.base.index_files import CorruptIndex
 from trmq.log.durability import marks
 from trmq_specs import STORE
 from trmq_specs.history import PutAccepted, PutRefused, RecordCorrupted, StoreSnapshot
@@ -98,14 +96,13 @@ def lose_the_power_after_zeros(dice):
 
 
 def lose_a_queue_file(dice):
-    """The store may refuse to open that queue. It must not serve it without its newest messages."""
+    """The store must not serve that queue without its newest messages."""
     rig = WatchedRig(dice, sync_flush=True)
     for _ in range(dice.randint(1, 2)):
         rig.live([("send", dice.randint(5, 15))])
     folder = "consumequeue/A/0"
     rig.lose(f"{folder}/{max(rig.disk.names(folder))}")
-    with suppress(CorruptIndex):
-        rig.live(end="leave")
+    rig.live(end="leave")
     return rig.events
 
 

@@ -8,7 +8,6 @@ import pytest
 import trio
 
 from simulated.broker.popping import ack, ask, pop
-from simulated.broker.stopping import last_words
 from simulated.client.lab import SMALL
 from simulated.failover.group import OK, group, until
 from trmq.broker.membership.failover.vote import PATH
@@ -188,8 +187,7 @@ async def test_a_group_without_room_has_a_master_and_serves_consumers(autojump_c
         assert (await made.read(master), await made.send(master, b"2")) == ([b"1"], [ResponseCode.SERVICE_NOT_AVAILABLE])
 
 
-async def test_a_winner_with_a_damaged_queue_of_changes_stops_and_names_the_remedy(autojump_clock, monkeypatch):
-    said = last_words(monkeypatch)
+async def test_a_winner_repairs_its_damaged_queue_of_changes(autojump_clock):
     async with group("vote") as made:
         old = await made.master()
         lagging, dead = made.others(old)
@@ -204,8 +202,8 @@ async def test_a_winner_with_a_damaged_queue_of_changes_stops_and_names_the_reme
         for name in (old, lagging, dead):
             await made.start(name)
             await trio.sleep(1.5)
-        assert await made.read(await made.master(but=old)) == [b"1"]
-        assert "consumequeue" in said[f"broker-{old}"]
+        assert await made.read(await made.master()) == [b"1"]
+        assert made[old].damage.repaired == 1
 
 
 async def test_a_single_voter_founds_a_group_of_three(autojump_clock, seed):

@@ -77,10 +77,19 @@ class Search(ABC):
         while (offset := self._below - self._distance) >= queue.stored_from:
             unit = UNIT.unpack(queue.unchecked(offset, 1))
             if unit[0] >= self._floor and self._source.confirms(queue.key, offset, unit):
+                self._begin_at_unit(offset, UNIT.pack(*unit))
                 return int(unit[0])
             self._distance *= 2
         self._begin_without_units()
         return self._floor
+
+    def end_at(self, phy: int) -> None:
+        """Read no record from this log offset on."""
+        self._end_phy = min(self._end_phy, phy)
+
+    @abstractmethod
+    def _begin_at_unit(self, offset: int, unit: bytes) -> None:
+        """Called with the sound unit at whose record the search begins."""
 
     @abstractmethod
     def _begin_without_units(self) -> None:
@@ -106,6 +115,9 @@ class UnitSearch(Search):
         self._expired_below = first
         super().__init__(source, queue, first, floor, queue.end_phy)
 
+    def _begin_at_unit(self, offset: int, unit: bytes) -> None:
+        self._expired_below = offset
+
     def _begin_without_units(self) -> None:
         self._expired_below = self._end
 
@@ -118,7 +130,7 @@ class UnitSearch(Search):
             part = units[(low - first) * UNIT_SIZE : (high - first) * UNIT_SIZE]
             self._new[(low - self._first) * UNIT_SIZE : (high - self._first) * UNIT_SIZE] = part
         if end >= self._end:
-            self._end_phy = 0
+            self.end_at(0)
 
     def finish(self) -> bool:
         min_phy = self._source.log.min_phy
@@ -148,6 +160,9 @@ class EndSearch(Search):
         self._least_end = queue.max_offset if row is None else row.end
         self._on_done = on_done
 
+    def _begin_at_unit(self, offset: int, unit: bytes) -> None:
+        self.queue.replace_from(offset, unit)
+
     def _begin_without_units(self) -> None:
         self.queue.remove_all()
         self.queue.new_folders.clear()  # the next write-back creates the folder again
@@ -170,10 +185,10 @@ class EndSearch(Search):
 class QueueRepair:
     """Checks and repairs the queues of one open store.
 
-    `deleted` gives the log offset below which a topic's records belong in no queue, and `dispatched` the end of the dispatched records.
+    `deleted` gives the log offset below which a topic's records belong in no queue.
     """
 
-    def __init__(self, source: LogUnits, deleted: Callable[[str], int], dispatched: Callable[[], int]) -> None:
+    def __init__(self, source: LogUnits, deleted: Callable[[str], int]) -> None:
         self.report = DamageReport()
         """A broker puts its own here."""
         self.on_search: Callable[[], None] = lambda: None
@@ -181,7 +196,6 @@ class QueueRepair:
         self._source = source
         self._disk = source.log.disk
         self._deleted = deleted
-        self._dispatched = dispatched
         self._searches: dict[Key, Search] = {}
         self._is_closed = False
 
@@ -255,9 +269,8 @@ class QueueRepair:
         return UNIT.unpack(raw)[0] < self._source.log.min_phy or raw == DUMMY or self._is_right(queue, queue.max_offset - 1, raw)
 
     def search_end(self, queue: QueueIndex, row: QueueRow | None, problem: str, closed_below: int, on_done: Callable[[], None]) -> None:
-        """Begin to complete a queue that cannot be opened. `resume` does the work."""
-        end_phy = min(closed_below, self._dispatched())
-        self._begin(EndSearch(self._source, queue, row, self._floor(queue), end_phy, on_done), problem)
+        """Begin to complete a queue that cannot be opened. It has no record from log offset `closed_below` on. `resume` does the work."""
+        self._begin(EndSearch(self._source, queue, row, self._floor(queue), closed_below, on_done), problem)
 
     # --- searches
 
@@ -283,6 +296,10 @@ class QueueRepair:
         search.is_over = True
         self.report.withdraw(search.queue.folder)
         return search.queue
+
+    def end_searches_at(self, phy: int) -> None:
+        for search in self._searches.values():
+            search.end_at(phy)
 
     def close(self) -> None:
         self._is_closed = True

@@ -327,6 +327,12 @@ class QueueIndexSet:
         for queue in self:
             queue.truncate(phy)
 
+    def note_truncated(self, phy: int) -> None:
+        """Note that no queue has units from log offset `phy` on any more. A repair must not take the records that will lie there."""
+        self.closed_below = min(self.closed_below, phy)
+        if self.repair is not None:
+            self.repair.end_searches_at(phy)
+
     def open_beyond(self, phy: int) -> list[tuple[str, int]]:
         """The open queues that have units from log offset `phy` on."""
         return [key for key, queue in self._open.items() if queue.end_phy > phy]

@@ -344,6 +344,7 @@ class Truncation:
         pause = self._scheduling.pause
         try:
             await truncate_queues(store, self._at, queues, pause)
+            store.indexes.note_truncated(self._at)
             if store.index is not None:
                 await truncate_keys(store, store.index, self._at, pause)
         except UNUSABLE as error:

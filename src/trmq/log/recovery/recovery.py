@@ -569,7 +569,7 @@ class Recovery(Slices):
         store = Store(self.disk, self.config, self.now_ms, log, self.indexes, self.index)
         deleted = self.deleted
         source = LogUnits(log, self.config.delay_levels_ms)
-        self.indexes.repair = QueueRepair(source, lambda topic: deleted.get(topic, 0), lambda: store.confirm)
+        self.indexes.repair = QueueRepair(source, lambda topic: deleted.get(topic, 0))
         self.indexes.ledger.begin(1 if self.checkpoints.marks is None else self.checkpoints.marks.incarnation + 1)
         if self.index is not None:
             self.index.lacks_record = partial(_lacks_record, log)

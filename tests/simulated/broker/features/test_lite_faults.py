@@ -260,7 +260,7 @@ async def test_a_damaged_position_skips_and_repeats_no_message(autojump_clock: M
         assert await drain(client) == ["a2", "a3"]
 
 
-async def test_an_unreadable_queue_does_not_stop_a_wildcard_group_in_the_others(autojump_clock: MockClock) -> None:
+async def test_a_damaged_queue_does_not_stop_a_wildcard_group(autojump_clock: MockClock) -> None:
     world = World(3)
     async with running(world) as lab:
         client = await prepared(await lab.client(), wildcard="true")
@@ -275,9 +275,7 @@ async def test_an_unreadable_queue_does_not_stop_a_wildcard_group_in_the_others(
                 for got in await pop(client, maxMsgNum=2):
                     seen.append(got.body)
                     await ack(client, got)
-        assert seen == sent
-        with pytest.raises(AssertionError, match="consumequeue"):
-            await pop(client)
+        assert sorted(seen) == ["a0", "a1", "a2", *sent]
 
 
 @KINDS

@@ -206,13 +206,14 @@ async def test_damage_does_not_move_the_start_of_a_queue(sound: SimDisk, harm: s
 
 
 @pytest.mark.parametrize("harm", QUEUE_HARMS)
-async def test_damage_does_not_mislead_a_truncation(sound: SimDisk, harm: str, autojump_clock: object) -> None:
+@pytest.mark.parametrize("kept", [0, 250])
+async def test_damage_does_not_mislead_a_truncation(sound: SimDisk, harm: str, kept: int, autojump_clock: object) -> None:
     machine = Machine(sound.clone())
-    at = int.from_bytes(sound.peek(MIDDLE)[50 * 20 :][:8])
+    at = int.from_bytes((sound.peek(FIRST) + sound.peek(MIDDLE))[kept * 20 :][:8])
     QUEUE_HARMS[harm](machine.disk)
     async with serving(machine, CONFIG, close=False) as service:
         await service.truncate(at)
-        await fill(service, "TU", 250, 320)
+        await fill(service, "TU", kept, 320)
     async with serving(machine, CONFIG) as service:
         assert everything(service) == {("T", 0): bodies(0, 320), ("U", 0): bodies(0, 320)}
 
