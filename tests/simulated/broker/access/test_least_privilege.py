@@ -121,6 +121,9 @@ async def test_only_a_super_user_replicates_also_without_policies(autojump_clock
         shop = await member(lab, "shop")
         assert (await shop.send("T")).code == 0
         assert [(await shop.ask(code)).code for code in (RequestCode.TRMQ_GET_USERS, RequestCode.TRMQ_JOIN)] == [DENIED] * 2
+        whole_log = {"clusterName": "C", "brokerName": "b", "offset": "0", "size": "1000"}
+        assert (await shop.ask(RequestCode.TRMQ_READ_LOG, whole_log)).code == DENIED
+        assert (await shop.ask(RequestCode.TRMQ_GIVE_UP)).code == DENIED
 
 
 async def test_the_check_for_damage_tells_nothing_about_other_bytes(autojump_clock: MockClock) -> None:
@@ -133,8 +136,9 @@ async def test_the_check_for_damage_tells_nothing_about_other_bytes(autojump_clo
         forged[8:12], forged[28:36] = bytes(4), at.to_bytes(8)
         await client.send("T", bytes(forged))
         fields = {"offset": str(at), "checked": "true"}
-        assert "damaged" in (await (await signing(lab, ROOT)).ask(RequestCode.VIEW_MESSAGE_BY_ID, fields)).remark, "the forgery works"
-        assert "can not find" in (await client.ask(RequestCode.VIEW_MESSAGE_BY_ID, fields)).remark
+        for asker in (await signing(lab, ROOT), client):
+            assert "can not find" in (await asker.ask(RequestCode.VIEW_MESSAGE_BY_ID, fields)).remark
+        assert not lab.broker.damage.found
 
 
 @pytest.mark.parametrize(("resource", "advice"), [("Namespace:ns", "Topic:NAMESPACE%*"), ("Topic:%RETRY%g", "Group:")])
