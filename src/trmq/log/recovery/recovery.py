@@ -26,6 +26,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import takewhile
 
 import attrs
@@ -36,17 +37,21 @@ from trmq.common.remedies import COPY_OR_GIVE_UP, NEW_COPY
 from trmq.errors import CorruptRecord, StoreMismatch, Unreadable
 from trmq.host import Disk, File
 from trmq.log.base.config import StoreConfig
+from trmq.log.base.damage import Damaged
 from trmq.log.base.deleted_topics import read_deleted_topics
 from trmq.log.base.dispatch import INNER_TAGS, UNINDEXED, UNQUEUED, tags_and_keys
 from trmq.log.base.index_files import UNIT, UNIT_SIZE, CorruptIndex
+from trmq.log.base.results import FRONT_SIZE, record_front
 from trmq.log.commitlog.checksums import checks_until
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.parse import Scanned, parse_record
 from trmq.log.commitlog.scan import Scan, ScannedRun, good_after
 from trmq.log.commitlog.segment import load_segments
 from trmq.log.consumequeue.batch_queues import batch_queue_ends
+from trmq.log.consumequeue.log_units import LogUnits
 from trmq.log.consumequeue.queue_ends import Ends, distance, first_file, read_ends
 from trmq.log.consumequeue.queue_index import QueueIndex
+from trmq.log.consumequeue.queue_repair import QueueRepair
 from trmq.log.consumequeue.queue_starts import Starts, read_starts
 from trmq.log.consumequeue.queue_table import QueueIndexSet
 from trmq.log.durability.checkpoint import ABORT_PATH, Checkpoints, Marks
@@ -148,6 +153,8 @@ class Recovery(Slices):
         """Run the recovery, and return its result. The caller carries out each `Step` before it takes the next: see `slices`."""
         self._load_log()
         self.indexes.load(clean=not (self.foreign and self.dirty_stop))
+        if not self.foreign and self.log.segments:
+            self.indexes.ledger.load(self.marks.incarnation, self.marks.queues, self.log.min_phy)
         self.indexes.check_end = EndCheck(self.log, self.marks.queues, self.deleted, self.config.queue_units)
         self.index = self._load_index() if self.config.index_enabled else None
         if not self.log.segments:
@@ -224,7 +231,11 @@ class Recovery(Slices):
     def _load_index(self) -> KeyIndex:
         index = KeyIndex(self.disk, self.now_ms, INDEX_FOLDER, self.config.index_slots, self.config.index_entries)
         clean = not self.dirty_stop if self.foreign else self.marks.clean
-        index.load(clean=clean, trusted_ms=self.checkpoints.apache.index_ms if self.foreign and self.dirty_stop else None)
+        trusted_ms = self.checkpoints.apache.index_ms if self.foreign and self.dirty_stop else None
+        # Retention or a truncation may have removed other files since the ledger was saved.
+        spans = self.indexes.ledger.index_files
+        needed = [path for path, (first, last) in spans.items() if first < self.marks.index and last >= self.log.min_phy]
+        index.load(clean=clean, trusted_ms=trusted_ms, needed=needed)
         return index
 
     @property
@@ -282,6 +293,7 @@ class Recovery(Slices):
         self.indexes.closed_below = queues_from
         lost = self._queues_to_restore(queues_from)
         least_ends = self._take_batch_queues() if self.foreign else self._take_unsaved_queues()
+        least_ends = self._take_vanished_queues(queues_from) | least_ends
         start = max(self.log.min_phy, min(queues_from, index_from))
         scan = self._begin_scan(start, queues_from, index_from)
         rewrite_from = yield from self._replay(scan, queues_from, index_from)
@@ -290,7 +302,7 @@ class Recovery(Slices):
             self.index.truncate(scan.end)
         if self.ends_at is not None:
             yield from self.save_void()
-            self.indexes.truncate(scan.end)
+            self._truncate_queues(scan.end)
         yield from self._check_deleted()
         if self.broken:
             yield from self._rebuild(scan.end)
@@ -316,6 +328,28 @@ class Recovery(Slices):
                 self.indexes.expect(self._known_ends(), self.ends.min_phy)
             self.broken |= lost
         return lost
+
+    def _take_vanished_queues(self, queues_from: int) -> Starts:
+        """Mark the queues as `broken` that the ledger has and the disk has not. Returns their ends."""
+        rows = self.indexes.ledger.rows
+        vanished = sorted(rows.keys() - self.indexes.closed)
+        deleted = {key for key in vanished if (rows[key].end_phy or 0) <= self.deleted.get(key[0], -1)}
+        ends = {key: rows[key].end for key in vanished if key not in deleted}
+        if queues_from > self.log.min_phy:
+            self.broken.update(key for key in ends if (rows[key].end_phy or 0) > self.log.min_phy)
+        self.indexes.ledger.drop(deleted)
+        return ends
+
+    def _truncate_queues(self, phy: int) -> None:
+        """Open all queues, and drop their units from log offset `phy` on. Damaged ones are removed, and marked as `broken`."""
+        keys = self.indexes.keys()
+        for key in keys:
+            try:
+                self.indexes.get_or_create(*key).truncate(phy)
+            except CorruptIndex:
+                self.queues.pop(key, None)
+                self.indexes.remove_queue(*key)
+                self.broken.add(key)
 
     def _take_unsaved_queues(self) -> Starts:
         """Remove the queues that a full disk has kept from being saved, so that their files end before the log's start.
@@ -348,7 +382,7 @@ class Recovery(Slices):
         if self.foreign:
             # Apache's broker may have truncated the log anywhere, and the old checksums would contradict its records.
             self.log_end.forget_checksums(start if self.checkpoints.marks is None else 0)
-            self.indexes.truncate(queues_from)
+            self._truncate_queues(queues_from)
             return Scan(log, start)
         if self.index is not None:
             self.index.truncate(index_from)  # entries above the mark may be old ones whose removal a power cut undid
@@ -390,7 +424,10 @@ class Recovery(Slices):
     def _restore_ends(self, lost: set[tuple[str, int]]) -> None:
         """Check that rebuilt queues reach their old ends. A queue whose messages have all expired keeps its numbering."""
         for key in sorted(lost):
-            queue = self.indexes.get_or_create(*key)
+            try:
+                queue = self.indexes.get_or_create(*key)
+            except CorruptIndex:  # its first use repairs it
+                continue
             high = self._known_ends()[key][1]
             if queue.max_offset >= high:
                 continue
@@ -410,6 +447,7 @@ class Recovery(Slices):
             queues = log.min_phy if marks.has_queues and not self.indexes.keys() else marks.queues
             index = self._index_start() if self._index_gone else marks.index
             return max(queues, log.min_phy), max(index, log.min_phy)
+        self._truncate_queues(1 << 63)  # drops nothing, but `end_phy` must meet no damaged queue
         start = queues_start(log, self.checkpoints, self.indexes.end_phy(), dirty_stop=self.dirty_stop)
         return start, start if self.index is None else min(start, self._index_start())  # an earlier rebuild may have been interrupted
 
@@ -529,6 +567,12 @@ class Recovery(Slices):
         end = scan.end
         self.log_end.make_final(scan, rewrite_from)
         store = Store(self.disk, self.config, self.now_ms, log, self.indexes, self.index)
+        deleted = self.deleted
+        source = LogUnits(log, self.config.delay_levels_ms)
+        self.indexes.repair = QueueRepair(source, lambda topic: deleted.get(topic, 0))
+        self.indexes.ledger.begin(1 if self.checkpoints.marks is None else self.checkpoints.marks.incarnation + 1)
+        if self.index is not None:
+            self.index.lacks_record = partial(_lacks_record, log)
         store.last_store_ms = scan.last_store_ms or self.marks.last_store_ms
         report = RecoveryReport(
             how,
@@ -551,6 +595,15 @@ def _append(queue: QueueIndex, record: Scanned, tags: int) -> None:
         queue.extend(queue_offset, phy, phy + size, UNIT.pack(phy, size, INNER_TAGS) * count)
     else:
         queue.append(queue_offset, phy, size, tags)
+
+
+def _lacks_record(log: CommitLog, phy: int) -> bool:
+    """Whether the log is kept and sound at this offset, and no record begins there. It usually reads only a few bytes."""
+    if phy < log.min_phy or record_front(memoryview(log.checked.raw(phy, FRONT_SIZE)), phy) is not None:
+        return False
+    with suppress(Damaged):
+        return log.checked.record(phy) is None
+    return False
 
 
 def queues_start(log: CommitLog, checkpoints: Checkpoints, known: int, *, dirty_stop: bool) -> int:
