@@ -28,14 +28,15 @@ from trmq_lab.testbed.servers import Servers
 from trmq_specs.damage import MENDS_S, ApplicationLooked
 
 OK = ResponseCode.SUCCESS
-ORDERS = 45
+ORDERS = 205
+"""They fill three queue files. Only a file with 100 units has a checksum file."""
 TOPICS = ("orders", "purged", "reborn", "delayed")
 """The first message in "purged" is hidden. "reborn" was deleted with a message, and created again."""
 KEYS = ("first", "middle", "last")
-"""Each is the key of a third of the orders."""
+"""Each is the key of some orders in one third of the log."""
 COMMITTED = 12
 ENTRIES: dict[str, tuple[Code, Any]] = {
-    **{f"topic {name}": (Code.GET_TOPIC_CONFIG, GetTopicConfig(name)) for name in (*TOPICS, "static", "deleted")},
+    **{f"topic {name}": (Code.GET_TOPIC_CONFIG, GetTopicConfig(name)) for name in (*TOPICS, "static", "deleted", "late")},
     "group": (Code.GET_SUBSCRIPTIONGROUP_CONFIG, GetSubscriptionGroupConfig("g")),
     "modes": (Code.GET_ALL_MESSAGE_REQUEST_MODE, None),
     "users": (Code.AUTH_LIST_USER, {}),
@@ -49,6 +50,7 @@ class Application:
     def __init__(self, servers: Servers, messages: dict[str, list[str]] | None = None) -> None:
         self.servers = servers
         self.messages = {name: list((messages or {}).get(name, ())) for name in (*TOPICS, *KEYS)}
+        self.committed = COMMITTED
         self._remoting = RemotingClient(servers.world.host("client", "10.0.9.1"), servers.nursery, credentials=secured.ROOT)
 
     async def client(self, node: str = "") -> Client:
@@ -63,7 +65,7 @@ class Application:
 
     async def send(self, topic: str, id: str, key: str = "", *, is_kept: bool = True, **properties: str) -> None:
         text = encode_properties({"UNIQ_KEY": id, "TAGS": "tag", "amount": "EUR-100"} | ({"KEYS": key} if key else {}) | properties)
-        header, body = send_header(topic, text.decode()), f"{id} of the shop. ".encode() * 4
+        header, body = send_header(topic, text.decode()), f"{id} of the shop. ".encode()
         if not properties:  # the broker changes those of a message that it holds back
             self.servers.events.append(content_sent(id, header, body))
         await self.done(Code.SEND_MESSAGE_V2, header, body)
@@ -78,6 +80,7 @@ class Application:
 
     async def commit(self, offset: int) -> None:
         await self.done(Code.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "orders", 0, offset))
+        self.committed = offset
 
     async def set_up(self) -> None:
         """Each table changes twice, so that its `.bak` has a state that must not return."""
@@ -96,7 +99,7 @@ class Application:
         await self.send("delayed", "timer", is_kept=False, TIMER_DELAY_SEC="80000")
         await self.done(Code.DELETE_TOPIC_IN_BROKER, DeleteTopic("reborn"))
         for number in range(ORDERS):
-            await self.order(KEYS[number * len(KEYS) // ORDERS])
+            await self.order("" if number % 20 else KEYS[number * len(KEYS) // ORDERS])
         await self.commit(COMMITTED - 2)
         await trio.sleep(12)
         await self._change_all()
@@ -123,7 +126,7 @@ class Application:
     async def meant(self) -> ApplicationLooked:
         """What the application has set up. The entries are as the master shows them now."""
         messages = tuple((name, tuple(ids)) for name, ids in self.messages.items())
-        return ApplicationLooked("", messages, (("g", COMMITTED),), await self._entries(self.servers.masters()[0]))
+        return ApplicationLooked("", messages, (("g", self.committed),), await self._entries(self.servers.masters()[0]))
 
     async def look(self, node: str) -> ApplicationLooked:
         """Read all that this broker serves."""

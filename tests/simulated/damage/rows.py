@@ -51,6 +51,7 @@ def each_place(pattern: str) -> list[Row]:
 
 OPEN: tuple[When, ...] = ("running", "killed")
 CLOSED: tuple[When, ...] = ("stopped",)
+CHANGES = ("trmq/topic-changes.json", "trmq/offset-changes.json")
 OF_MESSAGES = (
     *each_place("commitlog/*"),
     Row("trmq/checksums/*", "first"),
@@ -83,8 +84,7 @@ SMALL = (
     Row("trmq/inventory.json"),
     Row("trmq/group.json"),
     Row("*.bak"),
-    Row("trmq/topic-changes.json", whens=OPEN),
-    Row("trmq/offset-changes.json", whens=OPEN),
+    *(Row(path, whens=OPEN) for path in CHANGES),  # a clean stop writes the whole tables
     Row("epochFileCheckpoint", modes=ELECTED),
     Row("brokerIdentity", modes=("controller",)),
     Row("trmq/vote.json", modes=("vote",)),
@@ -114,6 +114,7 @@ ABSENT = {
     "trmq/queue-starts-*": "it exists only after a completely full disk",
     "trmq/removed": "the cleaner removes these files unread",
     "trmq/tail-*.log": "no broker relies on it, and no other broker has a copy",
+    "trmq/given-up-*.bin": "no broker reads it, and it exists only after damage without a copy",
     "namesrv": "it belongs to a name server",
     "groups": "each folder in it is a store of its own",
     "unfinished-restore": "no broker starts on a store that has it",

@@ -13,7 +13,7 @@ import trio
 
 from simulated.broker import secured
 from simulated.damage.application import Application
-from simulated.damage.rows import Case
+from simulated.damage.rows import CHANGES, Case
 from trmq.broker.membership.mending import mender
 from trmq.broker.tables import offset_changes, topics
 from trmq.sim.determinism import run_seeded
@@ -32,7 +32,7 @@ from trmq_specs.elections import HEALS_S
 from trmq_specs.history import History
 
 T = TypeVar("T")
-KEYS = secured.SECURED | {"mapped_file_size_consume_queue": 400, "max_index_num": 40, "scrub_pause_ms": 1000}
+KEYS = secured.SECURED | {"mapped_file_size_consume_queue": 2000, "max_index_num": 100, "scrub_pause_ms": 1000}
 END_S = 1000.0
 
 
@@ -95,6 +95,15 @@ class Scene:
         end = max(store.max_phy for store in stores)
         assert await until(lambda: all(store.confirm >= end for store in stores), HEALS_S)
 
+    async def write_changes(self, node: str) -> None:
+        """After a start, a broker writes its files of changes only when it has written the whole tables."""
+        for count in range(1, 8):
+            await self.application.create_topic("late", count)
+            await self.application.commit(self.application.committed + 1)
+            if await until(lambda: all(map(self.bed.disk_of(node).exists, CHANGES)), 3):
+                break
+        self._meant = await self.application.meant()
+
     async def look(self, node: str) -> None:
         messages = tuple((name, tuple(ids)) for name, ids in self.application.messages.items())
         self.servers.events.append(ApplicationLooked("", messages, self._meant.offsets, self._meant.entries))
@@ -138,6 +147,8 @@ def play(case: Case, seed: int, *, reads_first: bool | None = None) -> History:
         async with scene(start, case.mode, seed) as made:
             servers = made.servers
             node = made.node_in(case.role)
+            if any(row.pattern in CHANGES for row in case.rows):
+                await made.write_changes(node)
             await made.order()
 
             def harm() -> bool:

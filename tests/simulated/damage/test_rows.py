@@ -33,13 +33,15 @@ def test_the_rows_cover_each_file_that_a_broker_has(mode, when, role):
     async def main():
         async with scene(start, mode, 0) as made:
             node = made.node_in(role)
+            await made.write_changes(node)
             await made.order()
             await at_a_moment(made.servers, node, when, lambda: paths.extend(files_of(made.bed.disk_of(node))))
 
     run(main, 0)
     rows = [row for row in ROWS if row.is_in(when, role, mode)]
-    assert [row.name for row in rows if not row.files(paths)] == []
-    assert sorted(set(paths).difference(*(row.matches(paths) for row in rows))) == []
+    without_file = [row.name for row in rows if not row.files(paths)]
+    without_row = sorted(set(paths).difference(*(row.matches(paths) for row in rows)))
+    assert not (without_file or without_row), f"rows without a file: {without_file}; files without a row: {without_row}"
 
 
 @checks(*DAMAGE)
