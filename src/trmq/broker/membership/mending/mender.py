@@ -14,6 +14,7 @@ import trio
 
 from trmq.broker.base.latest import Latest
 from trmq.broker.base.transitions import STOP_GRACE_S
+from trmq.broker.membership.small_files.running import check_small_files
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.round import Round
 from trmq.errors import DiskFailed, DiskFull, NotNow
@@ -29,6 +30,7 @@ from trmq.replica.commit import Majority
 from trmq.replica.epochs import EpochList
 from trmq.replica.slave_session import TruncationNeeded
 from trmq.replica.sync_state_set import SyncStateSet
+from trmq.runtime.nursery import first_cause
 from trmq.runtime.signals import Signal
 from trmq.wire.damage import GiveUp, GiveUpReport
 
@@ -114,13 +116,22 @@ class Mender:
         """Check all files of the store again and again, until cancelled."""
         await trio.sleep(FIRST_PASS_S)
         try:
-            while True:
-                await self._remember_members()
-                if self._broker.config.scrub_bytes_per_second:
-                    await self._scrub_log()
-                await trio.sleep(self._broker.config.scrub_pause_ms / 1000)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._scrub_small_files)
+                while True:
+                    if self._broker.config.scrub_bytes_per_second:
+                        await self._scrub_log()
+                    await trio.sleep(self._broker.config.scrub_pause_ms / 1000)
         except* DiskFailed as group:
-            self._fail(DiskFailed(str(group.exceptions[0])))
+            self._fail(DiskFailed(str(first_cause(group))))
+
+    async def _scrub_small_files(self) -> None:
+        """Check the tables and the files of the membership after each pause. A pass through the log may take days."""
+        while True:
+            await self._remember_members()
+            if self._broker.config.scrub_bytes_per_second:
+                await check_small_files(self._opened)
+            await trio.sleep(self._broker.config.scrub_pause_ms / 1000)
 
     async def _scrub_log(self) -> None:
         async with trio.open_nursery() as nursery:
