@@ -33,6 +33,7 @@ from .membership.failover.roles import prepare_store
 from .membership.failover.vote import broker_ids, configured_group, forget_vote
 from .membership.mending.at_start import has_members, repair_at_start
 from .membership.mending.mender import Mender
+from .membership.mending.unflushed_tail import mend_unflushed_tail
 from .membership.naming.addresses import find_own_ip
 from .membership.roles.loading import load_tables
 from .membership.small_files.at_start import keep_inventory, mend_small_files
@@ -208,7 +209,9 @@ class Broker(BrokerProcess, ReleasedBroker):
         self.rounds.drops_log = False
         progress = ProgressLog(trio.current_time)
         repair = partial(repair_at_start, self, serve_while_waiting) if has_members(self) else None
-        opening = partial(open_store, self.host, store_config(self.config, self.store_host), drop_log=drop_log, repair=repair)
+        config = store_config(self.config, self.store_host)
+        mend_tail = partial(mend_unflushed_tail, self, config)
+        opening = partial(open_store, self.host, config, drop_log=drop_log, repair=repair, before_recovery=mend_tail)
         try:
             service = await unless(self.rounds.stopping, opening)
         except* Unreadable as group:

@@ -28,10 +28,18 @@ Repair = Callable[[CommitLog, CorruptRecord, int], Awaitable[int | None]]
 """Repairs a log that recovery has refused with this error, from this log offset on. It may return an offset at which the log must end."""
 
 
-async def open_store(host: Host, config: StoreConfig, *, drop_log: bool = False, repair: Repair | None = None) -> StoreService:
+async def open_store(
+    host: Host,
+    config: StoreConfig,
+    *,
+    drop_log: bool = False,
+    repair: Repair | None = None,
+    before_recovery: Callable[[], Awaitable[None]] | None = None,
+) -> StoreService:
     """Lock, load and recover the store; return when all of it is durable. With `drop_log`, its log and its indexes are removed first.
 
-    With `repair`, lost files of the log come back as damaged places, and damage does not prevent the start.
+    With `repair`, lost files of the log come back as damaged places, and damage does not prevent the start. `before_recovery` runs
+    with the lock.
 
     Raises `StoreLocked`, `StoreMismatch`, `CorruptRecord`."""
     disk = host.disk
@@ -52,6 +60,8 @@ async def open_store(host: Host, config: StoreConfig, *, drop_log: bool = False,
         if repair is None:
             accept_lost_start(disk, config)
         has_lost_files = repair is not None and await restore_lost_files(disk, config)
+        if before_recovery is not None:
+            await before_recovery()
         await disown_if_foreign(disk)
         recovered = await _recover_with_repairs(host, config, repair)
         if has_lost_files:

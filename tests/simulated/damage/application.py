@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import product
 from typing import Any
 
 import trio
@@ -118,6 +119,8 @@ class Application:
         shape = {"readQueueNums": "1", "writeQueueNums": "1", "perm": "6", "topicFilterType": "SINGLE_TAG", "order": "false"}
         mapping = encode_body(QueueMapping("static", self.servers.name, total_queues=2, epoch=1, hosted_queues={}))
         await self.done(Code.UPDATE_AND_CREATE_STATIC_TOPIC, {"topic": "static", "defaultTopic": "TBW102"} | shape, mapping)
+        for group, topic in product(("g", "TOOLS_CONSUMER", "SELF_TEST_C_GROUP"), TOPICS[1:]):  # a tiny table is always written whole
+            await self.done(Code.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset(group, topic, 0, 1))
         await self.commit(COMMITTED)
         await trio.sleep(12)
 

@@ -61,6 +61,9 @@ def filled(mode: str) -> Filled:
             assert await bed.whole(HEALS_S)
             application = Application(bed.first)
             await application.set_up()
+            for node in bed.brokers:
+                bed.disk_of(node).capacity = 1 << 30  # only a disk with a size gets `trmq/reserve`
+            await trio.sleep(11)
             meant = await application.meant()
             seen = await application.look(bed.masters()[0])
             assert (seen.messages, seen.offsets) == (meant.messages, meant.offsets)
