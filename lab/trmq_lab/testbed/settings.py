@@ -40,7 +40,7 @@ VARIED: dict[str, tuple[Any, ...]] = {
     "ha_max_time_slave_not_catchup": (500,),
 }
 """Other values that an example may draw for a key. Tiny files and short timeouts reach rare states sooner. Each promise holds for them."""
-SCRUBBERS: dict[str, tuple[int, ...]] = {"scrub_pause_ms": (1000, 1000, 10_000), "scrub_bytes_per_second": (2 << 20, 2 << 20, 128 << 10)}
+SCRUBBERS: dict[str, tuple[int, ...]] = {"scrub_pause_ms": (2000, 5000, 10_000), "scrub_bytes_per_second": (2 << 20, 2 << 20, 128 << 10)}
 
 
 def scrubber_keys(seed: int) -> dict[str, int]:
