@@ -242,7 +242,7 @@ class Broker(BrokerProcess, ReleasedBroker):
         progress.tell("starting: %d topics and %d groups are loaded", len(self.topics.table), len(self.groups.table))
         async with trio.open_nursery() as nursery:
             await nursery.start(opened.clock_keeper.follow)
-            nursery.start_soon(mender.scrub)
+            nursery.start_soon(mender.scrub, partial(check_small_files, opened))
             await Rounds(loaded, self.latest_round, self._begin_round, self._round_started).run()
             nursery.cancel_scope.cancel()
         await mender.finish()

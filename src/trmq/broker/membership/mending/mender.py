@@ -7,6 +7,7 @@ wait. The broker fetches the records from a member that has them, and then it co
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from math import inf
 
@@ -14,7 +15,6 @@ import trio
 
 from trmq.broker.base.latest import Latest
 from trmq.broker.base.transitions import STOP_GRACE_S
-from trmq.broker.membership.small_files.running import check_small_files
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.round import Round
 from trmq.errors import DiskFailed, DiskFull, NotNow
@@ -112,12 +112,12 @@ class Mender:
         await self.save()
         return report
 
-    async def scrub(self) -> None:
+    async def scrub(self, check_small_files: Callable[[], Awaitable[None]]) -> None:
         """Check all files of the store again and again, until cancelled."""
         await trio.sleep(FIRST_PASS_S)
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._scrub_small_files)
+                nursery.start_soon(self._scrub_small_files, check_small_files)
                 while True:
                     if self._broker.config.scrub_bytes_per_second:
                         await self._scrub_log()
@@ -125,12 +125,12 @@ class Mender:
         except* DiskFailed as group:
             self._fail(DiskFailed(str(first_cause(group))))
 
-    async def _scrub_small_files(self) -> None:
+    async def _scrub_small_files(self, check: Callable[[], Awaitable[None]]) -> None:
         """Check the tables and the files of the membership after each pause. A pass through the log may take days."""
         while True:
             await self._remember_members()
             if self._broker.config.scrub_bytes_per_second:
-                await check_small_files(self._opened)
+                await check()
             await trio.sleep(self._broker.config.scrub_pause_ms / 1000)
 
     async def _scrub_log(self) -> None:
