@@ -80,7 +80,8 @@ class Rounds:
     """Runs one round after the other on one open store.
 
     `broker.rounds` is another object: it has the requests to end a round (`Transitions`), which this class carries out. `begin` makes
-    each round, and puts it into `latest_round`. `started` is called in each round as soon as clients can connect.
+    each round, and puts it into `latest_round`. Each round awaits `free_port` before it opens the ports, and calls `started` as soon as
+    clients can connect.
     """
 
     _ports: Ports
@@ -91,12 +92,14 @@ class Rounds:
         opened: LoadedStore,
         latest_round: Latest[Round],
         begin: Callable[[LoadedStore, trio.Nursery, RemotingClient, Callable[[Round], Role]], Round],
+        free_port: Callable[[], Awaitable[None]],
         started: Callable[[Role], None],
     ) -> None:
         self._broker = opened.broker
         self._opened = opened
         self._latest_round = latest_round
         self._begin = begin
+        self._free_port = free_port
         self._started = started
         self._role: Role | None = None
         """The role that has not been released yet. If the store closes, it gets `finish`."""
@@ -210,6 +213,7 @@ class Rounds:
         # The blocks end from right to left: the ports, the role's tasks, and last the registration and `role.run`.
         async with _running() as outward, _running() as tasks, self._closing_ports(round_, tasks):
             await role.start(tasks)
+            await self._free_port()
             broker.rounds.serves_since = trio.current_time()
             await self._ports.open()
             await self._roles.listening()

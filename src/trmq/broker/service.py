@@ -219,7 +219,7 @@ class Broker(BrokerProcess, ReleasedBroker):
             with stopping_at_a_failed_read(service, self.rounds.stop):
                 progress.tell("starting: the store is open, and has %d queues", len(service.store.indexes))
                 opened = await self._attach(service)
-                self.mender = Mender(opened, self.latest_round)
+                self.mender = Mender(opened, self.latest_round, serve_while_waiting)
                 async with trio.open_nursery() as nursery:
                     await nursery.start(self.mender.run)
                     await self._load_and_serve(opened, self.mender, progress)
@@ -243,6 +243,6 @@ class Broker(BrokerProcess, ReleasedBroker):
         async with trio.open_nursery() as nursery:
             await nursery.start(opened.clock_keeper.follow)
             nursery.start_soon(mender.scrub, partial(check_small_files, opened))
-            await Rounds(loaded, self.latest_round, self._begin_round, self._round_started).run()
+            await Rounds(loaded, self.latest_round, self._begin_round, mender.end_start, self._round_started).run()
             nursery.cancel_scope.cancel()
         await mender.finish()

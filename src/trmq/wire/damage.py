@@ -53,6 +53,8 @@ class LostPlace(Body):
     messages: int
     queue_count: int
     queues: list[str]
+    refusal: str = ""
+    """Why the running broker cannot give this place up, with the remedy. Its messages are unknown then."""
 
 
 class GiveUpReport(Body):

@@ -56,21 +56,26 @@ def give_up_ha(address: str, /, *, force: Switch = False, dry_run: Switch = Fals
         return decode_body(answer.body, GiveUpReport)
 
     async def work(mq: Client) -> int:
-        places = (await ask(mq, {})).places
-        for place in places:
-            _show(place.text, place.messages, place.queues, place.queue_count)
-        if not places:
+        listed = (await ask(mq, {})).places
+        for place in listed:
+            if place.refusal:
+                print(place.refusal)
+            else:
+                _show(place.text, place.messages, place.queues, place.queue_count)
+        if not listed:
             print(f"the broker at {address} knows of no damaged record without a sound copy")
+        places = [place for place in listed if not place.refusal]
+        code = 0 if places == listed else EXIT_FAILED
         if not places or dry_run:
-            return 0
+            return code
         if not yes and not await trio.to_thread.run_sync(confirmed, QUESTION, abandon_on_cancel=True):
             return EXIT_FAILED
         for place in places:
             report = await ask(mq, {"start": str(place.start), "end": str(place.end), "force": str(force).lower()})
             print(f"log offset {place.start}: {report.outcome}")
-        if len(places) == PLACES_MAX:
+        if len(listed) == PLACES_MAX:
             print("the broker may have more damaged places: repeat this command")
-        return 0
+        return code
 
     return with_client(work, namesrv)
 

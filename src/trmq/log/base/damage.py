@@ -59,6 +59,18 @@ class DamagedPlaces:
         """Note the damage, and return the error for the reader to raise."""
         return Damaged(self, self.note(phy))
 
+    def split(self, place: Place, at: int) -> Place:
+        """End a measured place at `at`, where a record begins, and return its rest as a new place. Both count as not tried yet."""
+        assert place.start < at < place.end
+        rest = Place(at, place.end, is_measured=True)
+        place.end = at
+        place.has_vanished = False
+        place.is_lasting = False
+        place.content = ""
+        self.places.append(rest)
+        self.announce()
+        return rest
+
     def remove(self, place: Place) -> None:
         self.places = [other for other in self.places if other is not place]
         self.announce()
@@ -93,6 +105,7 @@ class Damaged(NotInMemory, LogError):
         LogError.__init__(self, f"{places.describe(place)}: `trmq ha status` shows the repair, or the remedy")
         self.place = place
         self._places = places
+        self._extent = place.start, place.end
 
     @property
     def is_watched(self) -> bool:
@@ -110,6 +123,9 @@ class Damaged(NotInMemory, LogError):
             await self._places.changed.wait()
 
     async def repaired(self) -> None:
-        """Wait until the place is repaired or given up, for as long as a task tries that."""
-        while self.place in self._places.places and self.is_watched:
+        """Wait until the place is repaired or given up, for as long as a task tries that. Then read again.
+
+        The wait also ends if the place changes, because the reader's record may be in a part that is repaired.
+        """
+        while self.place in self._places.places and (self.place.start, self.place.end) == self._extent and self.is_watched:
             await self._places.changed.wait()

@@ -51,6 +51,15 @@ def is_placeholder(record: Buffer) -> bool:
     return record[4:8] == _MAGIC and record[_MARK_AT : _MARK_AT + len(MARK)] == MARK and not record[SYS_FLAG_AT + 3] & HOSTS_V6
 
 
+def leading_placeholders_size(records: Buffer) -> int:
+    """The size of the placeholders with which these adjacent records begin."""
+    size = 0
+    for placeholder in placeholders_in(records):
+        if placeholder.start == size:
+            size = placeholder.stop
+    return size
+
+
 def placeholders_in(records: Buffer) -> list[range]:
     """The positions of the placeholders among adjacent records."""
     view = memoryview(records)

@@ -16,13 +16,27 @@ from trmq.log.base.dispatch import INNER_TAGS
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.base.placeholder import encode_placeholder, least_size
 from trmq.log.commitlog.segment import BLANK
-from trmq.message import INNER_BASE, INNER_NUM, TRANSACTION_ROLLBACK, encode_properties
+from trmq.message import (
+    COMPACTED_TOPIC,
+    INNER_BASE,
+    INNER_NUM,
+    MEMBER_TOPIC_PREFIX,
+    REVIVE_TOPIC_PREFIX,
+    TRANSACTION_ROLLBACK,
+    encode_properties,
+)
 
 FILLER_TOPIC = "_"
 """A *filler* is a placeholder for bytes that no queue points to. It is marked as rolled back, so it enters no index."""
 FILLER_BYTES_MIN = least_size(FILLER_TOPIC)
 FILLER_BYTES = 256 << 10
 QUEUES_NAMED = 3
+CONSEQUENCES = {
+    COMPACTED_TOPIC: "a compaction topic loses messages of its snapshot, or the whole snapshot of a queue",
+    MEMBER_TOPIC_PREFIX: "a member that has not applied them misses changes of topics, groups, users, offsets or locks, also deletions",
+    REVIVE_TOPIC_PREFIX: "leases and acks are forgotten, so popped messages may be delivered again",
+}
+"""What the loss of records means, by the beginning of the name of the broker's own topic."""
 
 
 class LostRun(NamedTuple):
@@ -39,7 +53,8 @@ class LostRun(NamedTuple):
 
     def __str__(self) -> str:
         offsets = f"offset {self.first}" if self.end == self.first + 1 else f"offsets {self.first} to {self.end - 1}"
-        return f"topic {self.topic}, queue {self.queue_id}, {offsets}"
+        consequence = next((f" ({text})" for prefix, text in CONSEQUENCES.items() if self.topic.startswith(prefix)), "")
+        return f"topic {self.topic}, queue {self.queue_id}, {offsets}{consequence}"
 
 
 class Slot(NamedTuple):

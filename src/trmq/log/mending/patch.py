@@ -14,7 +14,7 @@ import trio
 
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.damage import Place
-from trmq.log.base.placeholder import placeholders_in
+from trmq.log.base.placeholder import leading_placeholders_size
 from trmq.log.commitlog.checked import PIECE_BYTES
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.walk import walk_records
@@ -41,13 +41,14 @@ class Patch:
         """Let other tasks run, and then return the result of `read`."""
 
         def unless_obsolete() -> T:
-            self._check_current()
+            self.check_current()
             return read()
 
         await trio.lowlevel.checkpoint()
         return await loaded(self._log.disk, unless_obsolete)
 
-    def _check_current(self) -> None:
+    def check_current(self) -> None:
+        """Raise `Obsolete` if the log or the place has changed."""
         log = self._log
         if log.shrinks != self._shrinks or self.place not in log.damage.places or not log.disk.exists(self._segment.path):
             raise Obsolete
@@ -97,6 +98,11 @@ class Patch:
 
         return await self._read(read)
 
+    async def proven_end(self, copy: bytes, phy: int, *, is_same_log: bool) -> int:
+        """The end of the records that `write` would take of a `copy` that begins at log offset `phy`, within the place."""
+        copy = copy[: self.place.end - phy]
+        return await self._read(partial(self._log.checked.sound_end, copy, phy, strictly=not is_same_log))
+
     async def write(self, copy: bytes, *, is_same_log: bool) -> bool:
         """Write the first records of another member's `copy`, which begins at the place's start. Returns whether any was written.
 
@@ -104,14 +110,13 @@ class Patch:
         Raises `DiskFull` and `DiskFailed`.
         """
         place = self.place
-        copy = copy[: place.end - place.start]
-        end = await self._read(partial(self._log.checked.sound_end, copy, place.start, strictly=not is_same_log))
+        end = await self.proven_end(copy, place.start, is_same_log=is_same_log)
         if end == place.start:
             return False
         await self._log.disk.ready()
-        self._check_current()
+        self.check_current()
         await overwrite(self._log, place.start, copy[: end - place.start])
-        self._check_current()
+        self.check_current()
         place.start = end
         place.has_vanished = False
         return True
@@ -121,16 +126,12 @@ class Patch:
         start = self.place.start
         copy = copy[: self.place.end - start]
         consistent = walk_records(copy, start, self._segment.end).end - start
-        size = 0
-        for placeholder in placeholders_in(copy[:consistent]):
-            if placeholder.start == size:
-                size = placeholder.stop
-        if not size:
+        if not (size := leading_placeholders_size(copy[:consistent])):
             return None
         await self._log.disk.ready()
-        self._check_current()
+        self.check_current()
         await overwrite(self._log, start, copy[:size])
-        self._check_current()
+        self.check_current()
         return start + size
 
 

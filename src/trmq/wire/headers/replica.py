@@ -122,11 +122,16 @@ class ReadLogResponse(Header):
     """Answer to TRMQ_READ_LOG (31006). The `verdict` is one of these:
 
     copy      the body has sound records of one segment, all of this `epoch` (0 without elections)
-    expired   the member has deleted these records
+    expired   the member's log begins after these records
+    vanished  its files up to these records are gone, and it waits for their repair
     lacks     the member has not got them
-    damaged   its own copy is damaged
+    damaged   its own copy is damaged, up to log offset `damage_end` (0 until it has measured the place)
+
+    `member` is the member's own address. It may have been asked at another one.
     """
 
-    verdict: Literal["copy", "expired", "lacks", "damaged"]
+    verdict: Literal["copy", "expired", "vanished", "lacks", "damaged"]
     epoch: Int64 = 0
     is_master: bool = False
+    damage_end: Int64 = 0
+    member: str = ""

@@ -7,15 +7,21 @@ from contextlib import closing
 import pytest
 import trio
 
+from simulated.broker import lite_helpers as lite
 from simulated.broker.harness import bodies, numbers
 from simulated.broker.pair import OK, members, pair, put
 from simulated.broker.replication.damaging import SENT, SIZE, SMALL, disk_of, fill, flip, log_of, path
 from simulated.broker.secured import DENIED, SECURED, signing
 from simulated.failover.group import group, until
+from trmq.broker.base.queue_unit import unit_at
+from trmq.broker.tables.log.change_reader import PATH as POSITION_PATH
+from trmq.broker.tables.log.changes import log_topic
 from trmq.cluster_ops.survey.cluster import survey
 from trmq.cluster_ops.survey.verdict import verdict
-from trmq.common.record import decode_records
+from trmq.common.file_seal import sealed
+from trmq.common.record import HEAD_V4, decode_records
 from trmq.log.check.check import check_store
+from trmq.runtime.durable_file import replace_file
 from trmq.store_ops.give_up import GiveUpPlan
 from trmq.wire.bodies import decode_body
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -174,6 +180,142 @@ async def test_a_silent_member_needs_force_and_joins_later_with_its_sound_copy(a
         await trio.sleep(30)
         assert (await put(client, b"later")).code == OK
         assert SENT[50] in disk_of(two, "a1").head(path(3), SIZE)
+
+
+async def test_only_the_records_that_no_member_has_stay_damaged(autojump_clock):
+    async with pair(slave=SMALL, **SMALL) as two:
+        client = await fill(two)
+        inside = [offset for offset, body in enumerate(SENT) if body in disk_of(two, "a").head(path(1), SIZE)]
+        lost = inside[2], inside[6]
+        disk_of(two, "a").open(path(1)).write_at(100, bytes(3500))
+        for offset in lost:
+            flip(disk_of(two, "a1"), path(1), SENT[offset])
+        await trio.sleep(90)
+        places = await places_of(client)
+        assert [place.queues for place in places] == [[f"topic T, queue 0, offset {offset}"] for offset in lost]
+        for place in places:
+            assert (await give_up(client, place)).code == OK
+        assert await consume(client) == sent_without(*lost)
+
+
+async def test_a_starting_slave_keeps_the_only_copy_of_a_file_that_has_vanished_at_the_master(autojump_clock):
+    async with pair(slave=SMALL, **SMALL) as two:
+        client = await fill(two)
+        two.lab.crash("a1")
+        disk = disk_of(two, "a1")
+        flip(disk, path(0), SENT[5])
+        remove_queues(disk)
+        disk_of(two, "a").remove(path(0))
+        await trio.sleep(60)
+        with trio.fail_after(180):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(lambda: two.slave(**SMALL))
+                await trio.sleep(60)
+                assert SENT[6] in disk.head(path(0), SIZE)
+                [place] = await places_of(client)
+                assert place.queues == ["topic T, queue 0, offset 5"]
+                assert (await give_up(client, place)).code == OK
+        assert await consume(client) == sent_without(5)
+        assert members(two)[1].store.min_phy == 0
+
+
+async def test_a_copy_without_a_proof_needs_force(autojump_clock):
+    async with pair(slave=SMALL, **SMALL) as two:
+        client = await fill(two)
+        # Both lose their checksums, and the slave has other records of the same sizes.
+        for name in ("a", "a1"):
+            disk_of(two, name).remove(f"trmq/checksums/{0:020d}")
+            two.lab.brokers[name].store.log.checked.saved.forget(0)
+        disk = disk_of(two, "a1")
+        disk.open(path(0)).write_at(0, disk.head(path(0), SIZE).replace(b"EUR-1", b"EUR-2"))
+        flip(disk_of(two, "a"), path(0), SENT[5])
+        assert list(await consume(client)) == list(range(5))
+        [place] = await places_of(client)
+        assert "nothing proves" in (await give_up(client, place)).remark
+        assert (await give_up(client, place, force=True)).code == OK
+        assert await consume(client) == sent_without(5)
+
+
+async def give_up_lite(two, client, *offsets):
+    """Give these messages of the lite topic "a" up at a lone broker."""
+    index = two.lab.brokers["a"].opened.lite.index
+    head = index.head("T", "a")
+    for phy in [index.message("T", "a", head, offset).phy for offset in offsets]:
+        disk_of(two, "a").flip(path(phy // SIZE), phy % SIZE + HEAD_V4.size)
+    await trio.sleep(60)
+    places = await places_of(client)
+    assert len(places) == len(offsets)
+    for place in places:
+        assert (await give_up(client, place)).code == OK
+
+
+async def restart_lite(two, *, has_index):
+    """Restart a lone broker, and return a subscriber of the lite topic "a"."""
+    two.lab.crash("a")
+    if not has_index:
+        for name in disk_of(two, "a").names("index"):
+            disk_of(two, "a").remove(f"index/{name}")
+    client = await restart_alone(two)
+    assert await lite.control(client, "a") == OK
+    return client
+
+
+@pytest.mark.parametrize("has_index", [True, False])
+@pytest.mark.parametrize("lost", [(0, 5), (0, 2, 5, 9)])
+async def test_a_lite_topic_delivers_the_messages_between_those_that_were_given_up(autojump_clock, lost, has_index):
+    async with pair(**ALONE) as two:
+        client = await lite.prepared(await two.client())
+        await lite.send(client, *(f"a{number}" for number in range(10)))
+        await trio.sleep(10)
+        await give_up_lite(two, client, *lost)
+        client = await restart_lite(two, has_index=has_index)
+        assert await lite.drain(client) == [f"a{number}" for number in range(10) if number not in lost]
+
+
+@pytest.mark.parametrize("has_index", [True, False])
+async def test_a_group_gets_the_next_message_of_a_lite_topic_whose_acked_head_was_given_up(autojump_clock, has_index):
+    async with pair(**ALONE) as two:
+        client = await lite.prepared(await two.client())
+        await lite.send(client, "a0", "a1")
+        await lite.control(client, "a")
+        assert await lite.drain(client) == ["a0", "a1"]
+        await trio.sleep(10)
+        await give_up_lite(two, client, 1)
+        client = await restart_lite(two, has_index=has_index)
+        assert await lite.drain(client) == []
+        await lite.send(client, "a2", "a3")
+        await trio.sleep(1)
+        assert await lite.drain(client) == ["a2", "a3"]
+
+
+async def test_two_members_that_wait_for_different_table_records_mend_each_other(autojump_clock, caplog):
+    async with pair(slave=SMALL, **SMALL) as two:
+        client = await two.client()
+        master = two.lab.brokers["a"]
+        damaged = {}
+        for name in ("a", "a1"):
+            await lite.create_group(client, f"for-{name}")
+            await trio.sleep(1)
+            queue = master.store.queue(log_topic(master.config), 0)
+            damaged[name] = unit_at(queue, queue.max_offset - 1).phy
+        assert damaged["a"] < damaged["a1"] < SIZE
+        await fill(two)
+        sound = disk_of(two, "a").head(path(0), SIZE)
+        for name, phy in damaged.items():
+            two.lab.crash(name)
+            disk_of(two, name).flip(path(0), phy + HEAD_V4.size)
+            await replace_file(disk_of(two, name), POSITION_PATH, sealed(b"0"))  # so that the start applies all table records
+        await trio.sleep(200)  # the name server forgets both
+        with trio.fail_after(120):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(lambda: two.slave(**SMALL))
+                await trio.sleep(30)
+                assert "trmq store give-up" in caplog.text
+                assert "trmq ha give-up" not in caplog.text
+                nursery.start_soon(lambda: two.master(**SMALL))
+        for name in ("a", "a1"):
+            assert disk_of(two, name).head(path(0), SIZE) == sound
+        assert await consume(await two.client()) == sent_without()
 
 
 async def test_voters_go_on_after_the_command_and_elect_again(autojump_clock):

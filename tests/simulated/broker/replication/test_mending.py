@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from simulated.broker.harness import bodies
 from simulated.broker.pair import OK, members, pair
@@ -137,4 +138,28 @@ async def test_damage_that_the_master_has_deleted_costs_a_starting_slave_no_late
         assert slave.store.min_phy == SIZE
         assert slave.lost_tail.former is None
         assert log_of(disk)[segment_name(SIZE)] == log_of(disk_of(two, "a"))[segment_name(SIZE)]
+        assert not [name for name in disk.names("trmq") if name.startswith("tail-")]
+
+
+@pytest.mark.parametrize("doubt", ["the master's log began later", "a member is silent"])
+async def test_a_starting_slave_drops_nothing_while_another_member_may_have_the_record(autojump_clock, doubt):
+    async with pair(slaves=2, slave=SMALL, **SMALL) as two:
+        await fill(two)
+        two.lab.crash("a1")
+        two.lab.crash("a2")
+        master, disk = two.lab.brokers["a"], disk_of(two, "a1")
+        assert await master.opened.store_service.cleaner.drop_lost(master.store.log.segments[0])
+        if doubt == "the master's log began later":
+            master.opened.group_file.known = replace(master.opened.group_file.known, lacks_from=0)
+        flip(disk, path(0), SENT[5])
+        for name in disk.names("index"):  # so that recovery reads the whole log
+            disk.remove(f"index/{name}")
+        with trio.fail_after(120):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(lambda: two.slave(**SMALL))
+                await trio.sleep(30)
+                assert SENT[6] in disk.head(path(0), SIZE)
+                master.opened.group_file.note_whole()
+                await two.slave(2, **SMALL)
+        assert two.lab.brokers["a1"].lost_tail.former is None
         assert not [name for name in disk.names("trmq") if name.startswith("tail-")]

@@ -6,6 +6,7 @@ the newest record with one of these keys, from a cache or from the key index:
     topic            key                 record
     parent topic     L#name              the lite topic's last message, its *head*
     parent topic     L#name$offset       one message
+    parent topic     L#name,phy          the last message below a log offset; only the cache has this key
     position topic   group$parent$name   the first offset that the group has not finished
 
 A lite topic that has expired begins again at offset 0. Each message says in LITE_SINCE where in the log its lite topic began. Older
@@ -17,6 +18,7 @@ A method that reads raises `WouldBlock` if it needs the disk or a long search. I
 
 from __future__ import annotations
 
+import re
 from collections import OrderedDict, deque
 from collections.abc import Callable, Container, Generator, Iterator
 from contextlib import suppress
@@ -42,10 +44,14 @@ POSITION_QUEUE = 98
 ACKED = "TRMQ_ACKED"
 """A property of a position: the later offsets that are finished too. Earlier releases ignore it, and deliver those again."""
 CACHED_MAX = 50_000
+SKIPS_A_STEP = 256
+"""The candidates that a search passes over in one step, without reading their records."""
 RETRY_S = 3.0
 """The pause before a damaged lite topic is read again. The record may have been repaired or given up."""
 Key: TypeAlias = tuple[str, str]
 """Topic and key."""
+_BELOW = re.compile(r"(.*),([0-9]{1,19})")
+"""The key of the last message below a log offset. No name of a lite topic has a comma."""
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
@@ -97,8 +103,13 @@ class _Search:
     def __init__(self, store: Store, key: Key) -> None:
         self.found: Entry | Damage | None = None
         self._store = store
-        self._key = key
         self._is_position = not key[1].startswith("L#")
+        self._key = key
+        self._below: int | None = None
+        """Only the records below this log offset count."""
+        if not self._is_position and (match := _BELOW.fullmatch(key[1])) is not None:
+            self._key = key[0], match[1]
+            self._below = int(match[2])
         self._given_up = 0
         """How many of the candidates were given up."""
 
@@ -117,6 +128,7 @@ class _Search:
         assert store.index is not None
         candidates = store.index.candidates(*self._key, 0, 1 << 62)
         collisions = 0
+        skips = 0
         while True:
             phy = yield from read_in_steps(disk, partial(next, candidates, -1))
             if isinstance(phy, NotInMemory):
@@ -126,6 +138,10 @@ class _Search:
             # There are no more candidates (-1), or the others have expired.
             elif phy < store.min_phy:
                 return
+            elif self._below is not None and phy >= self._below:
+                skips += 1
+                if skips % SKIPS_A_STEP == 0:
+                    yield None
             else:
                 try:
                     self.found = yield from read_in_steps(disk, partial(self._read, phy), is_patient=False)
@@ -151,7 +167,7 @@ class _Search:
             if record.topic == topic and LITE_SINCE in own and key in lite_keys(own.get(LITE_TOPIC, ""), own.get(LITE_OFFSET, "")):
                 entry = Entry(int(own[LITE_OFFSET]), phy, record.size, record.store_ms, int(own[LITE_SINCE]))
                 # The last messages were given up. A group may have finished them, and would skip new messages with the same offsets.
-                if self._given_up and key == lite_keys(own.get(LITE_TOPIC, ""), "")[0]:
+                if self._given_up and self._below is None and key == lite_keys(own.get(LITE_TOPIC, ""), "")[0]:
                     return msgspec.structs.replace(entry, offset=entry.offset + self._given_up, is_given_up=True)
                 return entry
             if record.topic == topic and self._is_position and record.queue_id == POSITION_QUEUE and own.get(KEYS) == key:
@@ -191,23 +207,42 @@ class LiteIndex:
         """The message at this offset of the lite topic whose last message is `head`. None if the log does not have it."""
         if offset >= head.offset:
             return head if offset == head.offset and not head.is_given_up else None
-        found = self._find((topic, lite_keys(name, str(offset))[1]))
+        return self._kept_message(topic, head, lite_keys(name, str(offset))[1])
+
+    def _kept_message(self, topic: str, head: Entry, key: str) -> Entry | None:
+        """The newest message with this key, if it is in the log and belongs to the lite topic of `head`."""
+        found = self._find((topic, key))
         # A message with another `since` is from before the lite topic expired and began again.
         return found if found is not None and found.since == head.since and self._is_kept(topic, found) else None
 
     def first(self, topic: str, name: str, head: Entry, start: int = 0, ms: int = 0) -> int:
         """The first offset from `start` on whose message is still in the log, and was stored at or after `ms`. The end if there is none."""
-        low = start
-        end = head.offset + 1
-        # The search takes a missing message for an expired one, so it must not look at the head that was given up.
-        high = limit = head.offset if head.is_given_up else end
-        # A binary search. It tries `start` first, so it needs only one lookup if that is the answer.
-        middle = start
-        while low < high:
-            found = self.message(topic, name, head, middle)
-            low, high = (middle + 1, high) if found is None or found.store_ms < ms else (low, middle)
-            middle = (low + high) // 2
-        return end if high == limit else high
+        return self._first(topic, name, head, start, lambda message: message.store_ms >= ms)
+
+    def _first(self, topic: str, name: str, head: Entry, start: int, is_wanted: Callable[[Entry], bool]) -> int:
+        """Like `first`, for any condition that all messages after a wanted one fulfil too."""
+        high = head.offset + 1  # the end, or a wanted message
+        below = head.phy + 1  # the messages before `high` lie below this log offset
+        while True:
+            # A binary search. It tries `start` first, so it needs only one lookup if that is the answer.
+            low = start
+            middle = start
+            while low < high:
+                found = self.message(topic, name, head, middle)
+                if found is None or not is_wanted(found):
+                    low = middle + 1
+                else:
+                    high = middle
+                    below = found.phy
+                middle = (low + high) // 2
+            if high <= start or self.message(topic, name, head, high - 1) is not None:
+                return high
+            # The search has taken that missing message for an expired one. If it was given up, earlier ones may be left.
+            earlier = self._kept_message(topic, head, f"{lite_keys(name, '')[0]},{below}")
+            if earlier is None or earlier.offset < start or not is_wanted(earlier):
+                return high
+            high = earlier.offset
+            below = earlier.phy
 
     def position(self, group: str, topic: str, name: str, head: Entry) -> int | None:
         """The first offset that the group has not finished. None if the group has no position in this lite topic."""
@@ -223,7 +258,24 @@ class LiteIndex:
         found = self._newest.get(key) or self._find(key)
         if found is None or found.phy < head.since or self._deleted.covers(GROUP + group, found.phy):
             return None
-        return found
+        return self._without_later_messages(topic, name, head, found)
+
+    def _without_later_messages(self, topic: str, name: str, head: Entry, position: Entry) -> Entry:
+        """The position, lowered so that it covers only messages that were stored before it.
+
+        A group has finished the last message, and then that was given up. A key index that was built afterwards does not know the
+        message, so the next one gets its offset again.
+        """
+        last = max((position.offset - 1, *position.acked))
+        if last < 0 or (last <= head.offset and head.phy < position.phy):
+            return position
+        try:
+            if (message := self.message(topic, name, head, last)) is not None and message.phy < position.phy:
+                return position
+            end = self._first(topic, name, head, 0, lambda message: message.phy > position.phy)
+        except CorruptRecord:  # a damaged message that the group has finished must not hold it up
+            return position
+        return msgspec.structs.replace(position, offset=min(position.offset, end), acked=tuple(at for at in position.acked if at < end))
 
     def record(self, entry: Entry) -> memoryview:
         """The bytes of the entry's record. Raises `WouldBlock`, `Damaged` or `CorruptRecord`."""

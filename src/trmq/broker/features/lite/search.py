@@ -135,7 +135,10 @@ class LiteSearch:
             loan = None
         if loan is None:
             acked = index.acked(group, topic, name, head)
-            start = first_unfinished(index.first(topic, name, head, position), acked)
+            start = index.first(topic, name, head, position)
+            # The message after an acked one may have been given up.
+            while start <= head.offset and start in acked:
+                start = index.first(topic, name, head, first_unfinished(start, acked))
             loan = Progress(place, start, head.since)
             loan.committed = position
             wanted = [at for at in range(start, min(start + room, head.offset + 1)) if at not in acked]

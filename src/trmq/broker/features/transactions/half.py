@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from trmq.broker.base.queue_unit import unit_at
+from trmq.broker.base.reading_rule import queued_record
 from trmq.broker.services.write.put_hooks import Encoded, PutRequest
 from trmq.common.record import CRC_MASK, decode_record, encode_record
 from trmq.errors import CorruptRecord, MessageIllegal
@@ -181,7 +182,9 @@ def read(store: Store, queue: QueueIndex | None, offset: int) -> StoredMessage |
     """
     if queue is not None and queue.min_offset <= offset < queue.max_offset:
         unit = unit_at(queue, offset)
-        view = store.record(unit.phy, unit.size)  # outside the `try`: `Unreadable` is a `CorruptRecord`, but may be temporary
+        if not store.min_phy <= unit.phy < unit.phy + unit.size <= store.max_phy:
+            return None
+        view = queued_record(store, unit.phy, unit.size)  # outside the `try`: `Unreadable` is a `CorruptRecord`, but may be temporary
         try:
             message = decode_record(view or b"", check_crc=False)
         except CorruptRecord:

@@ -15,6 +15,7 @@ from trmq.broker.state.process import BrokerProcess
 from trmq.errors import CorruptRecord, DiskFull, StoreMismatch
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.damage import Damaged, Place
+from trmq.log.base.placeholder import is_placeholder
 from trmq.log.commitlog.checked import PIECE_BYTES
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.commitlog.commit_log import CommitLog
@@ -28,14 +29,14 @@ from trmq.replica.standing.group_file import has_had_slaves
 from trmq.runtime.nursery import first_cause
 
 from .log_repair import LogRepair
-from .members import Members
+from .members import Copy, Members, is_any_silent
 
 logger = logging.getLogger("trmq.broker")
 
 RETRY_S = 1.0
 """The pause between two searches for a copy."""
 GIVE_UP = "stop this broker and run `trmq store give-up STORE --force`"
-ServeLog = Callable[[BrokerProcess, CommitLog, EpochList], Awaitable[None]]
+ServeLog = Callable[[BrokerProcess, CommitLog, Callable[[], EpochList]], Awaitable[None]]
 """Gives other members the sound records of a log, until cancelled."""
 
 
@@ -77,9 +78,10 @@ async def repair_at_start(broker: BrokerProcess, serve: ServeLog, log: CommitLog
     epochs = EpochList()
     with suppress(StoreMismatch):  # the checksums are usually proof enough
         epochs = load_epochs(log.disk)
-    remembered = read_note(log.disk).members
-    async with member_client(broker, partial(serve, broker, log, epochs)) as client:
-        repair = LogRepair(log, Members(broker, client, lambda: remembered), broker.damage, lambda: epochs, GIVE_UP)
+    note = read_note(log.disk)
+    vanished = {noted.start for noted in note.places if noted.has_vanished}
+    async with member_client(broker, partial(serve, broker, log, lambda: epochs)) as client:
+        repair = LogRepair(log, Members(broker, client, lambda: note.members), broker.damage, lambda: epochs, GIVE_UP)
         at = damaged_at
         has_repaired = False
         while at < log.max_phy:
@@ -87,7 +89,7 @@ async def repair_at_start(broker: BrokerProcess, serve: ServeLog, log: CommitLog
                 at += len(await loaded(log.disk, partial(log.checked.run, at, PIECE_BYTES)))
                 await trio.lowlevel.checkpoint()
             except Damaged as damaged:
-                if not await _repair(repair, log, damaged.place, error):
+                if not await _repair(repair, log, damaged.place, error, vanished):
                     return await _give_up_tail(broker, log, damaged.place, epochs)
                 has_repaired = True
                 at = max(at, log.min_phy)
@@ -97,27 +99,47 @@ async def repair_at_start(broker: BrokerProcess, serve: ServeLog, log: CommitLog
     return None
 
 
-async def _repair(repair: LogRepair, log: CommitLog, place: Place, error: CorruptRecord) -> bool:
-    """Try until the place is repaired. Returns False if the group's master has another log there."""
+async def _repair(repair: LogRepair, log: CommitLog, place: Place, error: CorruptRecord, vanished: set[int]) -> bool:
+    """Try until the place is repaired. Returns False if the group's master has another log there.
+
+    `vanished` has the bases of the segments whose files were gone. One that has a sound record again is taken out.
+    """
     segment = log.segment_at(place.start)
     assert segment is not None
     while True:
         with suppress(DiskFull):
             await restore_file(log.disk, segment.path, segment.size)
             refusals = await repair.attempt(place)
+            if refusals is None or (place.start, place.end) != (segment.base, segment.end):
+                vanished.discard(segment.base)
             if refusals is None:
                 return True
-            verdict = next((copy.verdict for copy in refusals if copy.is_master), None)
+            has_vanished = all(earlier.base in vanished for earlier in log.segments if earlier.base <= segment.base)
+            verdict = _masters_verdict(refusals, has_vanished=has_vanished)
             # The group has deleted this segment, and the later ones may be a copy that it needs.
             if verdict == "expired" and segment.end < log.max_phy:
                 await _drop_up_to(log, segment.end)
                 return True
-            if verdict not in (None, "damaged"):
+            if verdict is not None:
                 return False
             if refusals and all(copy.verdict == "unable" for copy in refusals):
                 raise error
             repair.note_lasting(place)
         await trio.sleep(RETRY_S)
+
+
+def _masters_verdict(refusals: list[Copy], *, has_vanished: bool) -> str | None:
+    """The master's verdict, or None if the broker must wait on. `has_vanished`: this log's files up to the place were gone."""
+    master = next((copy for copy in refusals if copy.is_master), None)
+    if master is None or master.verdict == "damaged":
+        return None
+    # The master waits for the repair of its file, and this log may have the only copy of its other records.
+    if master.verdict == "vanished" and not has_vanished:
+        return None
+    is_deleted = master.verdict in ("expired", "vanished")
+    if (is_deleted or is_placeholder(master.records)) and is_any_silent(refusals):
+        return None
+    return "expired" if is_deleted else master.verdict
 
 
 async def _drop_up_to(log: CommitLog, end: int) -> None:

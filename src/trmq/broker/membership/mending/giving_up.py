@@ -11,6 +11,7 @@ from trmq.config.fields import peer_entries
 from trmq.errors import ConfigError, NotNow
 from trmq.log.base.damage import Damaged, Place
 from trmq.log.base.index_files import UNUSABLE
+from trmq.log.base.placeholder import is_placeholder
 from trmq.log.mending.giving_up import give_up, loss_at
 from trmq.log.mending.loss import Loss
 from trmq.log.mending.patch import Obsolete
@@ -30,7 +31,11 @@ async def list_places(opened: OpenStore) -> GiveUpReport:
     lasting = sorted((place for place in store.log.damage.places if place.is_lasting and place.is_measured), key=lambda place: place.start)
     report = GiveUpReport()
     for place in lasting[:PLACES_MAX]:
-        loss = await _loss_at(store, place)
+        try:
+            loss = await _loss_at(store, place)
+        except ConfigError as error:  # the other places can still be given up
+            report.places.append(LostPlace(place.start, place.end, store.log.damage.describe(place), 0, 0, [], refusal=str(error)))
+            continue
         queues = [str(run) for run in loss.runs[:QUEUES_MAX]]
         report.places.append(LostPlace(loss.start, loss.end, store.log.damage.describe(place), loss.messages, len(loss.runs), queues))
     return report
@@ -48,8 +53,11 @@ async def give_up_place(opened: OpenStore, repair: LogRepair, request: GiveUp) -
     try:
         if (refusals := await repair.attempt(place)) is None:
             return GiveUpReport(outcome="nothing is given up: a member has sent a copy")
+        if not place.is_lasting:  # it was split
+            return GiveUpReport(outcome="nothing is given up: a member has sent a copy of a part; repeat the command for the rest")
         if not request.force:
             _check_all_answered(opened, refusals)
+            _check_no_copy(place, refusals)
         return GiveUpReport(outcome=await _give_up(opened, place))
     except Obsolete:
         raise NotNow("the log has changed meanwhile: repeat the command") from None
@@ -71,17 +79,34 @@ def _check_all_answered(opened: OpenStore, refusals: list[Copy]) -> None:
     others = max(opened.group_file.known.slaves, 1 if opened.broker.is_slave else 0)
     if config.enable_dleger_commit_log:
         others = len({*dict(peer_entries(config.dleger_peers)), *dict(peer_entries(config.standby_peers))}) - 1
-    answered = sum(copy.verdict not in ("silent", "unable") for copy in refusals)
+    # A member may be known under two addresses, and one of those may be this broker's.
+    answered = len({copy.member for copy in refusals if copy.verdict != "silent"} - {opened.broker.public_address})
+    others = max(others, answered + sum(copy.verdict == "silent" for copy in refusals))
     if any(copy.verdict == "unable" for copy in refusals):
         raise ConfigError(
             "a member is Apache's or of an earlier release, and cannot send its copy: make it the master and run `trmq store resync` "
             "here, or add --force to lose the records"
         )
-    if answered < max(others, len(refusals)):
+    if answered < others:
         raise ConfigError(
-            f"only {answered} of {max(others, len(refusals))} other members answer, and the rest may have a sound copy: start them, "
+            f"only {answered} of {others} other members answer, and the rest may have a sound copy: start them, "
             "or add --force to lose the records"
         )
+
+
+def _check_no_copy(place: Place, refusals: list[Copy]) -> None:
+    """Raise `ConfigError` if a member that has answered may have records of the place."""
+    for copy in refusals:
+        if copy.verdict == "copy" and not is_placeholder(copy.records):
+            raise ConfigError(
+                f"the member at {copy.member} has sound records there, but nothing proves that they are this log's: if its log has not "
+                "diverged, make it the master and run `trmq store resync` here; or add --force to lose the records"
+            )
+        if copy.verdict == "damaged" and copy.damage_end < place.end:
+            raise ConfigError(
+                f"the member at {copy.member} is damaged there too, but may have a part of the records: repeat the command in a minute, "
+                "or add --force to lose the records"
+            )
 
 
 async def _give_up(opened: OpenStore, place: Place) -> str:

@@ -6,6 +6,8 @@ log's own record. Any of three is enough:
 1. The record agrees with the checksum that this broker has saved for it.
 2. The member has the sound record that follows the damage. Equal records have equal logs before them.
 3. The member's log has the same epoch at that offset.
+
+A record that no member has splits its place. The repair goes on behind it, so only the records without a copy stay damaged.
 """
 
 from __future__ import annotations
@@ -15,14 +17,14 @@ from collections.abc import Callable
 
 from trmq.common.damage_report import DamageReport, Finding
 from trmq.log.base.damage import Place
-from trmq.log.base.placeholder import is_placeholder, placeholders_in
+from trmq.log.base.placeholder import is_placeholder, leading_placeholders_size, placeholders_in
 from trmq.log.commitlog.checked import PIECE_BYTES
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.mending.giving_up import drop_checksums
 from trmq.log.mending.patch import Patch
 from trmq.replica.epochs import EpochList
 
-from .members import Copy, Members
+from .members import Copy, Members, is_any_silent
 
 logger = logging.getLogger("trmq.broker")
 
@@ -37,7 +39,8 @@ class LogRepair:
     def __init__(
         self, log: CommitLog, members: Members, report: DamageReport, epochs: Callable[[], EpochList], remedy: str = GIVE_UP
     ) -> None:
-        self._no_copy = NO_COPY.format(remedy)
+        self.remedy = remedy
+        """How the operator gives records up now."""
         self._log = log
         self._members = members
         self._report = report
@@ -51,7 +54,7 @@ class LogRepair:
         for key in [key for key in self._report.findings if key.startswith(_KEY) and key not in self._keys.values()]:
             self._report.withdraw(key)
         for place, key in self._keys.items():
-            then = self._no_copy if place.is_lasting else "the broker looks for a sound copy in its group"
+            then = NO_COPY.format(self.remedy) if place.is_lasting else "the broker looks for a sound copy in its group"
             if place.content:
                 then = f"it has {place.content}; {then}"
             self._report.note(key, Finding(damage.path_of(place), f"{damage.describe(place)}; {then}", place.is_lasting))
@@ -59,7 +62,7 @@ class LogRepair:
     async def attempt(self, place: Place) -> list[Copy] | None:
         """Try to repair a place. Returns None after a success, and else each member's answer for the first record that stays damaged.
 
-        Raises `Obsolete`, `DiskFull` and `DiskFailed`.
+        Later records without a copy may become places of their own. Raises `Obsolete`, `DiskFull` and `DiskFailed`.
         """
         patch = Patch(self._log, place)
         if not await patch.measure():
@@ -67,28 +70,61 @@ class LogRepair:
             return None
         self.update_report()
         addresses = await self._members.addresses()
+        first_refusals = await self._fill(patch, addresses)
+        refusals = first_refusals
+        while refusals is not None and (at := await self._next_copy(patch, refusals)) is not None:
+            patch = Patch(self._log, self._log.damage.split(patch.place, at))
+            refusals = await self._fill(patch, addresses)
+        return None if first_refusals is None else list(first_refusals.values())
+
+    async def _fill(self, patch: Patch, addresses: list[str]) -> dict[str, Copy] | None:
+        """Write records from the place's start on. Returns None if it is whole, and else the answers for the next record, by address."""
+        place = patch.place
         while True:
             start = place.start
-            refusals = []
+            refusals = {}
             for address in addresses:
                 refusal = await self._copy_from(address, patch)
                 if refusal is None:
                     self._close(place, f"from the copy at {address}")
                     return None
-                refusals.append(refusal)
+                refusals[address] = refusal
             # Otherwise one member had a part, and an earlier one may have the next.
-            if place.start == start and not await self._take_placeholders(patch, dict(zip(addresses, refusals, strict=True))):
+            if place.start == start and not await self._take_placeholders(patch, refusals):
                 return refusals
             if place.start == place.end:
                 self._log.damage.remove(place)
                 self.update_report()
                 return None
 
+    async def _next_copy(self, patch: Patch, refusals: dict[str, Copy]) -> int | None:
+        """The log offset of the first later record of the place that a member has, with a proof. None if there is none."""
+        found = [await self._next_copy_at(address, patch, refusal) for address, refusal in refusals.items()]
+        first = min((at for at in found if at is not None), default=None)
+        patch.check_current()
+        return first
+
+    async def _next_copy_at(self, address: str, patch: Patch, copy: Copy) -> int | None:
+        """Like `_next_copy` for one member, whose answer for the place's start is `copy`. It passes over damage and placeholders."""
+        place = patch.place
+        at = place.start
+        while at < (later := max(copy.damage_end, at + leading_placeholders_size(copy.records))) < place.end:
+            at = later
+            copy = await self._members.fetch(address, at, min(PIECE_BYTES, place.end - at))
+            if copy.verdict == "copy" and not is_placeholder(copy.records):
+                is_same_log = await self._has_following_record(address, patch) or self._has_same_epoch(place, at, copy)
+                return at if await patch.proven_end(copy.records, at, is_same_log=is_same_log) > at else None
+        return None
+
     async def _take_placeholders(self, patch: Patch, refusals: dict[str, Copy]) -> bool:
         """Write the placeholders of a member at which an operator has given these records up. Returns whether it did."""
         place = patch.place
+        if is_any_silent(refusals.values()):
+            return False
         for address, copy in refusals.items():
-            if is_placeholder(copy.records) and (await self._has_following_record(address, patch) or self._has_same_epoch(place, copy)):
+            if not is_placeholder(copy.records):
+                continue
+            if await self._has_following_record(address, patch) or self._has_same_epoch(place, place.start, copy):
                 start = place.start
                 if end := await patch.write_placeholders(copy.records):
                     await drop_checksums(self._log, start, end)
@@ -116,12 +152,14 @@ class LogRepair:
             # Another member may still have the records that this one has given up.
             given_up = placeholders_in(copy.records)
             records = copy.records[: given_up[0].start] if given_up else copy.records
-            if not await patch.write(records, is_same_log=has_same_end or self._has_same_epoch(place, copy)):
+            if not await patch.write(records, is_same_log=has_same_end or self._has_same_epoch(place, place.start, copy)):
                 return copy
         return None
 
-    def _has_same_epoch(self, place: Place, copy: Copy) -> bool:
-        return 0 < copy.epoch == self._epochs().at(place.start).number == self._epochs().at(_last_byte(place, copy)).number
+    def _has_same_epoch(self, place: Place, start: int, copy: Copy) -> bool:
+        """Whether the part of a copy from log offset `start` to the end of the place has this log's epoch."""
+        last = min(place.end, start + len(copy.records)) - 1
+        return 0 < copy.epoch == self._epochs().at(start).number == self._epochs().at(last).number
 
     async def _has_following_record(self, address: str, patch: Patch) -> bool:
         own = await patch.following_record()
@@ -132,7 +170,3 @@ class LogRepair:
         if place in self._keys:  # else retention has removed it meanwhile
             self._report.note_repaired(self._keys[place], how)
             self._log.damage.remove(place)
-
-
-def _last_byte(place: Place, copy: Copy) -> int:
-    return min(place.end, place.start + len(copy.records)) - 1

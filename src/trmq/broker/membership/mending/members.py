@@ -20,11 +20,18 @@ ASK_S = 10.0
 class Copy(NamedTuple):
     """A member's answer. `ReadLogResponse` has the other verdicts."""
 
-    verdict: Literal["copy", "expired", "lacks", "damaged", "unable", "silent"]
+    verdict: Literal["copy", "expired", "vanished", "lacks", "damaged", "unable", "silent"]
     """An `unable` member is Apache's, or of an earlier release."""
     records: bytes = b""
     epoch: int = 0
     is_master: bool = False
+    damage_end: int = 0
+    member: str = ""
+
+
+def is_any_silent(answers: Iterable[Copy]) -> bool:
+    """Whether a member has not answered. It may have a sound copy."""
+    return any(copy.verdict == "silent" for copy in answers)
 
 
 class Members:
@@ -53,4 +60,4 @@ class Members:
             told = answer.header(ReadLogResponse)
         except (TrmqError, OSError):
             return Copy("silent")
-        return Copy(told.verdict, bytes(answer.body), told.epoch, told.is_master)
+        return Copy(told.verdict, bytes(answer.body), told.epoch, told.is_master, told.damage_end, told.member)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from math import inf
 
 import trio
@@ -34,10 +35,12 @@ from trmq.runtime.nursery import first_cause
 from trmq.runtime.signals import Signal
 from trmq.wire.damage import GiveUp, GiveUpReport
 
-from .at_start import RETRY_S, has_members, member_client
+from . import at_start, log_repair
+from .at_start import RETRY_S, ServeLog, has_members, member_client
 from .giving_up import give_up_place, list_places
 from .log_repair import LogRepair
 from .members import Copy, Members
+from .start_port import StartPort
 
 logger = logging.getLogger("trmq.broker")
 
@@ -52,9 +55,9 @@ NOTE_S = 300.0
 
 
 class Mender:
-    """The tasks that keep the files of one open store sound."""
+    """The tasks that keep the files of one open store sound. If there is damage before `end_start`, it runs `serve`."""
 
-    def __init__(self, opened: OpenStore, latest_round: Latest[Round]) -> None:
+    def __init__(self, opened: OpenStore, latest_round: Latest[Round], serve: ServeLog) -> None:
         self._broker = opened.broker
         self._opened = opened
         self._latest_round = latest_round
@@ -66,6 +69,7 @@ class Mender:
         self._members: Members | None = None
         self._addresses = self._saved.members
         self._repairing = trio.Lock()
+        self._start_port = StartPort(partial(serve, self._broker, self._log, self._epochs))
         opened.mending.value = self
         self.scrubber = Scrubber(
             opened.store_service.durability, self._broker.damage, lambda: self._broker.config.scrub_bytes_per_second, self._saved.scrubbed
@@ -77,7 +81,9 @@ class Mender:
         try:
             async with member_client(self._broker) as client:
                 self._members = Members(self._broker, client, self._linked)
-                repair = self._repair = LogRepair(self._log, self._members, self._broker.damage, self._epochs)
+                # A member that waits at its start is neither linked nor at a name server.
+                known = Members(self._broker, client, lambda: [*self._linked(), *self._addresses])
+                repair = self._repair = LogRepair(self._log, known, self._broker.damage, self._epochs, at_start.GIVE_UP)
 
                 def changed() -> None:
                     repair.update_report()
@@ -88,7 +94,7 @@ class Mender:
                 recall_places(self._log, self._saved)
                 changed()
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._repair_all, repair)
+                    nursery.start_soon(self._repair_all, repair, nursery)
                     task_status.started()
                     # A reader may wait for a repair before the first round, where nothing else ends its wait.
                     await self._broker.rounds.stopping.wait()
@@ -100,6 +106,13 @@ class Mender:
             self._repair = None
             damage.on_change = None
             damage.changed.notify_all()
+
+    async def end_start(self) -> None:
+        """Free the main port for a round. From now on, an operator can give records up at the running broker."""
+        await self._start_port.close()
+        if self._repair is not None:
+            self._repair.remedy = log_repair.GIVE_UP
+            self._repair.update_report()
 
     async def give_up(self, request: GiveUp) -> GiveUpReport:
         """Do what an operator's request asks for. Raises `ConfigError` to refuse it."""
@@ -203,13 +216,15 @@ class Mender:
         if last is not None and segment_name(last.base) in names and (size := log.disk.size_of(last.path)) < last.size:
             log.damage.note(min(last.base + size, log.max_phy - 1))
 
-    async def _repair_all(self, repair: LogRepair) -> None:
+    async def _repair_all(self, repair: LogRepair, nursery: trio.Nursery) -> None:
         pause_s = RETRY_S
         while True:
             places = self._log.damage.places
             with trio.move_on_after(pause_s if places else inf):
                 await self._found.wait()
             pause_s = min(2 * pause_s, RETRY_MAX_S) if places else RETRY_S
+            if self._log.damage.places and has_members(self._broker):
+                self._start_port.open(nursery)
             # New places come first, because their readers wait.
             for place in sorted(self._log.damage.places, key=lambda place: (place.is_lasting, place.start)):
                 try:
@@ -295,4 +310,4 @@ class Mender:
 
 def _was_deleted_everywhere(refusals: list[Copy]) -> bool:
     """Whether a vanished segment counts as expired: members have answered, and none of them may ever send it."""
-    return bool(refusals) and all(copy.verdict in ("expired", "unable") for copy in refusals)
+    return bool(refusals) and all(copy.verdict in ("expired", "vanished", "unable") for copy in refusals)

@@ -1,13 +1,16 @@
 """The port of a broker that waits at its start for a copy of damaged records.
 
 Other members may wait in the same way, for records that are sound here. So it answers TRMQ_READ_LOG, and refuses all other requests. Only
-the users of the configuration are known, because no table is loaded yet.
+the users of the configuration are known until the tables are loaded.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+
+from msgspec.structs import replace
 
 from trmq.broker.serving.handlers.admin.log_copy import check_member, copy_of
 from trmq.broker.state.process import BrokerProcess
@@ -27,9 +30,9 @@ WAITING = "service not available now: this broker waits at its start for a copy 
 
 
 class WaitingPort(Service):
-    """Serves the sound records of a log that is not recovered yet."""
+    """Serves the sound records of a log that may not be recovered yet."""
 
-    def __init__(self, broker: BrokerProcess, log: CommitLog, epochs: EpochList) -> None:
+    def __init__(self, broker: BrokerProcess, log: CommitLog, epochs: Callable[[], EpochList]) -> None:
         self._broker = broker
         self._log = log
         self._epochs = epochs
@@ -40,8 +43,8 @@ class WaitingPort(Service):
         header = command.header(ReadLog)
         check_member(self._broker.config, header)
         # It answers as no master: its log may go on beyond the durable mark, so no member may truncate because of this answer.
-        answer, records = read_nowait(self._log.disk, partial(copy_of, self._log, self._epochs, header, is_master=False))
-        return encode_response(command, ResponseCode.SUCCESS, answer, body=records)
+        answer, records = read_nowait(self._log.disk, partial(copy_of, self._log, self._epochs(), header, is_master=False))
+        return encode_response(command, ResponseCode.SUCCESS, replace(answer, member=self._broker.public_address), body=records)
 
     def opened(self, conn: Connection) -> None:
         return None
@@ -53,7 +56,7 @@ class WaitingPort(Service):
         self._broker.rounds.stop(error)
 
 
-async def serve_while_waiting(broker: BrokerProcess, log: CommitLog, epochs: EpochList) -> None:
+async def serve_while_waiting(broker: BrokerProcess, log: CommitLog, epochs: Callable[[], EpochList]) -> None:
     """Listen on the broker's main port until cancelled."""
     config = broker.config
     port = WaitingPort(broker, log, epochs)

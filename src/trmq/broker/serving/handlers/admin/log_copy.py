@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from trmq.broker.serving.handlers.cold import waits_for_the_disk
 from trmq.broker.state.round import Round
 from trmq.config import BrokerConfig
@@ -27,11 +29,13 @@ def read_log(round_: Round, conn: Connection, command: Command) -> Answer:
     epochs = EpochList() if opened.failover is None else opened.failover.epochs
     is_master = not round_.broker.is_slave
     lacks_from = opened.group_file.lacks_from
+    member = round_.broker.public_address
     # This log began later than the group's. Another member still has the record.
+    # It answers as no master, because a starting slave gives up a tail that its master lacks.
     if lacks_from is not None and header.offset < opened.store.min_phy:
-        return encode_response(command, ResponseCode.SUCCESS, ReadLogResponse("lacks"))
+        return encode_response(command, ResponseCode.SUCCESS, ReadLogResponse("lacks", is_master=False, member=member))
     answer, records = copy_of(opened.store.log, epochs, header, is_master=is_master)
-    return encode_response(command, ResponseCode.SUCCESS, answer, body=records)
+    return encode_response(command, ResponseCode.SUCCESS, replace(answer, member=member), body=records)
 
 
 def give_up(round_: Round, conn: Connection, command: Command) -> Answer:
@@ -64,9 +68,11 @@ def copy_of(log: CommitLog, epochs: EpochList, header: ReadLog, *, is_master: bo
             raise log.damage.error(segment.base)
         records = log.checked.run(offset, size)
     except Damaged as damaged:
+        place = damaged.place
         # An operator may have deleted the oldest files of all members by hand.
-        is_deleted = all(_has_vanished(log, segment.base) for segment in log.segments if segment.base <= damaged.place.start)
-        return ReadLogResponse("expired" if is_deleted else "damaged", is_master=is_master), b""
+        if all(_has_vanished(log, segment.base) for segment in log.segments if segment.base <= place.start):
+            return ReadLogResponse("vanished", is_master=is_master), b""
+        return ReadLogResponse("damaged", is_master=is_master, damage_end=place.end if place.is_measured else 0), b""
     return ReadLogResponse("copy", epochs.at(offset).number, is_master), records
 
 
