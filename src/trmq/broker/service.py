@@ -36,6 +36,7 @@ from .membership.mending.mender import Mender
 from .membership.naming.addresses import find_own_ip
 from .membership.roles.loading import load_tables
 from .membership.small_files.at_start import keep_inventory, mend_small_files
+from .membership.small_files.running import check_small_files
 from .released import ReleasedBroker
 from .round import Rounds
 from .services.cluster.cluster_lookup import refuse_duplicate_broker
