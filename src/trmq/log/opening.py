@@ -108,6 +108,8 @@ async def begin_use(recovered: Recovered, process_id: int, scheduling: Schedulin
     checkpoints = recovered.checkpoints
     marks = recovered.checkpoints.marks
     await store.disk.sync_all(recovered.files, recovered.folders)
+    for step in store.indexes.ledger.sync(with_name=False):
+        await store.disk.sync_all(step.files, step.folders)
     # Indexes are being rebuilt. Save the lowered marks first, or a crash half way would leave queues that look complete.
     if recovered.void is not None:
         await checkpoints.save(recovered.void, checkpoints.apache)

@@ -185,8 +185,8 @@ def oldest_come_first(patch: Patch) -> None:
 def index_is_not_rebuilt(patch: Patch) -> None:
     """After an unclean stop the files that may be incomplete are deleted but not rebuilt (ref:store#S11)."""
 
-    def load(original: Any, self: KeyIndex, *, clean: bool, trusted_ms: int | None = None) -> None:
-        original(self, clean=clean, trusted_ms=trusted_ms)
+    def load(original: Any, self: KeyIndex, *, clean: bool, **known: Any) -> None:
+        original(self, clean=clean, **known)
         if not clean and self._files:
             end = self._end
             self._remove(self._files.pop())

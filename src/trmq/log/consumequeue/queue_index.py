@@ -312,6 +312,9 @@ class QueueIndex:
         block = self.checks.block_of(base - 1)
         count, crc = self.checks.prefixes.get(block, (0, 0))
         end_phy = self._before_tail[1] if self._tail else self.end_phy
+        # A truncation that empties a queue leaves its own offset in `end_phy`. A later, deeper one would invalidate the row.
+        if self.stored_from >= base:
+            end_phy = min(end_phy, self.corrected_phy)
         last_crc = crc if block + count == base else None
         return QueueRow(min(self.stored_from, base), base, self.corrected_phy, end_phy, self.begin_phy, last_crc)
 
@@ -545,6 +548,14 @@ class QueueIndex:
                 self._disk.remove(path)
         self.forget()
         self.new_folders = {self.folder.rpartition("/")[0]}
+
+    def clear(self) -> None:
+        """Remove the files, and let the queue start at 0 again. The next `write_back` makes that durable."""
+        starts = self._list_files()
+        self.forget()
+        self._starts = starts
+        self._remove_files(0)
+        self._on_dirty(self)
 
     def forget(self) -> None:
         """Reset the queue in memory, after its files were removed or moved away. It is empty and starts at 0 again."""

@@ -107,7 +107,7 @@ class QueueLedger:
             yield msgspec.msgpack.decode(body, type=_Frame)
 
     def begin(self, incarnation: int) -> None:
-        """Continue the file for a new run of the store, before that run's first checkpoint."""
+        """Continue the file for a new run of the store, before that run's first checkpoint. `sync` must follow."""
         self._incarnation = incarnation
         if self._size:
             self._append([(*key, None) for key in self._unproven])
@@ -138,6 +138,7 @@ class QueueLedger:
             self._size = self._written_rows = 0
             self._mark = _INCOMPLETE
             changed = list(self.rows)
+        is_new = not self._size
         for at in range(0, max(1, len(changed)), ROWS_A_STEP):
             if at:
                 yield ToSync([], [])
@@ -146,11 +147,15 @@ class QueueLedger:
             if at + ROWS_A_STEP >= len(changed):
                 self._mark = mark
                 self.index_files = index_files
-            is_new = not self._size
             if not self._append([(*key, self.rows.get(key)) for key in changed[at : at + ROWS_A_STEP]]):
                 return
-        with suppress(DiskFull), closing(self._disk.open(LEDGER_PATH)) as file:
-            yield ToSync([file], ["trmq"] if is_new or len(changed) > ROWS_A_STEP else [])
+        yield from self.sync(with_name=is_new)
+
+    def sync(self, *, with_name: bool) -> Iterator[ToSync]:
+        """Have the caller sync the file, if there is one."""
+        if self._size:
+            with suppress(DiskFull), closing(self._disk.open(LEDGER_PATH)) as file:
+                yield ToSync([file], ["trmq"] if with_name else [])
 
     def _has_size(self) -> bool:
         return bool(self._size) and self._disk.exists(LEDGER_PATH) and self._disk.size_of(LEDGER_PATH) == self._size

@@ -164,8 +164,7 @@ class EndSearch(Search):
         self.queue.replace_from(offset, unit)
 
     def _begin_without_units(self) -> None:
-        self.queue.remove_all()
-        self.queue.new_folders.clear()  # the next write-back creates the folder again
+        self.queue.clear()
 
     def _take(self, first: int, units: bytes) -> None:
         queue = self.queue
@@ -176,7 +175,8 @@ class EndSearch(Search):
         queue.replace_from(first, units)
 
     def finish(self) -> bool:
-        if not self.queue.max_offset and self._least_end:
+        # All messages have expired, and the queue keeps its numbering.
+        if not self.queue.max_offset and self._least_end and self._source.log.min_phy:
             self.queue.begin_at(self._least_end)
         self._on_done()
         return True

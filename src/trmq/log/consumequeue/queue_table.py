@@ -49,6 +49,8 @@ class QueueIndexSet:
         """The queues whose row in the ledger may be out of date, as an ordered set."""
         self._half_open: dict[tuple[str, int], QueueIndex] = {}
         """Closed queues whose end is known. The search for their start may have to wait for the disk, or for a repair."""
+        self._repaired: list[tuple[str, int]] = []
+        """The queues whose ends were repaired since the last truncation."""
         self._unsaved: dict[tuple[str, int], None] = {}
         """The queues whose row has changed in memory only, as an ordered set."""
         self._disk = disk
@@ -110,8 +112,12 @@ class QueueIndexSet:
         except CorruptIndex as error:
             if self.repair is None:
                 raise CorruptIndex(f"queue {queue.folder}: {error}") from None
-            self.repair.search_end(queue, row, str(error), self.closed_below, partial(self._hold, queue))
+            self.repair.search_end(queue, row, str(error), self.closed_below, partial(self._hold_repaired, queue))
             return
+        self._hold(queue)
+
+    def _hold_repaired(self, queue: QueueIndex) -> None:
+        self._repaired.append(queue.key)
         self._hold(queue)
 
     def _hold(self, queue: QueueIndex) -> None:
@@ -251,12 +257,14 @@ class QueueIndexSet:
         """See `Keeper`."""
         if self.repair is not None:
             self.repair.cancel(queue.key)
-        if not end:
-            self.ledger.drop([queue.key])
-        # A truncation has lowered the checkpoint, so no start trusts the saved row until the next `save_ledger`.
-        elif (row := self.ledger.rows.get(queue.key)) is not None and end < row.end:
+        if (row := self.ledger.rows.get(queue.key)) is None or end >= row.end:
+            return
+        self._unsaved[queue.key] = None
+        if end:
+            # A truncation has lowered the checkpoint, so no start trusts the saved row.
             del self.ledger.rows[queue.key]
-            self._unsaved[queue.key] = None
+        else:
+            self.ledger.drop([queue.key])
 
     def on_expiry(self, queue: QueueIndex) -> None:
         """See `Keeper`."""
@@ -266,12 +274,32 @@ class QueueIndexSet:
 
     def save_ledger(self, mark: int, index_files: IndexSpans) -> Iterator[ToSync]:
         """Make the ledger durable for a checkpoint at log offset `mark`, in steps like `write_back`. Call it after that."""
+        return self._save_rows(list(self._changed), mark, index_files)
+
+    def finish_truncation(self, phy: int, mark: int) -> Iterator[ToSync]:
+        """Save the rows that a truncation at log offset `phy` has changed. Call it after `write_truncations`, with the lowered `mark`."""
+        # No queue has units from there on any more. A repair must not take the records that will lie there.
+        self.closed_below = min(self.closed_below, phy)
+        if self.repair is not None:
+            self.repair.end_searches_at(phy)
+        # A repaired queue may have old units in memory only. Its row is the only sign of that, and no start would trust it any more.
+        if self._repaired:
+            for key in self._repaired:
+                if (row := self.ledger.rows.get(key)) is not None and (row.end_phy or 0) > phy:
+                    del self.ledger.rows[key]
+                self._unsaved[key] = None
+            self._repaired = []
+            yield from self.write_back(phy)
+        if self._unsaved:
+            yield from self._save_rows([self._open[key] for key in self._unsaved if key in self._open], mark, self.ledger.index_files)
+
+    def _save_rows(self, queues: list[QueueIndex], mark: int, index_files: IndexSpans) -> Iterator[ToSync]:
         rows = self.ledger.rows
-        for number, queue in enumerate(list(self._changed), 1):
+        for number, queue in enumerate(queues, 1):
             row = queue.row(mark) if self._open.get(queue.key) is queue else None
             if not queue.dirty:
                 self._changed.pop(queue, None)
-            if row is not None and row.end and row != rows.get(queue.key):
+            if row is not None and (row.end or row.end_phy) and row != rows.get(queue.key):
                 rows[queue.key] = row
                 self._unsaved[queue.key] = None
             if not number % ROWS_A_STEP:
@@ -326,12 +354,6 @@ class QueueIndexSet:
         dispatched again are also written again. Opens every queue."""
         for queue in self:
             queue.truncate(phy)
-
-    def note_truncated(self, phy: int) -> None:
-        """Note that no queue has units from log offset `phy` on any more. A repair must not take the records that will lie there."""
-        self.closed_below = min(self.closed_below, phy)
-        if self.repair is not None:
-            self.repair.end_searches_at(phy)
 
     def open_beyond(self, phy: int) -> list[tuple[str, int]]:
         """The open queues that have units from log offset `phy` on."""

@@ -203,6 +203,7 @@ class Durability:
         while below > self.indexed:
             async with self._writing_back:
                 if await self._write_queues(min(below, self.store.flushed)):
+                    await self._save_ledger(self.indexed)
                     return
 
     async def _write_queues(self, below: int) -> bool:
@@ -344,7 +345,8 @@ class Truncation:
         pause = self._scheduling.pause
         try:
             await truncate_queues(store, self._at, queues, pause)
-            store.indexes.note_truncated(self._at)
+            for step in store.indexes.finish_truncation(self._at, self._durability.indexed):
+                await store.disk.sync_all(step.files, step.folders)
             if store.index is not None:
                 await truncate_keys(store, store.index, self._at, pause)
         except UNUSABLE as error:

@@ -334,7 +334,7 @@ class Recovery(Slices):
         rows = self.indexes.ledger.rows
         vanished = sorted(rows.keys() - self.indexes.closed)
         deleted = {key for key in vanished if (rows[key].end_phy or 0) <= self.deleted.get(key[0], -1)}
-        ends = {key: rows[key].end for key in vanished if key not in deleted}
+        ends = {key: rows[key].end for key in vanished if key not in deleted and rows[key].end}
         if queues_from > self.log.min_phy:
             self.broken.update(key for key in ends if (rows[key].end_phy or 0) > self.log.min_phy)
         self.indexes.ledger.drop(deleted)

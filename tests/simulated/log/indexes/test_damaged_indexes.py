@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import random
 from collections.abc import Callable
 from functools import partial
 
@@ -13,7 +14,7 @@ import trio
 from simulated.log.store_world import Machine, everything, put, serving
 from trmq.common.damage_report import DamageReport
 from trmq.common.message_filter import Filter
-from trmq.log import StoreConfig, StoreService
+from trmq.log import StoreConfig, StoreService, open_store
 from trmq.log.base.cold_reads import loaded
 from trmq.log.consumequeue import log_units, queue_ledger
 from trmq.log.consumequeue.log_units import LogUnits
@@ -216,6 +217,19 @@ async def test_damage_does_not_mislead_a_truncation(sound: SimDisk, harm: str, k
         await fill(service, "TU", kept, 320)
     async with serving(machine, CONFIG) as service:
         assert everything(service) == {("T", 0): bodies(0, 320), ("U", 0): bodies(0, 320)}
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_the_ledger_survives_a_truncation_and_a_power_cut(sound: SimDisk, seed: int, autojump_clock: object) -> None:
+    machine = Machine(sound.clone())
+    for kept in (430, None):
+        service = await open_store(machine, CONFIG)  # type: ignore[arg-type]
+        if kept:
+            await service.truncate(int.from_bytes(sound.peek(LAST)[kept % 200 * 20 :][:8]))
+        machine.disk = machine.disk.crash("power", random.Random(seed))
+    zero(LAST, 200, 512)(machine.disk)
+    async with serving(machine, CONFIG) as service:
+        assert everything(service)["T", 0] == bodies(0, 430)
 
 
 async def test_a_repair_takes_no_record_of_a_deleted_topic(sound: SimDisk, autojump_clock: object) -> None:
