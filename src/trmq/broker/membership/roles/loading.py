@@ -34,6 +34,7 @@ from trmq.errors import RemoteProtocolError, StoreMismatch
 from trmq.log.base.config_file import load_json_text, without_table
 from trmq.log.base.deleted_topics import read_deleted_topics
 
+from .mended_tables import replay_into_mended
 from .offset_fit import Trusted, lower_offsets
 
 logger = logging.getLogger("trmq.broker")
@@ -53,6 +54,8 @@ async def load_tables(opened: OpenStore) -> LoadedStore | None:
     if from_apache:
         await expect_pops(broker.host.disk)
     _read_files(broker)
+    has_foreign_offsets = offsets.PATH in broker.inventory.listed.replay_from  # their source may have a longer log
+    await replay_into_mended(opened)
     await adopt_earlier_releases_doubt(opened)
     if had_topics and (from_apache or not opened.identity.notes_removals):
         changed_ms = broker.topics.version.timestamp
@@ -64,9 +67,10 @@ async def load_tables(opened: OpenStore) -> LoadedStore | None:
     await _fit_topics(opened, adopt=not had_topics or how not in ("clean", "new"))
     succeeds_apache = broker.topics.copied is not None and not broker.is_slave  # Apache's offsets can be beyond its own queues
     log_has_offsets = how == "trmq" and opened.identity.offsets_follow_log and not opened.store_service.report.has_lost_durable
-    await _lower_offsets(opened, "all" if log_has_offsets and not succeeds_apache else "none")
+    await _lower_offsets(opened, "all" if log_has_offsets and not succeeds_apache and not has_foreign_offsets else "none")
     await take_over_pops(opened.store, broker.offsets, broker.metadata, from_apache=from_apache)
     await _save_delay(opened)
+    await broker.inventory.take_stock()
     _warn_of_replaced(opened)
     broker.guard.warn_of_idle_policies()
     if not broker.is_slave:
