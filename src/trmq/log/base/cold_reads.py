@@ -1,22 +1,50 @@
 """Reads data that may not be in the page cache, without blocking the event loop on the disk.
 
-A read of a damaged place of the log waits in the same way, for the repair.
+A read of a damaged place of the log or of an index waits in the same way, for the repair.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
 import trio
 
+from trmq.errors import CorruptRecord, DiskFull, LogError
 from trmq.host import Disk, NotInMemory, WouldBlock
 from trmq.log.base.damage import Damaged
 
 T = TypeVar("T")
 LOADS_MAX = 64
 """Attempts of one read. The last one blocks the event loop if it must. A pull needs two or three."""
+REOPEN_POLL_S = 1.0
+"""A query that has met a damaged key index tries again at this interval."""
+
+
+class Unfinished(NotInMemory):
+    """A read needs more work than fits into one step of the event loop. `step` does a part, and returns whether it was the last."""
+
+    def __init__(self, folder: str, step: Callable[[], bool]) -> None:
+        Exception.__init__(self, f"{folder} is being compared with the log")
+        self._step = step
+
+    async def load(self, disk: Disk) -> None:
+        with suppress(Damaged, DiskFull, CorruptRecord):  # the next read meets the same error
+            await trio.lowlevel.checkpoint()
+            while not await loaded(disk, self._step, is_patient=False):
+                await trio.lowlevel.checkpoint()
+
+
+class IndexDamaged(NotInMemory, LogError):
+    """A query has met damage, and its result could lack records. It waits until the closing of the store cancels it."""
+
+    def __init__(self) -> None:
+        LogError.__init__(self, "the key index is being built again: try again later")
+
+    async def load(self, disk: Disk) -> None:
+        await trio.sleep(REOPEN_POLL_S)
 
 
 def read_in_steps(disk: Disk, read: Callable[[], T], *, is_patient: bool = True) -> Generator[Callable[[], Awaitable[None]], None, T]:

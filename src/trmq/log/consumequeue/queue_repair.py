@@ -11,16 +11,13 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
-
-import trio
 
 from trmq.common.damage_report import DamageReport, Finding
 from trmq.common.remedies import NEW_COPY
-from trmq.errors import CorruptRecord, DiskFull, LogError
-from trmq.host import Disk, NotInMemory
-from trmq.log.base.cold_reads import loaded
+from trmq.errors import CorruptRecord, LogError
+from trmq.host import NotInMemory
+from trmq.log.base.cold_reads import Unfinished
 from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.consumequeue.log_units import PIECE_BYTES, LogUnits
@@ -29,20 +26,6 @@ from trmq.log.consumequeue.queue_ledger import Key, QueueRow
 
 LIGHT_PREFIX = "%LMQ%"
 """The units of Apache's light queues point to records of other topics, so the log cannot confirm them."""
-
-
-class Unfinished(NotInMemory):
-    """A read needs more work than fits into one step of the event loop. `step` does a part, and returns whether it was the last."""
-
-    def __init__(self, folder: str, step: Callable[[], bool]) -> None:
-        Exception.__init__(self, f"{folder} is being compared with the log")
-        self._step = step
-
-    async def load(self, disk: Disk) -> None:
-        with suppress(Damaged, DiskFull, CorruptRecord):  # the next read meets the same error
-            await trio.lowlevel.checkpoint()
-            while not await loaded(disk, self._step, is_patient=False):
-                await trio.lowlevel.checkpoint()
 
 
 class Search(ABC):

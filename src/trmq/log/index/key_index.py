@@ -28,11 +28,10 @@ from itertools import groupby, islice
 from operator import itemgetter
 from typing import TypeAlias
 
-import trio
-
 from trmq import kernel
 from trmq.errors import LogError, Unreadable
 from trmq.host import Disk, File, NotInMemory
+from trmq.log.base.cold_reads import IndexDamaged
 from trmq.log.base.index_files import CorruptIndex, FileCache, ToSync
 from trmq.log.index.index_file import PACKED_KEY, IndexFile
 from trmq.message import java_hash_extend
@@ -41,7 +40,6 @@ logger = logging.getLogger("trmq.broker")
 
 MAY_MISS = "a query by key can miss messages until the store is opened again"
 """The end of the warning about damage in an open store that no broker watches."""
-REOPEN_POLL_S = 1.0
 INDEX_SLOTS = 5_000_000
 """Hash slots in each file."""
 INDEX_ENTRIES = 20_000_000
@@ -65,16 +63,6 @@ Keys: TypeAlias = tuple[str, Sequence[str], int, int]
 """A record for the index: topic, keys, log offset, store time in ms."""
 Indexed: TypeAlias = Keys | bytes
 """The kernel gives the keys of consecutive records as bytes: a `PACKED_KEY` for each."""
-
-
-class IndexDamaged(NotInMemory, LogError):
-    """A query has met damage, and its result could lack records. It waits until the closing of the store cancels it."""
-
-    def __init__(self) -> None:
-        LogError.__init__(self, "the key index is being built again: try again later")
-
-    async def load(self, disk: Disk) -> None:
-        await trio.sleep(REOPEN_POLL_S)
 
 
 class KeyIndex:

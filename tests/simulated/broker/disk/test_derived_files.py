@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from simulated.broker.harness import BrokerRig, bodies, running
-from simulated.log.indexes.test_damaged_indexes import Harm, cut, flip, remove, zero
+from simulated.log.harms import Harm, cut, flip, remove, zero
 from trmq.errors import ConnectionLost
 from trmq.log.index.index_file import HEADER_SIZE
 from trmq.log.index.key_index import key_hash

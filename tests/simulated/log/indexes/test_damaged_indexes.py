@@ -11,6 +11,7 @@ import attrs
 import pytest
 import trio
 
+from simulated.log.harms import Harm, cut, flip, remove, zero
 from simulated.log.store_world import Machine, everything, put, serving
 from trmq.common.damage_report import DamageReport
 from trmq.common.message_filter import Filter
@@ -25,33 +26,6 @@ from trmq.sim.disk import SimDisk
 CONFIG = StoreConfig(segment_size=8192, queue_units=200, index_enabled=False, delete_batch_max=1)
 COUNT = 450
 FIRST, MIDDLE, LAST = (f"consumequeue/T/0/{start * 20:020d}" for start in (0, 200, 400))
-Harm = Callable[[SimDisk], None]
-
-
-def flip(path: str, offset: int, bit: int = 1) -> Harm:
-    return lambda disk: disk.flip(path, offset, bit)
-
-
-def zero(path: str, offset: int, size: int) -> Harm:
-    return lambda disk: disk.rot(path, offset, bytes(min(size, disk.size_of(path) - offset)))
-
-
-def cut(path: str, size: int) -> Harm:
-    def harm(disk: SimDisk) -> None:
-        file = disk.open(path)
-        file.truncate(size)
-        file.close()
-
-    return harm
-
-
-def remove(path: str) -> Harm:
-    def harm(disk: SimDisk) -> None:
-        for name in disk.names(path) if disk.is_folder(path) else ():
-            remove(f"{path}/{name}")(disk)
-        disk.remove(path)
-
-    return harm
 
 
 def at_each_check_file(harm: Callable[[str], Harm]) -> Harm:
