@@ -175,7 +175,7 @@ class QueueRepair:
         self.report = DamageReport()
         """A broker puts its own here."""
         self.on_search: Callable[[], None] = lambda: None
-        """Called when a search begins. A task should then call `finish_searches`, because the reader may give up."""
+        """Called when a search begins. A task should then load the `unfinished` ones, because the reader may give up."""
         self._source = source
         self._disk = source.log.disk
         self._deleted = deleted
@@ -257,20 +257,15 @@ class QueueRepair:
 
     # --- searches
 
-    @property
-    def is_searching(self) -> bool:
-        return bool(self._searches)
-
     def resume(self, key: Key) -> bool:
         """Finish the queue's search, and return whether it had one. Raises `NotInMemory` or `Damaged`."""
         if (search := self._searches.get(key)) is not None:
             self._run(search.queue, partial(self._step, search))
         return search is not None
 
-    async def finish_searches(self) -> None:
-        """Work on each search until it ends, or meets a full disk or a log that is damaged too."""
-        for search in list(self._searches.values()):
-            await Unfinished(search.queue.folder, partial(self._step, search)).load(self._disk)
+    def unfinished(self) -> list[Unfinished]:
+        """The present searches. A load works on one until it ends, or meets a full disk or a log that is damaged too."""
+        return [Unfinished(search.queue.folder, partial(self._step, search)) for search in self._searches.values()]
 
     def cancel(self, key: Key) -> QueueIndex | None:
         """End the search of a queue that is truncated or removed. Returns the queue if it had one."""

@@ -33,6 +33,7 @@ async def mend_derived_files(opened: OpenStore, *, task_status: trio.TaskStatus[
         opened.store.index.watch(reopen)
     task_status.started()
     while True:
-        with trio.move_on_after(RETRY_S) if repair.is_searching else trio.CancelScope():
+        with trio.move_on_after(RETRY_S) if repair.unfinished() else trio.CancelScope():
             await begun.wait()
-        await repair.finish_searches()
+        for search in repair.unfinished():
+            await search.load(opened.store.disk)
