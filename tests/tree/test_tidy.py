@@ -124,6 +124,7 @@ SHELL_MODULES = {
     "log/mending/lost_files.py",
     "log/mending/note.py",
     "log/mending/patch.py",
+    "log/mending/index_scrubber.py",
     "log/mending/scrubber.py",
     "log/durability/durability.py",
     "log/durability/draining.py",
