@@ -12,6 +12,7 @@ Rules
 - Some keys are put later. A few keys are *gathered* until there are enough for one put. Very many keys *wait*, and are put in steps.
   `write_back` and queries put both kinds first.
 - The index is derived data. A damaged file is logged, noted in `problems`, and not used. It never prevents a start.
+  A start builds it again from the log, with all later files. So a broker that meets damage opens its store again (`watch`).
 
 Source: ref:store#3; `IndexService`. Upholds P-IDX-1, P-IDX-2, P-IDX-3.
 """
@@ -20,7 +21,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from datetime import datetime, timedelta
 from functools import lru_cache
 from itertools import groupby, islice
@@ -30,14 +31,15 @@ from typing import TypeAlias
 from trmq import kernel
 from trmq.errors import LogError, Unreadable
 from trmq.host import Disk, File, NotInMemory
+from trmq.log.base.cold_reads import IndexDamaged
 from trmq.log.base.index_files import CorruptIndex, FileCache, ToSync
 from trmq.log.index.index_file import PACKED_KEY, IndexFile
 from trmq.message import java_hash_extend
 
 logger = logging.getLogger("trmq.broker")
 
-MAY_MISS = "a query by key can miss messages, so stop the broker and run `trmq store forget STORE index`"
-"""The end of the warning about damage that is found while the broker runs."""
+MAY_MISS = "a query by key can miss messages until the store is opened again"
+"""The end of the warning about damage in an open store that no broker watches."""
 INDEX_SLOTS = 5_000_000
 """Hash slots in each file."""
 INDEX_ENTRIES = 20_000_000
@@ -84,6 +86,11 @@ class KeyIndex:
         """Records whose keys are still to be put; see `put_more`."""
         self.keys_waiting = 0
         """The sum of `_weight` over `waiting`."""
+        self.lacks_record: Callable[[int], bool] = lambda _phy: False
+        """Whether no record begins at a log offset at which one should."""
+        self._damaged: dict[str, str] = {}
+        """By path: the problem of each file that `close` removes, so that the next start builds it again."""
+        self._on_damage: Callable[[str, str], None] | None = None
         self._gathered: list[Indexed] = []
         """Records with few keys, collected for one put. It is empty while records are `waiting`."""
         self._gathered_keys = 0
@@ -115,6 +122,14 @@ class KeyIndex:
     @property
     def paths(self) -> list[str]:
         return [file.path for file in self._files]
+
+    @property
+    def files(self) -> list[IndexFile]:
+        return self._files[:]
+
+    def spans(self) -> dict[str, tuple[int, int]]:
+        """For each file with durable entries, by path: the log offsets of its first and its last record."""
+        return {file.path: (file.begin_phy, file.end_phy) for file in self._files if file.is_saved}
 
     def _kept(self, files: list[IndexFile]) -> Iterator[IndexFile]:
         """Yield the files that still exist when they are reached. Using an expired file would create it again."""
@@ -239,7 +254,7 @@ class KeyIndex:
         try:
             self._files[-1].put_all(entries)
         except LogError as error:
-            self._note(f"{self._files[-1].path}: new keys go to a new file: {error}", MAY_MISS)
+            self.note_damage(self._files[-1], f"{self._files[-1].path}: new keys go to a new file: {error}")
             self._add_file().put_all(entries)
 
     def _entries_of_last(self) -> int:
@@ -276,7 +291,7 @@ class KeyIndex:
         """Yield the offsets of `query`, once each and without a limit, so that the caller can skip hash collisions and go on.
 
         None is a pause. With `Disk.memory_only`, it also yields the ranges that the caller must load. Other tasks may put and delete
-        between any two steps. A damaged chain ends the search in its file, and is noted in `problems`.
+        between any two steps. Damage is noted in `problems`. Under `watch`, the search then yields only `IndexDamaged`.
         """
         yield from self._catch_up()
         wanted = key_hash(topic, key)
@@ -284,27 +299,66 @@ class KeyIndex:
         for file in self._kept(self._files[::-1]):
             try:
                 for phy in file.find(wanted, begin_ms, end_ms):
+                    if file.problem is not None and self._on_damage is not None:
+                        break  # a newer record may be missing, and the caller would take this one for the newest
+                    if isinstance(phy, int) and phy != last:
+                        yield from self._check_candidate(file, phy)
                     if phy != last:
                         last = phy if isinstance(phy, int) else last
                         yield phy
                     if file not in self._files:
                         break  # expired meanwhile
             except (CorruptIndex, Unreadable) as error:
-                self._note(str(error), MAY_MISS)
+                self.note_damage(file, str(error))
+            if file.problem is not None:
+                self.note_damage(file, file.problem)
+            while self._on_damage is not None and file.path in self._damaged:
+                yield IndexDamaged()
+
+    def _check_candidate(self, file: IndexFile, phy: int) -> Iterator[NotInMemory]:
+        """Raise `CorruptIndex` if no record begins at this log offset. Yields the ranges to load first."""
+        while True:
+            try:
+                # A truncation may have removed the record during a load.
+                if self.lacks_record(phy) and phy <= self._end:
+                    raise CorruptIndex(f"{file.path}: an entry points to log offset {phy}, where no record begins")
+                return
+            except NotInMemory as missing:
+                yield missing
+
+    # --- damage
+
+    def watch(self, on_damage: Callable[[str, str], None]) -> None:
+        """Call `on_damage` with the path and the problem of each damaged file. The caller must then open the store again."""
+        self._on_damage = on_damage
+        for path, problem in self._damaged.items():
+            on_damage(path, problem)
+
+    def note_damage(self, file: IndexFile, problem: str) -> None:
+        """Note that a file of the open store is damaged."""
+        self._damaged.setdefault(file.path, problem)
+        if self._on_damage is None:
+            self._note(problem, MAY_MISS)
+        else:
+            self._on_damage(file.path, problem)
 
     # --- load, truncation and retention
 
-    def load(self, *, clean: bool, trusted_ms: int | None = None) -> None:
+    def load(self, *, clean: bool, trusted_ms: int | None = None, needed: Collection[str] = ()) -> None:
         """Open the existing files. After an unclean stop of Apache's broker, pass its checkpoint's indexMsgTimestamp as `trusted_ms`. Files
-        that end later are unreliable and are removed, as Apache does (`IndexService#load`)."""
-        for name in self._disk.names(self.folder):
+        that end later are unreliable and are removed, as Apache does (`IndexService#load`). The files in `needed` must have entries."""
+        names = self._disk.names(self.folder)
+        for name in sorted({*names, *(path.rpartition("/")[2] for path in needed)}):
             if name.isdecimal() and len(name) == 17:
                 self._last_name = name
                 file = IndexFile(self._cache, f"{self.folder}/{name}", self._slots, self._entries_max)
-                if self.rebuild_from is None and self._load_file(file, clean, trusted_ms):
+                if self.rebuild_from is None and name in names and self._load_file(file, clean, trusted_ms):
                     self._files.append(file)
                     self._end = file.end_phy
                 else:
+                    if self.rebuild_from is None and file.path in needed:
+                        self._note(f"{file.path} has vanished, or has lost its entries")
+                        self.rebuild_from = self.end_phy
                     self._remove(file)  # also every file after a lost one, because entries are put in log order only
         if self._files and not clean:
             # A killed broker may not have synced the newest header and the file's name.
@@ -331,6 +385,8 @@ class KeyIndex:
         """The ranges to load before the first put, because puts cannot wait for the disk."""
         for file in self._files[-1:]:
             yield from file.slots_to_load()
+            if file.problem is not None:
+                self.note_damage(file, file.problem)
 
     def truncate(self, phy: int) -> None:
         """Drop the entries from log offset `phy` on. After an unclean stop, pass the last proven point. Pass the log's end only if a
@@ -433,8 +489,10 @@ class KeyIndex:
             self._names_changed |= changed and not done
 
     def close(self) -> None:
-        """Close the handles without writing. Call `write_back` first."""
+        """Close the handles without writing. Call `write_back` first. Damaged files are removed: the ledger tells the next start."""
         self._cache.close()
+        for path in self._damaged:
+            self._disk.remove(path)
 
 
 def _weight(record: Indexed) -> int:

@@ -37,6 +37,7 @@ from trmq.wire.damage import GiveUp, GiveUpReport
 
 from . import at_start, log_repair
 from .at_start import RETRY_S, ServeLog, has_members, member_client
+from .derived import mend_derived_files
 from .giving_up import give_up_place, list_places
 from .log_repair import LogRepair
 from .members import Copy, Members
@@ -95,6 +96,7 @@ class Mender:
                 changed()
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._repair_all, repair, nursery)
+                    await nursery.start(mend_derived_files, self._opened)
                     task_status.started()
                     # A reader may wait for a repair before the first round, where nothing else ends its wait.
                     await self._broker.rounds.stopping.wait()
