@@ -11,6 +11,7 @@ from functools import partial
 
 import trio
 
+from trmq.common.store_layout import VOTE
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, StoreMismatch, Unreadable
 from trmq.host import Address, Host
@@ -192,6 +193,7 @@ class Broker(BrokerProcess, ReleasedBroker):
         if warning := identity.renamed(self.config):
             logger.warning("%s", warning)
         if not self.config.enable_dleger_commit_log:
+            await self.inventory.unlist(VOTE)
             await forget_vote(self.host.disk)  # it may leave a marker, which `Failover` reads
         opened = OpenStore(self, service, group_file, identity)
         self.latest_store.value = opened

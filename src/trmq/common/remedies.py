@@ -4,6 +4,10 @@ NEW_COPY = "if another broker is the master, run `trmq store resync STORE --mast
 COPY_OR_GIVE_UP = f"{NEW_COPY}, or `trmq store give-up STORE` to lose the damaged records"
 
 
+SEAL_OF = "seal:"
+"""With the path of a table, this is the part for `forget` that makes an operator's edit of that table count."""
+
+
 def forget(*parts: str) -> str:
     return f"run `trmq store forget STORE {' '.join(parts)}`"
 

@@ -14,15 +14,16 @@ from trmq.host import Buffer, Disk
 class Replacement:
     """Replaces the content of `path` atomically. Call `write` for each piece, then `finish`, and in any case `close`.
 
-    The old content stays until `finish`.
+    The old content stays until `finish`. With `aside`, it then gets that name, and does not become the `.bak`.
 
     Only one replacement of a path may be open at a time, because they share the temporary name. Raises `DiskFull` or `DiskFailed`.
     """
 
-    def __init__(self, disk: Disk, path: str, *, backup: bool = False, temporary: str | None = None) -> None:
+    def __init__(self, disk: Disk, path: str, *, backup: bool = False, temporary: str | None = None, aside: str | None = None) -> None:
         self._disk = disk
         self._path = path
         self._backup = backup
+        self._aside = aside
         self._temporary = temporary or f"{path}.new"
         disk.remove(self._temporary)
         self._file = disk.open(self._temporary)
@@ -41,6 +42,8 @@ class Replacement:
     def finish_unsynced(self) -> None:
         """Put the new content in place without waiting. It survives the death of the process, but a power cut may tear it."""
         self._file.close()
+        if self._aside is not None and self._disk.exists(self._path):
+            self._disk.rename(self._path, self._aside)
         if self._backup and self._disk.exists(self._path):
             self._disk.rename(self._path, f"{self._path}.bak")
         self._disk.rename(self._temporary, self._path)
@@ -57,10 +60,10 @@ async def sync_name(disk: Disk, path: str) -> None:
         await disk.sync_directory(folder.rpartition("/")[0])
 
 
-async def replace_file(disk: Disk, path: str, data: Buffer, *, backup: bool = False) -> None:
+async def replace_file(disk: Disk, path: str, data: Buffer, *, backup: bool = False, aside: str | None = None) -> None:
     """Replace the content of `path` durably. Raises `DiskFull` (the old content stays) or `DiskFailed`."""
     await disk.ready()
-    with closing(Replacement(disk, path, backup=backup)) as fresh:
+    with closing(Replacement(disk, path, backup=backup, aside=aside)) as fresh:
         fresh.write(data)
         await fresh.finish()
 

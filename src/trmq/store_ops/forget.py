@@ -12,29 +12,38 @@ from pathlib import Path
 import msgspec
 import trio
 
-from trmq.common.store_layout import ASIDE_PREFIX, INVENTORY, MIXED_FOLDERS, PARTS, SPARE_ENDINGS
+from trmq.common.file_seal import sealed, without_seal
+from trmq.common.remedies import SEAL_OF
+from trmq.common.store_layout import ASIDE_PREFIX, INVENTORY, MIXED_FOLDERS, PARTS, SPARE_ENDINGS, Mend
 from trmq.config import updates
 from trmq.errors import ConfigError
+from trmq.host import Disk
 from trmq.log.base.config_file import load_json_text, persist
+from trmq.log.base.inventory import State, state_of
 from trmq.real_host import RealDisk
-from trmq.runtime.durable_file import remove_file
+from trmq.runtime.durable_file import read_file, remove_file, replace_file
 
 from .aside import set_aside
 
 ROLE_PART = "role"
-"""The only part that is no file. It stands for `ROLE_KEYS` among the settings that admin commands have saved."""
+"""This part is no file. It stands for `ROLE_KEYS` among the settings that admin commands have saved."""
 ROLE_KEYS = ("brokerRole", "brokerId")
 EFFECTS = {ROLE_PART: "the role from `trmq ha promote` or `demote` ends, and the configuration decides"}
 """The parts that have a consequence of their own, which the operator is shown. For other tables, that is `OF_A_TABLE`."""
 EFFECTS |= {part.path: part.if_forgotten for part in PARTS if part.if_forgotten}
 OF_A_TABLE = "the broker starts with the table's .bak if that stays, or else without the table; a slave copies its master's"
 TABLE_ENDINGS = (".json", ".json.bak", "timercheck")
+SEALS = {SEAL_OF + part.path: part.path for part in PARTS if part.mend is Mend.FROM_MEMBER}
+"""The part that stands for the seal of an edited table -> the table's path."""
+OF_A_SEAL = "the edited table counts as sound; a master passes it on to its slaves, and a slave copies its master's again"
 
 
 def effect_of(part: str) -> str:
     """The sentence that says what follows if this part is set aside. Raises `ConfigError` for a part that a broker cannot do without."""
     if part in EFFECTS:
         return EFFECTS[part]
+    if part in SEALS:
+        return OF_A_SEAL
     if part.rpartition("/")[0] in MIXED_FOLDERS and part.endswith(TABLE_ENDINGS):
         return OF_A_TABLE
     known = ", ".join(name for name in EFFECTS if not name.endswith(".json"))
@@ -51,16 +60,22 @@ class ForgetPlan:
         """The settings that admin commands have saved. They are read only for the part `ROLE_PART`."""
         self._files: dict[str, list[str]] = {}
         """The existing files of each other part."""
+        self._edited: list[str] = []
+        """The named tables that are complete, and whose seals do not fit."""
         for part in parts:
             if part == ROLE_PART:
                 self._settings = updates.read_updates(load_json_text(disk, updates.PATH))
-            else:
+            elif part not in SEALS:
                 self._files[part] = _files(store, part)
+            elif state_of(read_file(disk, SEALS[part])) is State.ALTERED:
+                self._edited.append(SEALS[part])
 
     def has(self, part: str) -> bool:
         """Whether the store has anything to forget of this part."""
         if part == ROLE_PART:
             return any(key in self._settings for key in ROLE_KEYS)
+        if part in SEALS:
+            return SEALS[part] in self._edited
         return bool(self._files[part])
 
     def carry_out(self, now: datetime, *, note: Callable[[str], None]) -> Path:
@@ -70,6 +85,8 @@ class ForgetPlan:
             # The first write makes the old content the `.bak`. If the file were lost later, the role would return from there.
             for _ in range(2):
                 trio.run(persist, self._disk, updates.PATH, msgspec.json.encode(kept))
+        for path in self._edited:
+            trio.run(seal_again, self._disk, path)
         aside = f"{ASIDE_PREFIX}{now:%Y%m%d-%H%M%S-%f}"
         # A file comes twice if the operator has named both a part and its spare file.
         moves = dict.fromkeys(name for names in self._files.values() for name in names)
@@ -78,6 +95,12 @@ class ForgetPlan:
             trio.run(remove_file, self._disk, INVENTORY)
         set_aside(self._disk, self._store, moves, aside, note=note)
         return self._store / aside
+
+
+async def seal_again(disk: Disk, path: str) -> None:
+    """Give an edited table the seal that fits its text."""
+    if (content := read_file(disk, path)) is not None:
+        await replace_file(disk, path, sealed(without_seal(content)))
 
 
 def _files(store: Path, part: str) -> list[str]:

@@ -10,12 +10,13 @@ from functools import cached_property
 
 import msgspec
 
-from trmq.common.store_layout import BAK, INVENTORY
+from trmq.common.store_layout import BAK, CONFIG, INVENTORY
 from trmq.config import BrokerConfig, updates
 from trmq.errors import Unreadable
 from trmq.host import Disk
 from trmq.log.base.config_file import load_json_text
 from trmq.log.base.inventory import ENCODING, SMALL_FILES, Listed, State, is_interrupted, read_listed, state_of
+from trmq.log.durability.checkpoint import Checkpoints
 from trmq.replica.epochs import EpochList
 from trmq.replica.standing import assignment, group_file, lost_tail
 from trmq.runtime.durable_file import read_file
@@ -48,16 +49,40 @@ class Inspection:
         listed = read_listed(self._disk)
         if listed is None:
             return None
-        return None if any(self.state(path) is State.UNSEALED for path in WRITTEN_IN_EACH_RUN) else listed
+        if any(self.state(path) is State.UNSEALED for path in WRITTEN_IN_EACH_RUN):
+            return None
+        # Apache's broker was killed while it wrote a table. An unsealed `.bak` alone is no proof: it stays until trmq's second write, which
+        # may never come for a table that does not change.
+        torn = [path for path in SMALL_FILES if self._may_be_torn(path)]
+        return None if offsets.PATH in torn or (torn and self._apache_ran_last) else listed
+
+    @cached_property
+    def _apache_ran_last(self) -> bool:
+        return Checkpoints(self._disk).foreign()
+
+    def _may_be_torn(self, path: str) -> bool:
+        """Whether Apache's broker may have left this file half written. It renames a table to `.bak`, and then writes it in place."""
+        if not path.startswith(f"{CONFIG}/") or self.state(path) not in (State.BROKEN, State.MISSING):
+            return False
+        spare = self.state(path + BAK)
+        return spare is State.UNSEALED or (spare is State.SOUND and self._apache_ran_last)
 
     @cached_property
     def is_in_group(self) -> bool:
         """Whether another broker may have this store's tables."""
-        if self._disk.exists(INVENTORY):
+        config = self._config
+        if self._disk.exists(INVENTORY) or self.group.slaves:
             return True
+        if config.enable_dleger_commit_log:
+            return ";" in config.dleger_peers.strip("; ") or bool(config.standby_peers)
+        return not config.elects and config.broker_role == "SLAVE"
+
+    @cached_property
+    def group(self) -> group_file.Known:
+        """The content of `trmq/group.json`. It is empty if the file is missing or cannot be decoded."""
         with suppress(Unreadable, ValueError):
-            return msgspec.json.decode(read_file(self._disk, group_file.PATH) or b"{}", type=group_file.Known).slaves > 0
-        return self._config.broker_role == "SLAVE" or ";" in self._config.dleger_peers
+            return msgspec.json.decode(read_file(self._disk, group_file.PATH) or b"{}", type=group_file.Known)
+        return group_file.Known()
 
     def copy_of(self, path: str) -> bytes | None:
         copy = None if self.listed is None else self.listed.files.get(path)
@@ -85,8 +110,7 @@ class Inspection:
             return self.copy_of(path) not in (None, read_file(self._disk, path))
         state = self.state(path)
         if state is State.BROKEN and not self._is_listed(path):
-            # Apache's broker writes in place. If it crashed meanwhile, the `.bak` counts.
-            return not part.spare or self.state(path + BAK) not in (State.SOUND, State.UNSEALED)
+            return not self._may_be_torn(path)  # then the `.bak` counts
         return state in (State.ALTERED, State.BROKEN)
 
     def sound_text(self, path: str) -> bytes | None:

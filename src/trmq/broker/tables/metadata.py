@@ -235,7 +235,7 @@ class Metadata:
         """Encode a file in steps, flush the log, and then seal the new file and put it in place. The former file becomes the `.bak`."""
         await self._disk.ready()  # until a write would probably not block the event loop
         async with self.inventory.holding(path):
-            with closing(Replacement(self._disk, path, backup=True)) as fresh:
+            with closing(Replacement(self._disk, path, backup=True, aside=self.inventory.aside.get(path))) as fresh:
                 crc = 0
                 kept = bytearray()
                 for piece in gathered(encode()):

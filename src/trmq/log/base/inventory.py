@@ -1,20 +1,22 @@
 """`trmq/inventory.json`: which small files a store must have, and a copy of those that no other broker can supply.
 
-    {"files": {"config/topics.json": null, "brokerIdentity": "c#a#2"}, "replayFrom": {}, "members": []}
+    {"files": {"config/topics.json": null, "brokerIdentity": "c#a#2"}, "replayFrom": {}}
 
 A seal shows that a file has changed (`file_seal`). Only this list shows that a file has vanished. Only a store in a broker group has the
 file; a lone broker keeps the list in memory. A store may lack the file at any time, and the next start makes it again.
 
 **The file is never older than an action that relies on a listed file.** An owner writes its file with `replace`, which saves the
-inventory before it returns. If the disk has no room for that, the inventory's file is removed.
+inventory before it returns. If the disk has no room for that, the inventory's file is removed. Only a start that mends files keeps it,
+and waits for room.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime
 from enum import Enum, auto
+from typing import NamedTuple
 
 import msgspec
 import trio
@@ -29,7 +31,6 @@ from trmq.runtime.durable_file import read_file, remove_file, replace_file
 from .config_file import is_whole
 
 SMALL_FILES = {part.path: part for part in PARTS if part.mend is not None}
-MEMBERS_MAX = 16
 WRITTEN = "by writing it again"
 ENCODING = "latin-1"
 """It maps each byte to one character, so a copy may have any content."""
@@ -54,8 +55,14 @@ class Listed(msgspec.Struct, rename="camel"):
     """The path of each small file -> its content, if it is mended from a copy."""
     replay_from: dict[str, int] = msgspec.field(default_factory=dict)
     """The path of a table that has come from another broker -> the log offset from which it may lack changes."""
-    members: list[str] = msgspec.field(default_factory=list)
-    """The client addresses of other brokers of the group, if there is no name server."""
+
+
+class Offer(NamedTuple):
+    """Another broker's table of progress. It has each change below the log offset `start`, and counts no message beyond `end`."""
+
+    start: int
+    end: int
+    text: bytes
 
 
 def state_of(content: bytes | None) -> State:
@@ -87,11 +94,16 @@ def is_interrupted(disk: Disk, path: str) -> bool:
     return not disk.exists(path) and state_of(read_file(disk, path + UNFINISHED_ENDING)) is State.SOUND
 
 
+def aside_name(path: str, now_ms: int) -> str:
+    """A name for a damaged file that no broker reads, in the same folder."""
+    folder, slash, name = path.rpartition("/")
+    return f"{folder}{slash}{ASIDE_PREFIX}{datetime.fromtimestamp(now_ms // 1000, UTC):%Y%m%d-%H%M%S}-{name}"
+
+
 def keep_aside(disk: Disk, path: str, now_ms: int) -> None:
-    """Give a damaged file a name that no broker reads, in the same folder. A missing file is ignored."""
+    """Give a file its `aside_name`. A missing file is ignored."""
     if disk.exists(path):
-        folder, slash, name = path.rpartition("/")
-        disk.rename(path, f"{folder}{slash}{ASIDE_PREFIX}{datetime.fromtimestamp(now_ms // 1000, UTC):%Y%m%d-%H%M%S}-{name}")
+        disk.rename(path, aside_name(path, now_ms))
 
 
 class Inventory:
@@ -106,6 +118,12 @@ class Inventory:
         """The path of a file that is neither copied nor a table -> the function with which its owner writes it again."""
         self.unsealed: set[str] = set()
         """The files that another program or an operator has written last. Only their loss can be noticed."""
+        self.aside: dict[str, str] = {}
+        """The path of a damaged file -> the name that it gets when its new content is durable. Until then it stays, as the evidence."""
+        self.offers: dict[str, Offer] = {}
+        """The tables of progress that a start has fetched. They wait until the store is open, and the end of its log is known."""
+        self.is_mending = False
+        """A start is mending files. The inventory may be the only evidence of the damage, so a full disk must not remove it."""
         self._saved: bytes | None = None
         """The content of the file, None if there is none."""
         self._held: dict[str, trio.Event] = {}
@@ -116,10 +134,8 @@ class Inventory:
         self.listed = listed or Listed()
         self._saved = None if listed is None else sealed(msgspec.json.encode(listed))
         self.rewriters = {}
-
-    def note_members(self, addresses: Iterable[str]) -> None:
-        """Remember the addresses of other brokers. The oldest give way to new ones."""
-        self.listed.members = list(dict.fromkeys((*self.listed.members, *sorted(addresses))))[-MEMBERS_MAX:]
+        self.aside = {}
+        self.offers = {}
 
     def copy_of(self, path: str) -> bytes | None:
         copy = self.listed.files.get(path)
@@ -140,22 +156,34 @@ class Inventory:
         """Replace a small file durably, and list it. `how` is for `written`. Raises `DiskFull` or `DiskFailed`."""
         async with self.holding(path):
             with self.renaming(path, content):
-                await replace_file(self._disk, path, content, backup=backup)
+                await replace_file(self._disk, path, content, backup=backup, aside=self.aside.get(path))
             await self.written(path, content, how)
+
+    async def restore(self, path: str, content: bytes, how: str, now_ms: int) -> None:
+        """Replace a damaged file at a start, and keep it aside. Raises `DiskFull`; the damaged file then stays.
+
+        The file is listed first, so that a crash between the two renames leaves a vanished file.
+        """
+        self._enter(path, content)
+        await self.save()
+        self.aside[path] = aside_name(path, now_ms)
+        await self.replace(path, content, how=how)
 
     @contextmanager
     def renaming(self, path: str, content: bytes) -> Iterator[None]:
-        """Keep the copy in memory equal to a file whose replacement is cancelled after the rename."""
+        """Keep the copy in memory equal to a file whose replacement is cancelled, or finds no room, after the rename."""
         try:
             yield
-        except trio.Cancelled:
-            if is_copied(path) and read_file(self._disk, path) == content:
-                self._enter(path, content)
+        except (trio.Cancelled, DiskFull):
+            with suppress(DiskFull):  # no descriptor is free
+                if is_copied(path) and read_file(self._disk, path) == content:
+                    self._enter(path, content)
             raise
 
     async def written(self, path: str, content: bytes = b"", how: str = WRITTEN) -> None:
         """List a file that was just replaced, with its `content` if that is to be copied. `how` words the repair of a damaged file."""
         self.unsealed.discard(path)
+        self.aside.pop(path, None)
         self._enter(path, content)
         self._damage.note_repaired(path, how)
         await self.save()
@@ -166,6 +194,13 @@ class Inventory:
             self.listed.files.pop(path, None)
             await self.save()
             return await remove_file(self._disk, path)
+
+    async def unlist(self, *paths: str) -> None:
+        """Take files from the list that their owner is about to remove. Otherwise a start after a crash would bring them back."""
+        if listed := [path for path in paths if path in self.listed.files]:
+            for path in listed:
+                del self.listed.files[path]
+            await self.save()
 
     async def take_stock(self) -> None:
         """List the small files that the store has now. A start calls this after its checks, when it has removed those of other modes."""
@@ -181,7 +216,7 @@ class Inventory:
             self.listed.files[path] = content.decode(ENCODING) if is_copied(path) else None
 
     async def save(self) -> None:
-        """Write the file if the list has changed. Raises `DiskFailed`."""
+        """Write the file if the list has changed. Raises `DiskFailed`, and `DiskFull` while `is_mending`."""
         if not self.is_in_group():
             return
         async with self.holding(INVENTORY):
@@ -192,8 +227,10 @@ class Inventory:
             try:
                 await replace_file(self._disk, INVENTORY, content)
                 self._saved = content
-            except DiskFull:  # old copies must not come back later
-                with suppress(DiskFull):
+            except DiskFull:
+                if self.is_mending:
+                    raise
+                with suppress(DiskFull):  # old copies must not come back later
                     await remove_file(self._disk, INVENTORY)
 
     async def renew(self) -> bool:

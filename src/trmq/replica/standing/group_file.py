@@ -7,6 +7,7 @@
 * `compared`: the start of this log was compared with the group's. Without `lacksFrom`, only the group's retention has moved it since.
 * `slaves`: the most slaves that this broker had at once, and at least 1 if it was one. A new controller waits a while for their logs.
 * `knowsAllQueues`: this log began at 0, before retention moved its start. So the store knows where each emptied queue ended.
+* `awaitsTables`: this broker has joined its group as a slave, and has not yet saved a copy of each table. So it supplies none to others.
 
 A slave of a manual group also has these:
 
@@ -45,6 +46,7 @@ class Known(msgspec.Struct, frozen=True, rename="camel"):
     master_end: int = 0
     lacks_tables: bool = False
     knows_all_queues: bool = False
+    awaits_tables: bool = False
 
 
 def has_had_slaves(disk: Disk) -> bool:
@@ -122,6 +124,14 @@ class GroupFile:
     def note_slaves(self, count: int) -> None:
         """Note that this broker has `count` slaves. Only the highest count is kept."""
         self.known = replace(self.known, slaves=max(count, self.known.slaves))
+
+    def note_joined(self) -> None:
+        """Note that this broker is a slave. If the store is new to its group, it lacks the group's tables."""
+        if not self.known.slaves:
+            self.known = replace(self.known, slaves=1, awaits_tables=True)
+
+    def note_all_tables_saved(self) -> None:
+        self.known = replace(self.known, awaits_tables=False)
 
     def note_copy(self, path: str, below: int) -> None:
         """Note that the snapshot of the table at `path` has each change below the log offset `below`."""

@@ -71,7 +71,7 @@ async def take_over_pops(store: Store, offsets: OffsetTable, metadata: Metadata,
     metadata.mark(OFFSETS_PATH)
     with suppress(DiskFull):  # the next start repeats the move
         await metadata.write()
-        await replace_file(disk, PATH, state)
+        await metadata.inventory.replace(PATH, state)
 
 
 def _move_back(store: Store, offsets: OffsetTable) -> Steps[int]:

@@ -17,12 +17,15 @@ from trmq.broker.state.process import BrokerProcess
 from trmq.broker.state.round import Round
 from trmq.broker.tables.log.change_reader import ChangeReader, forget_position
 from trmq.common.generations import generation_of
+from trmq.common.store_layout import TABLES_POSITION
 from trmq.errors import DiskFull
 from trmq.remoting import RemotingClient
-from trmq.replica.standing.assignment import Elector, Failover, RoleAssignment, forget_epochs
+from trmq.replica.standing.assignment import NEWCOMER_PATH, Elector, Failover, RoleAssignment, forget_epochs
+from trmq.replica.standing.assignment import PATH as EPOCHS_PATH
 from trmq.replica.standing.replica_state import Condition, Permission
 from trmq.runtime.nursery import unless
 
+from .broker_id import PATH as ID_PATH
 from .broker_id import forget_id
 from .controller_link import ControllerLink
 from .disk_room import DiskRoom
@@ -168,13 +171,17 @@ async def prepare_store(opened: OpenStore) -> None:
     if opened.failover is not None:
         _use_role(broker, 1)
         if opened.group_file.known.slaves and not opened.failover.epochs.entries:
+            await broker.inventory.unlist(TABLES_POSITION)
             await forget_position(broker.host.disk)  # a manual master's tables may be newer than its log
         if opened.last_stop == "new" and not opened.identity.role and not opened.failover.epochs.entries:
+            await broker.inventory.unlist(ID_PATH)
             await forget_id(broker.host.disk)
     else:
+        await broker.inventory.unlist(NEWCOMER_PATH, EPOCHS_PATH)
         if ran_under_elections := await forget_epochs(broker.host.disk):
             logger.warning("this store ran under elections, and now serves as %s without them: %s", broker.config.broker_role, IF_UNWANTED)
         if ran_under_elections or not opened.group_file.known.slaves:
+            await broker.inventory.unlist(TABLES_POSITION)
             await forget_position(broker.host.disk)
 
 

@@ -190,7 +190,7 @@ class Joining:
         # so they do not count as lacking.
         if is_late and self._has_expired(await self.rules.records.store_ms(log.min_phy)):
             start = log.min_phy
-        file.note_slaves(1)
+        file.note_joined()
         file.compare(start, will_skip=lacks_from is not None or self._broker.config.sync_from_last_file)
         await file.save()
 

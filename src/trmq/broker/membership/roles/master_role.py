@@ -79,8 +79,6 @@ class MasterRole(ABC):
         """A slave has come or gone: compare the clocks soon, and note the slaves in the group file."""
         self._opened.clock_keeper.compare_soon()
         self._opened.group_file.note_slaves(self._replication.replicas.present)
-        if not self._broker.config.namesrv_addresses:
-            self._broker.inventory.note_members(slave.address for slave in self.master.sessions.admitted())
         self._unsaved.set()
 
     async def _keep_group_file(self) -> None:

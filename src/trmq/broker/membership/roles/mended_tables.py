@@ -27,6 +27,12 @@ async def replay_into_mended(opened: OpenStore) -> None:
             if end > broker.deleted.table.get(name, 0):
                 broker.deleted.note(name, end)
 
+    # Progress from a longer log counts messages that this log lacks. After a promotion, it would skip the messages that get their offsets.
+    for path, offer in broker.inventory.offers.items():
+        if offer.end <= opened.store.max_phy:
+            broker.tables.by_path[path].load(offer.text)
+            listed.replay_from[path] = offer.start
+    broker.inventory.offers = {}
     topic = log_topic(broker.config)
     reader = ChangeReader(topic, opened.store, broker.tables, broker.offsets, broker.deleted, broker.metadata, from_apache=False)
     # Under elections, the records after the saved position may be uncommitted. The role applies them to all tables.

@@ -83,7 +83,7 @@ class SlaveRole:
             self._progress,
             self._applicable_end,
             self._entry_count,
-            self._table_copied,
+            self._after_copy,
         )
         deletions.on_deleted = self.tables.deleted
         self.changes = Changes(broker.tables, broker.deleted, broker.metadata)
@@ -130,8 +130,7 @@ class SlaveRole:
 
     def tables_below(self) -> str:
         # A new slave has its first records before its first snapshots.
-        is_new = self._opened.last_stop == "new" and not self.tables.has_copied_all
-        return "" if is_new else str(self._reader.position)
+        return "" if self._opened.group_file.known.awaits_tables else str(self._reader.position)
 
     def handlers(self) -> RoleHandlers:
         by_code = handlers(as_slave)
@@ -272,6 +271,19 @@ class SlaveRole:
     def _entry_count(self) -> int:
         broker = self._broker
         return len(broker.topics.table) + len(broker.groups.table) + len(broker.offsets.table)
+
+    async def _after_copy(self, path: str) -> None:
+        """Call `_table_copied`. When a new slave has copied all tables, save them, and then that fact."""
+        await self._table_copied(path)
+        file = self._opened.group_file
+        if not self.tables.has_copied_all:
+            return
+        if file.known.awaits_tables:
+            with suppress(DiskFull):  # the next copy tries again
+                self._broker.tables.mark_unsaved()
+                await self._broker.metadata.write()
+                file.note_all_tables_saved()
+        await file.save()
 
     async def _table_copied(self, path: str) -> None:
         """A hook for subclasses. It is called when a snapshot of the table at `path` is in use."""

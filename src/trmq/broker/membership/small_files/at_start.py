@@ -11,12 +11,15 @@ Each step may be repeated: after a crash, the next start finds the rest of the d
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
 
 import msgspec
 import trio
 
 from trmq.broker.membership.failover import vote
 from trmq.broker.membership.mending.at_start import member_client
+from trmq.broker.serving.server.waiting_port import serve_while_waiting
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.process import BrokerProcess
 from trmq.broker.tables import mappings, offsets, topics
@@ -25,22 +28,27 @@ from trmq.broker.tables.log import change_reader
 from trmq.broker.tables.offset_changes import CHANGES_PATH as OFFSET_CHANGES
 from trmq.common.damage_report import Finding
 from trmq.common.file_seal import sealed
-from trmq.common.remedies import forget
+from trmq.common.remedies import SEAL_OF, forget
 from trmq.common.store_layout import BAK, INVENTORY, LOCK, UNFINISHED_ENDING, Mend
 from trmq.config import updates
-from trmq.errors import StoreMismatch, TrmqError
-from trmq.log.base.inventory import SMALL_FILES, State, is_interrupted, keep_aside, read_listed
+from trmq.errors import DiskFull, StoreMismatch, TrmqError
+from trmq.log.base.inventory import SMALL_FILES, Offer, State, is_interrupted, keep_aside, read_listed
 from trmq.log.durability import clock_file
+from trmq.log.mending.note import read_note
+from trmq.replica.epochs import EpochList
 from trmq.replica.standing import assignment, group_file, identity, lost_tail
 from trmq.runtime.durable_file import remove_file, sync_name
 from trmq.wire.bodies import encode_body
 
-from .table_fetch import fetch_files, find_sources
+from .own_progress import PROGRESS, own_progress
+from .table_fetch import Source, fetch_files, find_sources, present_log_end
 
 logger = logging.getLogger("trmq.broker")
 
 RETRY_S = 1.0
-"""The pause between two searches for a broker with the tables. No event reports that one has started."""
+"""The pause between two searches for a broker with the tables, and between two writes to a full disk. No event ends either wait."""
+NO_ROOM = "no room to mend"
+"""The key of the finding while the disk is full."""
 TABLE_OF = {topics.CHANGES_PATH: topics.PATH, mappings.PATH: topics.PATH, OFFSET_CHANGES: offsets.PATH}
 """A file that has a part of a table -> the table's main file."""
 WORST_CASE = {
@@ -53,7 +61,7 @@ WORST_CASE = {
 
 
 async def mend_small_files(broker: BrokerProcess) -> bool:
-    """Check the small files of the closed store, and mend them. It waits until another broker supplies a damaged table.
+    """Check the small files of the closed store, and mend them. It waits for a broker that supplies a damaged table, and for room.
 
     Returns True. Raises `StoreLocked`, `StoreMismatch`, `DiskFull` or `DiskFailed`.
     """
@@ -67,9 +75,11 @@ async def mend_small_files(broker: BrokerProcess) -> bool:
         _warn_of_edits(found)
         return True
     disk.lock(LOCK)
+    broker.inventory.is_mending = True
     try:
         await _mend(broker, found)
     finally:
+        broker.inventory.is_mending = False
         disk.unlock(LOCK)
     return True
 
@@ -106,13 +116,27 @@ async def _mend(broker: BrokerProcess, found: Inspection) -> None:
     tables = []
     for path in damaged:
         if (copy := found.copy_of(path)) is not None:
-            await _put(broker, path, copy, "from its copy in the inventory")
+            await _with_room(broker, path, partial(_put, broker, path, copy, "from its copy in the inventory"))
         elif SMALL_FILES[path].mend is Mend.FROM_MEMBER or path == updates.PATH:
             tables.append(path)
         else:
-            await _do_without(broker, path)
+            await _with_room(broker, path, partial(_do_without, broker, path))
     if tables:
-        await _get_tables(broker, tables)
+        await _get_tables(broker, found, tables)
+
+
+async def _with_room(broker: BrokerProcess, path: str, step: Callable[[], Awaitable[None]]) -> None:
+    """Repeat a step that mends the file at `path` until the disk has room for it."""
+    while True:
+        try:
+            await step()
+        except DiskFull as error:
+            text = f"{path} in the store cannot be mended ({error}), so the start waits: free some space on the disk"
+            broker.damage.note(NO_ROOM, Finding(path, text, is_lasting=True))
+            await trio.sleep(RETRY_S)
+        else:
+            broker.damage.withdraw(NO_ROOM)
+            return
 
 
 async def _drop_inventory(broker: BrokerProcess) -> None:
@@ -125,20 +149,19 @@ async def _drop_inventory(broker: BrokerProcess) -> None:
 
 
 async def _set_aside(broker: BrokerProcess, path: str) -> None:
-    """Set a file aside, and remove its `.bak`, which is older."""
+    """Set a file aside. Its `.bak` goes first, because a start would read that in the place of a missing file."""
     disk = broker.host.disk
-    await remove_file(disk, path + BAK)
-    keep_aside(disk, path, broker.host.wall_ms())
-    await sync_name(disk, path)
+    for name in (path + BAK, path):
+        if disk.exists(name):
+            keep_aside(disk, name, broker.host.wall_ms())
+            await sync_name(disk, name)
 
 
 async def _put(broker: BrokerProcess, path: str, content: bytes, how: str) -> None:
-    """Put new content in the place of a file. It is listed first, so that a crash between the two steps leaves a vanished file."""
-    inventory = broker.inventory
-    inventory.listed.files.setdefault(path, None)
-    await inventory.save()
-    await _set_aside(broker, path)
-    await inventory.replace(path, content, how=how)
+    """Put new content in the place of a file, and set the file and its `.bak` aside. Raises `DiskFull`; both then stay."""
+    now_ms = broker.host.wall_ms()
+    await broker.inventory.restore(path, content, how, now_ms)
+    keep_aside(broker.host.disk, path + BAK, now_ms)
 
 
 async def _do_without(broker: BrokerProcess, path: str) -> None:
@@ -170,42 +193,92 @@ async def _do_without_epochs(broker: BrokerProcess) -> None:
     await _set_aside(broker, assignment.PATH)
 
 
-async def _get_tables(broker: BrokerProcess, damaged: list[str]) -> None:
+async def _get_tables(broker: BrokerProcess, found: Inspection, damaged: list[str]) -> None:
     """Replace the tables of these files by another broker's."""
     paths = list(dict.fromkeys(TABLE_OF.get(path, path) for path in damaged))
     if topics.PATH in paths:
         paths.append(mappings.PATH)
-    address, below, texts = await _wait_for_tables(broker, paths, damaged)
-    how = f"from the broker at {address}"
+    source, log_end, texts = await _wait_for_tables(broker, found, paths, damaged)
+    how = f"from the broker at {source.address}"
     inventory = broker.inventory
-    inventory.listed.replay_from |= dict.fromkeys(paths, below)
-    for path, text in texts.items():
-        if path == updates.PATH:  # the other broker's own keys, such as its role, are not for this one
-            for _ in broker.updates.replace(text):
-                await trio.lowlevel.checkpoint()
-            text = b"".join(broker.updates.encode())
-        await _put(broker, path, sealed(text), how)
+    inventory.listed.replay_from |= dict.fromkeys(paths, source.tables_below)
+    # This log's end is not known yet, and the source's log may be longer. So its progress waits in memory.
+    for path in PROGRESS:
+        if path in paths:
+            theirs = texts[path] or b"{}"
+            if log_end is not None:
+                inventory.offers[path] = Offer(source.tables_below, log_end, theirs)
+            inventory.listed.replay_from[path] = 0
+            texts[path] = await own_progress(broker.host.disk, path, theirs)
+    if updates.PATH in paths:  # the other broker's own keys, such as its role, are not for this one
+        for _ in broker.updates.replace(texts[updates.PATH] or b"{}"):
+            await trio.lowlevel.checkpoint()
+        texts[updates.PATH] = b"".join(broker.updates.encode())
     for changes, path in TABLE_OF.items():
-        if path in paths and changes not in paths:
-            await _set_aside(broker, changes)
-            await inventory.remove(changes)
-            broker.damage.note_repaired(changes, how)
+        if path in paths:
+            texts.setdefault(changes, b"")
+    for path, text in texts.items():
+        step = partial(_put, broker, path, sealed(text), how) if text else partial(_drop, broker, path, how)
+        await _with_room(broker, path, step)
 
 
-async def _wait_for_tables(broker: BrokerProcess, paths: list[str], damaged: list[str]) -> tuple[str, int, dict[str, bytes]]:
-    """Ask until a broker supplies these files. Returns its address, the log offset below which they have each change, and the texts."""
+async def _drop(broker: BrokerProcess, path: str, how: str) -> None:
+    """Set a file aside that the other broker's table does not have."""
+    await broker.inventory.save()  # it says from where the log must be applied to the table
+    await _set_aside(broker, path)
+    await broker.inventory.remove(path)
+    broker.damage.note_repaired(path, how)
+
+
+async def _wait_for_tables(
+    broker: BrokerProcess, found: Inspection, paths: list[str], damaged: list[str]
+) -> tuple[Source, int | None, dict[str, bytes]]:
+    """Ask until a broker supplies these files. Returns that broker, the end of its log if that is known, and the texts.
+
+    Meanwhile this broker offers its sound tables, because the other one may wait for these.
+    """
     config = broker.config
-    async with member_client(broker) as client:
-        while True:
+    remembered = read_note(broker.host.disk).members
+    is_waiting = trio.Event()
+    told = ""
+
+    async def offer_tables() -> None:
+        await is_waiting.wait()
+        await serve_while_waiting(broker, None, EpochList())
+
+    supplied = None
+    async with member_client(broker, offer_tables) as client:
+        while supplied is None:
             problem = "no other broker of the group answers"
-            for source in await find_sources(client, config, broker.inventory.listed.members):
+            for source in await find_sources(client, config, remembered, broker.public_address):
                 try:
-                    texts = await fetch_files(client, source.address, paths)
+                    texts = await fetch_files(client, config, source, paths)
                 except (TrmqError, OSError) as error:
                     problem = f"the broker at {source.address} does not supply it ({error})"
                     continue
-                return source.address, source.tables_below, texts
-            for path in damaged:
-                text = f"{path} in the store is damaged or missing, and {problem}, so this broker waits: start another; or stop this one"
-                broker.damage.note(path, Finding(path, f"{text}, and {forget(path)} to go on without its last changes", is_lasting=True))
-            await trio.sleep(RETRY_S)
+                supplied = source, await present_log_end(client, source), texts
+                break
+            else:
+                if problem != told:
+                    _tell_of_wait(broker, found, damaged, problem, is_first=not told)
+                told = problem
+                is_waiting.set()
+                await trio.sleep(RETRY_S)
+    return supplied
+
+
+def _tell_of_wait(broker: BrokerProcess, found: Inspection, damaged: list[str], problem: str, *, is_first: bool) -> None:
+    """Tell the operator why the start waits, and what ends the wait."""
+    for path in damaged:
+        text = (
+            f"{path} in the store is damaged or missing, and {problem}, so this broker waits: start another that has it; "
+            f"or stop this one, and {forget(path)} to go on without its last changes"
+        )
+        if found.state(path) is State.ALTERED and SMALL_FILES[path].mend is Mend.FROM_MEMBER:
+            text += (
+                f". If you have edited the file, stop this broker, and keep the edit: {forget(group_file.PATH)} if the broker now runs "
+                f"alone for good, or {forget(SEAL_OF + path)} if it is the master of a group"
+            )
+        broker.damage.note(path, Finding(path, text, is_lasting=True))
+        if not is_first:  # the report logs a finding only once
+            logger.error("%s", text)

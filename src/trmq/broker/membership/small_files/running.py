@@ -14,7 +14,7 @@ from trmq.common.file_seal import SEAL_SIZE, seal_of
 from trmq.common.store_layout import INVENTORY, Mend
 from trmq.errors import DiskFull
 from trmq.host import Disk
-from trmq.log.base.inventory import SMALL_FILES, keep_aside
+from trmq.log.base.inventory import SMALL_FILES, aside_name, keep_aside
 from trmq.runtime.durable_file import read_file, replace_file
 
 from .at_start import TABLE_OF
@@ -27,7 +27,7 @@ FROM_MEMORY = "from this broker's memory"
 async def check_small_files(opened: OpenStore) -> None:
     """Read each small file that the store must have, and write a damaged or vanished one again. Raises `DiskFailed` or `Unreadable`.
 
-    On a full disk, or without a free descriptor, the finding stays until a later call.
+    On a full disk, or without a free descriptor, the damaged file and the finding stay until a later call.
     """
     broker = opened.broker
     inventory = broker.inventory
@@ -52,7 +52,7 @@ async def _check_copied(broker: BrokerProcess, path: str) -> None:
         copy = broker.inventory.copy_of(path)
         if copy is not None and copy != read_file(disk, path):
             _note_damage(broker, path)
-            await replace_file(disk, path, copy)
+            await replace_file(disk, path, copy, aside=broker.inventory.aside.pop(path))
             broker.damage.note_repaired(path, FROM_MEMORY)
 
 
@@ -65,9 +65,9 @@ async def _check_table(broker: BrokerProcess, path: str) -> None:
         metadata.mark_whole(path if path in metadata.paths else TABLE_OF[path])
     await metadata.write()
     async with broker.inventory.holding(path):
-        if path not in metadata.paths and not broker.host.disk.exists(path):  # the whole table has replaced this file of changes
-            broker.inventory.listed.files.pop(path, None)
-            await broker.inventory.save()
+        if path not in metadata.paths and broker.inventory.aside.pop(path, None):  # the whole table has replaced this file of changes
+            keep_aside(broker.host.disk, path, broker.host.wall_ms())
+            await broker.inventory.unlist(path)
             broker.damage.note_repaired(path, FROM_MEMORY)
 
 
@@ -100,9 +100,9 @@ async def _is_sealed(disk: Disk, path: str) -> bool:
 
 
 def _note_damage(broker: BrokerProcess, path: str) -> None:
-    """Report the file, and set it aside. It stays listed, so a start after a crash finds that it has vanished."""
+    """Report the file, and have its next replacement keep it aside."""
     broker.damage.note(path, _finding(path))
-    keep_aside(broker.host.disk, path, broker.host.wall_ms())
+    broker.inventory.aside[path] = aside_name(path, broker.host.wall_ms())
 
 
 def _finding(path: str) -> Finding:

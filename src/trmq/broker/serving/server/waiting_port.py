@@ -1,7 +1,7 @@
-"""The port of a broker that waits at its start for a copy of damaged records.
+"""The port of a broker that waits at its start for a copy of damaged records or tables.
 
-Other members may wait in the same way, for records that are sound here. So it answers TRMQ_READ_LOG, and refuses all other requests. Only
-the users of the configuration are known, because no table is loaded yet.
+Other members may wait in the same way, for what is sound here. So it answers TRMQ_GET_TABLE (`waiting_tables`), and TRMQ_READ_LOG if its
+log is open. It refuses all other requests. Only the users of the configuration are known, because no table is loaded yet.
 """
 
 from __future__ import annotations
@@ -22,20 +22,23 @@ from trmq.wire.hand_over import NOT_MASTER
 from trmq.wire.headers.replica import ReadLog
 
 from .gate import Gate
+from .waiting_tables import table_file
 
-WAITING = "service not available now: this broker waits at its start for a copy of damaged records; its log names them"
+WAITING = "service not available now: this broker waits at its start for a copy of damaged records or tables; its log names them"
 
 
 class WaitingPort(Service):
-    """Serves the sound records of a log that is not recovered yet."""
+    """Serves the sound tables of a store that is not recovered yet, and the sound records of its `log`."""
 
-    def __init__(self, broker: BrokerProcess, log: CommitLog, epochs: EpochList) -> None:
+    def __init__(self, broker: BrokerProcess, log: CommitLog | None, epochs: EpochList) -> None:
         self._broker = broker
         self._log = log
         self._epochs = epochs
 
     def handle(self, conn: Connection, command: Command) -> Answer:
-        if command.code != RequestCode.TRMQ_READ_LOG:
+        if command.code == RequestCode.TRMQ_GET_TABLE and "brokerName" in command.ext:
+            return table_file(self._broker, command)
+        if command.code != RequestCode.TRMQ_READ_LOG or self._log is None:
             return encode_response(command, ResponseCode.SERVICE_NOT_AVAILABLE, {NOT_MASTER: "true"}, remark=WAITING)
         header = command.header(ReadLog)
         check_member(self._broker.config, header)
@@ -53,7 +56,7 @@ class WaitingPort(Service):
         self._broker.rounds.stop(error)
 
 
-async def serve_while_waiting(broker: BrokerProcess, log: CommitLog, epochs: EpochList) -> None:
+async def serve_while_waiting(broker: BrokerProcess, log: CommitLog | None, epochs: EpochList) -> None:
     """Listen on the broker's main port until cancelled."""
     config = broker.config
     port = WaitingPort(broker, log, epochs)

@@ -50,10 +50,8 @@ def runtime_info(round_: Round, conn: Connection, command: Command) -> Answer:
     table |= broker.guard.report() | opened.log_start.report() | opened.retention.report() | capacity.report(round_)
     table |= opened.fitness.report()
     table[DAMAGE_FIELD] = msgspec.json.encode(damage_state(broker.damage, opened.mending.value)).decode()
-    if opened.group_file.known.slaves:
-        table[TABLES_BELOW] = round_.role.tables_below()
-    elif broker.is_slave:  # it has never followed a master
-        table[TABLES_BELOW] = ""
+    # A broker that has never had a slave or a master may run on an empty store, in the place of a lost one.
+    table[TABLES_BELOW] = round_.role.tables_below() if opened.group_file.known.slaves else ""
     for feature in opened.features:
         table |= feature.report()
     if opened.failover is not None:
