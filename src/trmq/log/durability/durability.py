@@ -1,7 +1,7 @@
 """`Durability`: what a store syncs, and in which order. It has no task and no clock: its driver decides when.
 
     flush       stale checksums ─ segments ─ their names ─ `flushed` ─ marks
-    checkpoint  queues ─ key index ─ checksums ─ marks
+    checkpoint  queues ─ key index ─ checksums ─ ledger ─ marks
     truncate    marks ─ queues ─ key index ─ log and checksums
     close       flush ─ queue ends ─ checkpoint ─ `abort` is removed
 
@@ -177,7 +177,14 @@ class Durability:
                         await self._sync_step(step)
                 if write_back:
                     await self._sync_checksums()
+                    await self._save_ledger(target[0])
                 return await self.marks.save_indexed(target, clean=clean)
+
+    async def _save_ledger(self, mark: int) -> None:
+        """Record which queues and key index files a checkpoint at log offset `mark` relies on."""
+        index = self.store.index
+        for step in self.store.indexes.save_ledger(mark, {} if index is None else index.spans()):
+            await self._sync_step(step)
 
     async def _sync_checksums(self) -> None:
         """Make the checksums durable. Otherwise a power cut would leave records whose headers can change unnoticed."""
@@ -196,6 +203,7 @@ class Durability:
         while below > self.indexed:
             async with self._writing_back:
                 if await self._write_queues(min(below, self.store.flushed)):
+                    await self._save_ledger(self.indexed)
                     return
 
     async def _write_queues(self, below: int) -> bool:
@@ -337,6 +345,8 @@ class Truncation:
         pause = self._scheduling.pause
         try:
             await truncate_queues(store, self._at, queues, pause)
+            for step in store.indexes.finish_truncation(self._at, self._durability.indexed):
+                await store.disk.sync_all(step.files, step.folders)
             if store.index is not None:
                 await truncate_keys(store, store.index, self._at, pause)
         except UNUSABLE as error:
