@@ -10,8 +10,8 @@ import trio
 
 from simulated.broker import secured
 from simulated.failover.group import OK, until
+from simulated.failover.small_files import DELETED, OFFSETS, USERS, flip, scene, write, zero
 from simulated.failover.table_changes import commit
-from simulated.failover.test_damaged_small_files import DELETED, OFFSETS, USERS, flip, scene, write, zero
 from trmq.broker.membership.copies.table_follower import TableFollower
 from trmq.broker.membership.small_files.own_progress import own_progress
 from trmq.broker.membership.small_files.running import check_small_files
