@@ -200,7 +200,7 @@ async def test_only_the_records_that_no_member_has_stay_damaged(autojump_clock):
 
 async def test_a_starting_slave_keeps_the_only_copy_of_a_file_that_has_vanished_at_the_master(autojump_clock):
     async with pair(slave=SMALL, **SMALL) as two:
-        client = await fill(two)
+        await fill(two)
         two.lab.crash("a1")
         disk = disk_of(two, "a1")
         flip(disk, path(0), SENT[5])
@@ -212,6 +212,7 @@ async def test_a_starting_slave_keeps_the_only_copy_of_a_file_that_has_vanished_
                 nursery.start_soon(lambda: two.slave(**SMALL))
                 await trio.sleep(60)
                 assert SENT[6] in disk.head(path(0), SIZE)
+                client = await two.client()
                 [place] = await places_of(client)
                 assert place.queues == ["topic T, queue 0, offset 5"]
                 assert (await give_up(client, place)).code == OK

@@ -244,7 +244,7 @@ async def _wait_for_tables(
 
     async def offer_tables() -> None:
         await is_waiting.wait()
-        await serve_while_waiting(broker, None, EpochList())
+        await serve_while_waiting(broker, None, EpochList)
 
     supplied = None
     async with member_client(broker, offer_tables) as client:

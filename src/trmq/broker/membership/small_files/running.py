@@ -65,7 +65,7 @@ async def _check_table(broker: BrokerProcess, path: str) -> None:
         metadata.mark_whole(path if path in metadata.paths else TABLE_OF[path])
     await metadata.write()
     async with broker.inventory.holding(path):
-        if path not in metadata.paths and broker.inventory.aside.pop(path, None):  # the whole table has replaced this file of changes
+        if path not in metadata.paths and broker.inventory.aside.pop(path, False):  # the whole table has replaced this file of changes
             keep_aside(broker.host.disk, path, broker.host.wall_ms())
             await broker.inventory.unlist(path)
             broker.damage.note_repaired(path, FROM_MEMORY)
