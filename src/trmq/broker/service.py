@@ -11,6 +11,7 @@ from functools import partial
 
 import trio
 
+from trmq.common.store_layout import VOTE
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, StoreMismatch, Unreadable
 from trmq.host import Address, Host
@@ -37,6 +38,7 @@ from .membership.mending.unflushed_tail import mend_unflushed_tail
 from .membership.naming.addresses import find_own_ip
 from .membership.roles.loading import load_tables
 from .membership.small_files.at_start import keep_inventory, mend_small_files
+from .membership.small_files.running import check_small_files
 from .released import ReleasedBroker
 from .round import Rounds
 from .services.cluster.cluster_lookup import refuse_duplicate_broker
@@ -193,6 +195,7 @@ class Broker(BrokerProcess, ReleasedBroker):
         if warning := identity.renamed(self.config):
             logger.warning("%s", warning)
         if not self.config.enable_dleger_commit_log:
+            await self.inventory.unlist(VOTE)
             await forget_vote(self.host.disk)  # it may leave a marker, which `Failover` reads
         opened = OpenStore(self, service, group_file, identity)
         self.latest_store.value = opened
@@ -222,7 +225,7 @@ class Broker(BrokerProcess, ReleasedBroker):
             with stopping_at_a_failed_read(service, self.rounds.stop):
                 progress.tell("starting: the store is open, and has %d queues", len(service.store.indexes))
                 opened = await self._attach(service)
-                self.mender = Mender(opened, self.latest_round)
+                self.mender = Mender(opened, self.latest_round, serve_while_waiting)
                 async with trio.open_nursery() as nursery:
                     await nursery.start(self.mender.run)
                     await self._load_and_serve(opened, self.mender, progress)
@@ -245,7 +248,7 @@ class Broker(BrokerProcess, ReleasedBroker):
         progress.tell("starting: %d topics and %d groups are loaded", len(self.topics.table), len(self.groups.table))
         async with trio.open_nursery() as nursery:
             await nursery.start(opened.clock_keeper.follow)
-            nursery.start_soon(mender.scrub)
-            await Rounds(loaded, self.latest_round, self._begin_round, self._round_started).run()
+            nursery.start_soon(mender.scrub, partial(check_small_files, opened))
+            await Rounds(loaded, self.latest_round, self._begin_round, mender.end_start, self._round_started).run()
             nursery.cancel_scope.cancel()
         await mender.finish()
