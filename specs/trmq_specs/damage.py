@@ -49,21 +49,21 @@ class FileDamaged(FeatureEvent):
 
 @event
 class ContentSent(FeatureEvent):
-    """A producer sends a message. `body` is a checksum of its body, and `rest` one of its topic, queue, flags, time and properties."""
+    """A producer sends a message. `body` is a checksum of its body, and `rest` has its topic, queue, flags, time and properties."""
 
     id: str
     body: int
-    rest: int
+    rest: frozenset[str]
 
 
 @event
 class ContentServed(FeatureEvent):
-    """A broker gave a consumer this message, which does not compare the body with its CRC. The fields are those of `ContentSent`."""
+    """A broker gave a consumer this message, which does not compare the body with its CRC. The broker may add properties."""
 
     node: str
     id: str
     body: int
-    rest: int
+    rest: frozenset[str]
 
 
 @event
@@ -137,7 +137,7 @@ def nothing_is_altered(history: History) -> Witnesses:
     sent = {one.id: one for one in history.all(ContentSent)}
     for served, model in with_damage(history, ContentServed):
         if isinstance(served, ContentServed) and (original := sent.get(served.id)):
-            yield served, served.body == original.body and (served.rest == original.rest or model.may_lack_checksums)
+            yield served, served.body == original.body and (served.rest >= original.rest or model.may_lack_checksums)
 
 
 @clause(

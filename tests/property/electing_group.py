@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, consumes, initialize, multiple, precondition, rule
 
 from property.machine import SEEDS, SimulatedMachine, among, held
-from property.settings import HARMS, LASTING, SETTINGS, WHENS
+from property.settings import HARMS, LASTING, SCRUBS, SETTINGS, WHENS
 from simulated.broker.secured import PROTECTED, ROOT, SECURED
 from trmq.replica.standing.replica_state import Condition
 from trmq_lab.coverage_goals import SHELL_MOMENTS
@@ -68,7 +68,7 @@ class ElectingGroup(SimulatedMachine):
         settings=SETTINGS,
         as_cluster_init=st.sampled_from([False, False, True]),
         lasting=LASTING,
-        scrubs=st.booleans(),
+        scrubs=SCRUBS,
     )
     def start(
         self, seed, mode, brokers, sync_flush, window, applications, settings=None, as_cluster_init=False, lasting=None, scrubs=False
@@ -197,6 +197,8 @@ class ElectingGroup(SimulatedMachine):
         self.in_background(self.faults.transfer, node)
 
     async def recover(self):
+        if DAMAGE in self.servers.plan.kinds and not self.sole_faults:  # few examples draw `damage_a_file`
+            await self.faults.strike(DAMAGE, self.faults.rng.choice(self.servers.brokers), 0.3)
         await self.faults.mend()
         if self.servers.plan.window and self.last_body:  # few examples draw both `lose_an_ack` and `send_again`
             for master in self.servers.masters()[:1]:

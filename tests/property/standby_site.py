@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
 from property.machine import SEEDS, SimulatedMachine, among
-from property.settings import HARMS, SETTINGS, WHENS
+from property.settings import HARMS, SCRUBS, SETTINGS, WHENS
 from simulated.failover.sites.two_sites import SILENCE_S, two_sites
 from trmq_lab.testbed.damage import damage_any_file
 from trmq_lab.testbed.plan import DAMAGE
@@ -33,9 +33,7 @@ class StandbySite(SimulatedMachine):
     IN_THE_END = {"A switch finishes, and loses only what it tells and sends again": ("P-SITE-2", "P-SITE-3")}
     CLAUSES = (*SITES, "P-EL-3", "P-HEAL-1", "P-DMG-1", "P-DMG-3")
 
-    @initialize(
-        seed=SEEDS, standbys=st.sampled_from([3, 1]), sync_flush=st.sampled_from([True, False]), settings=SETTINGS, scrubs=st.booleans()
-    )
+    @initialize(seed=SEEDS, standbys=st.sampled_from([3, 1]), sync_flush=st.sampled_from([True, False]), settings=SETTINGS, scrubs=SCRUBS)
     def start(self, seed, standbys, sync_flush, settings=None, scrubs=False):
         self.group = self.boot(
             seed, two_sites(seed, standbys=standbys, sync_flush=sync_flush, kinds=(DAMAGE,) * scrubs, **(settings or {}))

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, consumes, initialize, precondition, rule
 
 from property.machine import SEEDS, SimulatedMachine, among
-from property.settings import HARMS, LASTING, SETTINGS, WHENS
+from property.settings import HARMS, LASTING, SCRUBS, SETTINGS, WHENS
 from trmq_lab.cluster import running
 from trmq_lab.manual_group import ManualGroup
 from trmq_lab.testbed.settings import scrubber_keys
@@ -74,7 +74,7 @@ class SyncMaster(SimulatedMachine):
         consumer=st.booleans(),
         settings=SETTINGS,
         lasting=LASTING,
-        scrubs=st.booleans(),
+        scrubs=SCRUBS,
     )
     def start(self, seed, quorum, flush, window, consumer, settings=None, lasting=None, scrubs=False):
         keys = QUORUMS[quorum] | (WINDOW if window else {}) | (settings or {}) | (scrubber_keys(seed) if scrubs else {})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from itertools import product
 from typing import Any
 
@@ -11,7 +12,7 @@ import trio
 from simulated.broker import secured
 from simulated.broker.harness import Client, send_header
 from trmq.common.record import decode_record
-from trmq.errors import TrmqError
+from trmq.errors import CorruptRecord, TrmqError
 from trmq.message import StoredMessage, encode_properties
 from trmq.remoting import RemotingClient
 from trmq.wire.bodies import encode_body
@@ -88,6 +89,8 @@ class Application:
         admin = await self.client()
         for name in (*TOPICS, "deleted"):
             await self.create_topic(name)
+        for number in range(ORDERS):
+            await self.order("" if number % 20 else KEYS[number * len(KEYS) // ORDERS])
         await self.done(Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, None, encode_body(SubscriptionGroupConfig("g", retry_max_times=5)))
         await self.done(Code.SET_MESSAGE_REQUEST_MODE, None, b'{"topic":"reborn","consumerGroup":"g","mode":"PULL"}')
         await self.done(Code.UPDATE_BROKER_CONFIG, None, b"fileReservedTime=100")
@@ -99,8 +102,6 @@ class Application:
         await self.send("delayed", "delayed-1", DELAY="1")
         await self.send("delayed", "timer", is_kept=False, TIMER_DELAY_SEC="80000")
         await self.done(Code.DELETE_TOPIC_IN_BROKER, DeleteTopic("reborn"))
-        for number in range(ORDERS):
-            await self.order("" if number % 20 else KEYS[number * len(KEYS) // ORDERS])
         await self.commit(COMMITTED - 2)
         await trio.sleep(12)
         await self._change_all()
@@ -156,11 +157,12 @@ class Application:
             await trio.sleep(0.25)
 
     def _served(self, node: str, body: bytes) -> list[StoredMessage]:
-        """Like Java's client, it compares no CRC."""
+        """Like Java's client, it compares no CRC, and drops the rest of an answer that it cannot decode."""
         found, at = [], 0
-        while at < len(body):
-            found.append(decode_record(body, at, check_crc=False))
-            at += found[-1].size
+        with suppress(CorruptRecord):
+            while at < len(body):
+                found.append(decode_record(body, at, check_crc=False))
+                at += found[-1].size
         self.servers.events += [content_served(_id_of(one), node, one) for one in found]
         return found
 

@@ -23,7 +23,7 @@ def a_repair_needs_no_proof(patch: Patch) -> None:
     wrap(patch, LogPatch, "write", lambda write, self, copy, is_same_log: write(self, copy, is_same_log=True))
 
 
-@bug("P-DMG-2", stories=("the_deletions_vanish",))
+@bug("P-DMG-2", stories=("the_users_vanish",))
 def a_start_trusts_its_tables(patch: Patch) -> None:
     patch.setattr(Inspection, "is_damaged", lambda self, path: False)
 

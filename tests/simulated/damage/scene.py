@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from simulated.broker import secured
-from simulated.damage.application import Application
+from simulated.damage.application import ORDERS, Application
 from simulated.damage.rows import CHANGES, Case
 from trmq.broker.membership.mending import mender
 from trmq.broker.tables import offset_changes, topics
@@ -27,7 +27,7 @@ from trmq_lab.testbed.plan import plan_of
 from trmq_lab.testbed.scripted import ScriptedFaults
 from trmq_specs import DAMAGE
 from trmq_specs.clause import Verdict
-from trmq_specs.damage import ApplicationLooked
+from trmq_specs.damage import ApplicationLooked, ContentSent
 from trmq_specs.elections import HEALS_S
 from trmq_specs.history import History
 
@@ -43,6 +43,7 @@ class Filled(NamedTuple):
     disks: dict[str, SimDisk]
     messages: dict[str, list[str]]
     meant: ApplicationLooked
+    sent: tuple[ContentSent, ...]
 
 
 def run(main: Callable[[], Awaitable[T]], seed: object) -> T:
@@ -67,7 +68,8 @@ def filled(mode: str) -> Filled:
             meant = await application.meant()
             seen = await application.look(bed.masters()[0])
             assert (seen.messages, seen.offsets) == (meant.messages, meant.offsets)
-        return Filled(trio.current_time(), {node: bed.disk_of(node) for node in bed.nodes}, application.messages, meant)
+        disks = {node: bed.disk_of(node) for node in bed.nodes}
+        return Filled(trio.current_time(), disks, application.messages, meant, tuple(bed.history().all(ContentSent)))
 
     return run(main, 0)
 
@@ -83,6 +85,7 @@ class Scene:
         clients.sign_with(secured.ROOT)
         self.faults = ScriptedFaults(bed, clients)
         self._meant = start.meant
+        self.servers.events += start.sent
 
     def node_in(self, role: str) -> str:
         master = self.servers.masters()[0]
@@ -187,3 +190,4 @@ def check(case: Case, seed: int) -> None:
     verdict = Verdict().judge(play(case, seed), DAMAGE)
     assert not verdict.violations, [(id, witness) for id, witness, _ in verdict.violations]
     assert set(verdict.witnesses) == set(DAMAGE)
+    assert verdict.witnesses["P-DMG-1"] > ORDERS

@@ -50,13 +50,13 @@ def the_only_copy_has_diverged(_seed: str, _patient: bool) -> Iterator[History]:
         async with scene(start, "sync-pair", 0) as made:
             servers = made.servers
             master = made.node_in("master")
-            base, at = divmod(next(one.phy_offset for one in servers.log(master).records() if one.id == "order-20"), SEGMENT)
+            base, at = divmod(next(one.phy_offset for one in servers.log(master).records() if one.id == "order-41"), SEGMENT)
             base *= SEGMENT
             segment = f"commitlog/{segment_name(base)}"
             diverge(servers, made.node_in("slave"), base)
             for node, broker in servers.serving.items():
                 made.bed.disk_of(node).lose(checksum_path(base))
-                broker.store.log.checked.saved.forget()
+                broker.store.log.checked.saved.forget(base)
             made.bed.disk_of(master).flip(segment, at + CRC_AT)
             servers.events += [FileDamaged(master, path, "flip", trio.current_time(), False) for path in (segment, checksum_path(base))]
             await made.look(master)
@@ -69,6 +69,6 @@ SCENARIOS: dict[str, Callable[[str, bool], Iterator[History]]] = {
     "a_consumer_meets_a_flipped_bit": partial(of_the_matrix, "middle of commitlog/*, flip, running, master, sync-pair", True),
     "nobody_reads_a_flipped_bit": partial(of_the_matrix, "middle of commitlog/*, flip, running, slave, controller", False),
     "the_oldest_segment_vanishes": partial(of_the_matrix, "first of commitlog/*, remove, stopped, master, sync-pair", False),
-    "the_deletions_vanish": partial(of_the_matrix, "trmq/deleted-topics.json, remove, stopped, master, sync-pair", True),
+    "the_users_vanish": partial(of_the_matrix, "trmq/users.json, remove, stopped, master, sync-pair", True),
     "the_only_copy_has_diverged": the_only_copy_has_diverged,
 }

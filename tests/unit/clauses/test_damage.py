@@ -13,7 +13,7 @@ def damaged(node="a0", path=SEGMENT, *, has_copy=True):
 
 
 def altered(*faults, body=1):
-    return [ContentSent("m", 1, 1), damaged(), *faults, ContentServed("a0", "m", body, 2)]
+    return [ContentSent("m", 1, frozenset({"EUR-1"})), damaged(), *faults, ContentServed("a0", "m", body, frozenset({"EUR-2"}))]
 
 
 def looked(node, ids=("m",), offset=5):
