@@ -46,13 +46,12 @@ class ElectingGroup(SimulatedMachine):
         "Logs with the same epoch are equal": ("P-EL-3",),
     }
     IN_THE_END = {
-        "What was acknowledged or read survives the failovers": ("P-EL-4", "P-EL-5"),
+        "What was acknowledged or read survives the failovers, unaltered": ("P-EL-4", "P-EL-5", "P-DMG-1"),
         "Topics, offsets and locks survive them too": ("P-EL-12", "P-LCK-4"),
         "With the broker's window, a retry is stored once, also at the next master": ("P-ONCE-1",),
-        "The group heals without an operator": ("P-EL-10",),
+        "The group heals without an operator, and mends damaged files": ("P-EL-10", "P-DMG-3"),
         "Consumers get every message": ("P-EL-11", "P-HEAL-1", "P-HEAL-2"),
         "Two brokers serve while the third stays dead, cut off, paused or slow": ("P-EL-18",),
-        "Damaged files alter no message, and are mended without an operator": ("P-DMG-1", "P-DMG-3"),
     }
     CLAUSES = story.CLAUSES  # all clauses about elections judge the whole run too
 

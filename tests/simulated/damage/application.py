@@ -22,7 +22,7 @@ from trmq.wire.codes import RequestCode as Code
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.headers.admin import CreateTopic, DeleteTopic, GetSubscriptionGroupConfig, GetTopicConfig
-from trmq.wire.headers.pull import QueryConsumerOffset, QueryMessage, UpdateConsumerOffset
+from trmq.wire.headers.pull import GetMaxOffset, QueryConsumerOffset, QueryMessage, UpdateConsumerOffset
 from trmq.wire.retention import PurgeTopic
 from trmq_lab.group_clients.content import content_sent, content_served
 from trmq_lab.taps.network_tap import PORT
@@ -37,6 +37,8 @@ TOPICS = ("orders", "purged", "reborn", "delayed")
 KEYS = ("first", "middle", "last")
 """Each is the key of some orders in one third of the log."""
 COMMITTED = 12
+USERS = ("shop", "fired")
+"""The second is deleted."""
 ENTRIES: dict[str, tuple[Code, Any]] = {
     **{f"topic {name}": (Code.GET_TOPIC_CONFIG, GetTopicConfig(name)) for name in (*TOPICS, "static", "deleted", "late")},
     "group": (Code.GET_SUBSCRIPTIONGROUP_CONFIG, GetSubscriptionGroupConfig("g")),
@@ -53,11 +55,12 @@ class Application:
         self.servers = servers
         self.messages = {name: list((messages or {}).get(name, ())) for name in (*TOPICS, *KEYS)}
         self.committed = COMMITTED
-        self._remoting = RemotingClient(servers.world.host("client", "10.0.9.1"), servers.nursery, credentials=secured.ROOT)
+        host = servers.world.host("client", "10.0.9.1")
+        self._remoting = {name: RemotingClient(host, servers.nursery, credentials=secured.user(name)) for name in ("root", *USERS)}
 
-    async def client(self, node: str = "") -> Client:
+    async def client(self, node: str = "", user: str = "root") -> Client:
         """A connection to this broker, or to the master."""
-        return Client(await self._remoting.connection((self.servers.ips[node or self.servers.masters()[0]], PORT)), [], "client")
+        return Client(await self._remoting[user].connection((self.servers.ips[node or self.servers.masters()[0]], PORT)), [], "client")
 
     async def done(self, code: Code, fields: Any = None, body: bytes = b"") -> None:
         answer = await (await self.client()).ask(code, fields, body)
@@ -94,9 +97,9 @@ class Application:
         await self.done(Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, None, encode_body(SubscriptionGroupConfig("g", retry_max_times=5)))
         await self.done(Code.SET_MESSAGE_REQUEST_MODE, None, b'{"topic":"reborn","consumerGroup":"g","mode":"PULL"}')
         await self.done(Code.UPDATE_BROKER_CONFIG, None, b"fileReservedTime=100")
-        for name in ("shop", "fired"):
+        for name in USERS:
             assert (await secured.create(admin, name)).code == OK
-            assert (await secured.grant(admin, name, "Topic:orders", "Pub")).code == OK
+            assert (await secured.grant(admin, name, "Topic:orders", "Pub Sub")).code == OK
         for name in ("purged", "reborn", "deleted"):
             await self.send(name, f"old-{name}", is_kept=False)
         await self.send("delayed", "delayed-1", DELAY="1")
@@ -140,15 +143,15 @@ class Application:
         offsets = (("g", int(answer.ext["offset"])),) if answer.code == OK else ()
         return ApplicationLooked(node, tuple(messages), offsets, await self._entries(node))
 
-    async def _ask(self, node: str, code: Code, fields: Any) -> Command:
-        return await self._insist(node, lambda client: client.ask(code, fields))
+    async def _ask(self, node: str, code: Code, fields: Any, user: str = "root") -> Command:
+        return await self._insist(node, lambda client: client.ask(code, fields), user)
 
-    async def _insist(self, node: str, ask: Any) -> Command:
+    async def _insist(self, node: str, ask: Any, user: str = "root") -> Command:
         """Repeat a request after an error, as a client does. A broker may be changing its role, or waiting for a repair."""
         deadline = trio.current_time() + MENDS_S
         while True:
             try:
-                answer = await ask(await self.client(node))
+                answer = await ask(await self.client(node, user))
                 if answer.code not in RETRIED or trio.current_time() > deadline:
                     return answer
             except TrmqError:
@@ -186,6 +189,8 @@ class Application:
         for name, request in ENTRIES.items():
             answer = await self._ask(node, *request)
             found[name] = f"{answer.code} {bytes(answer.body).decode()}"
+        for user in USERS:
+            found[f"the answer to {user}"] = str((await self._ask(node, Code.GET_MAX_OFFSET, GetMaxOffset("orders", 0), user)).code)
         config = bytes((await self._ask(node, Code.GET_BROKER_CONFIG, None)).body).decode()
         found["setting"] = " ".join(re.findall(r"(?m)^fileReservedTime=.*", config))
         return tuple(found.items())

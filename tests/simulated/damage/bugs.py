@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from trmq.broker.tables.inspection import Inspection
-
 from support.patching import nothing, wrap
 from support.seeded import Patch, bug
 from trmq.broker.membership.mending.members import Copy, Members
+from trmq.broker.tables.inspection import Inspection
 from trmq.log.commitlog.checked import CheckedLog
 from trmq.log.mending import lost_files
 from trmq.log.mending.patch import Patch as LogPatch
@@ -23,7 +22,7 @@ def a_repair_needs_no_proof(patch: Patch) -> None:
     wrap(patch, LogPatch, "write", lambda write, self, copy, is_same_log: write(self, copy, is_same_log=True))
 
 
-@bug("P-DMG-2", stories=("the_users_vanish",))
+@bug("P-DMG-2", stories=("a_digit_of_a_user_changes",))
 def a_start_trusts_its_tables(patch: Patch) -> None:
     patch.setattr(Inspection, "is_damaged", lambda self, path: False)
 

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from simulated.broker import secured
-from simulated.damage.application import ORDERS, Application
+from simulated.damage.application import ORDERS, USERS, Application
 from simulated.damage.rows import CHANGES, Case
 from trmq.broker.membership.mending import mender
 from trmq.broker.tables import offset_changes, topics
@@ -67,6 +67,7 @@ def filled(mode: str) -> Filled:
             await trio.sleep(11)
             meant = await application.meant()
             seen = await application.look(bed.masters()[0])
+            assert [dict(meant.entries)[f"the answer to {user}"] for user in USERS] == ["0", str(secured.DENIED)]
             assert (seen.messages, seen.offsets) == (meant.messages, meant.offsets)
         disks = {node: bed.disk_of(node) for node in bed.nodes}
         return Filled(trio.current_time(), disks, application.messages, meant, tuple(bed.history().all(ContentSent)))

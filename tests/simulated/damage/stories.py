@@ -69,6 +69,6 @@ SCENARIOS: dict[str, Callable[[str, bool], Iterator[History]]] = {
     "a_consumer_meets_a_flipped_bit": partial(of_the_matrix, "middle of commitlog/*, flip, running, master, sync-pair", True),
     "nobody_reads_a_flipped_bit": partial(of_the_matrix, "middle of commitlog/*, flip, running, slave, controller", False),
     "the_oldest_segment_vanishes": partial(of_the_matrix, "first of commitlog/*, remove, stopped, master, sync-pair", False),
-    "the_users_vanish": partial(of_the_matrix, "trmq/users.json, remove, stopped, master, sync-pair", True),
+    "a_digit_of_a_user_changes": partial(of_the_matrix, "trmq/users.json, flip, stopped, master, sync-pair", True),
     "the_only_copy_has_diverged": the_only_copy_has_diverged,
 }
