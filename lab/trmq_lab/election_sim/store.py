@@ -112,6 +112,9 @@ class MemoryLog:
 
     record = read
 
+    def end_of_placeholders(self, _start: int, _end: int) -> None:
+        """No record of this log is ever given up."""
+
     def run(self, at: int, size: int) -> memoryview:
         return memoryview(self.data)[at : at + size]
 

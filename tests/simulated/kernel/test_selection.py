@@ -125,7 +125,8 @@ class Shelf(StoreReader):
                 raise Unreadable(f"{size} bytes at {phy}")
             return memoryview(data)[phy : phy + size]
 
-        self.log: Any = SimpleNamespace(min_phy=min_phy, max_phy=len(data), blocks=Blocks(read, 1 << 30))
+        unchecked = SimpleNamespace(are_sound=lambda data, starts, sizes: True)
+        self.log: Any = SimpleNamespace(min_phy=min_phy, max_phy=len(data), blocks=Blocks(read, unchecked, 1 << 30))
         self.spacings = {}
         self.units = units
 

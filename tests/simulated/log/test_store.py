@@ -296,6 +296,7 @@ async def test_a_message_whose_topic_goes_before_its_commit_leaves_no_queue(auto
         assert everything(service) == {("A", 0): [b"new0"]}
     async with serving(machine, WIDE) as service:
         assert everything(service) == {("A", 0): [b"new0"]}
+        assert not service.store.indexes.repair.report.found
         assert put(service, "A", 0, b"new1").queue_offset == 1
 
 

@@ -83,7 +83,7 @@ async def test_each_record_is_read_once_and_a_slow_count_is_not_passed_off_as_wh
 ) -> None:
     reads: list[object] = []
 
-    async def slowly(disk: Any, read: Any) -> Any:
+    async def slowly(disk: Any, read: Any, *, is_patient: bool) -> Any:
         reads.append(read)
         await trio.sleep(waiting.LIST_S / 10)
         return read()

@@ -165,7 +165,7 @@ async def a_segment_whose_beginning_cannot_be_read() -> None:
 
 
 async def a_delayed_message_for_a_queue_that_was_cut() -> None:
-    """The broker stops, and delivers the message when the queue is repaired."""
+    """The broker builds the queue again, and delivers the message."""
     world = World(7)
     async with running(world) as lab:
         client = await lab.client()
@@ -173,12 +173,8 @@ async def a_delayed_message_for_a_queue_that_was_cut() -> None:
             assert (await client.send("T", b"x", delay)).code == 0
     path = "consumequeue/T/0/" + segment_name(0)
     world.host("broker").disk.rot(path, 20, bytes(20))
-    await does_not_serve(world, "consumequeue/T/0.* remove")
-    world.host("broker").disk.remove(path)
-    for folder in ("consumequeue/T/0", "consumequeue/T"):
-        world.host("broker").disk.remove(folder)
     async with running(world) as lab:
-        await trio.sleep(1)
+        await trio.sleep(30)
         assert bodies(await (await lab.client()).pull("T")) == [b"x"] * 3
 
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 
+import pytest
+
 from trmq.broker.service import Broker
 from trmq.broker.services.write.put_hooks import PutRequest
 from trmq.client.values.messages import Received
+from trmq.log.commitlog.checked import CheckedLog
 from trmq.message import MessageQueue, encode_host
 
 SENT, DAMAGED = 7, 2
@@ -52,3 +55,9 @@ QUEUE = MessageQueue("T", "b", 0)
 
 def message(offset: int, size: int = 100) -> Received:
     return Received(QUEUE, offset, 0, b"x", b"", 0, 0, 0, b"\0" * 8, 0, b"\0" * 8, 0, size)
+
+
+def serve_unchecked(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the brokers serve damaged records, as Apache's and those of earlier releases do."""
+    monkeypatch.setattr(CheckedLog, "are_sound", lambda self, data, starts, sizes: True)
+    monkeypatch.setattr(CheckedLog, "sound_end", lambda self, data, phy, strictly=False: phy + len(data))

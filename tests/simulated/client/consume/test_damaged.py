@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import trmq
-from simulated.client.consume.records import DAMAGED, DAMAGES, SENT
+from simulated.client.consume.records import DAMAGED, DAMAGES, SENT, serve_unchecked
 from trmq.message import MessageQueue
 from trmq.sim.determinism import run_seeded
 from trmq_lab.clients import TOPIC
@@ -16,6 +16,11 @@ from trmq_lab.cluster import Cluster, running
 from trmq_specs.history import MessageDelivered, OffsetCommitted
 
 QUEUE = MessageQueue(TOPIC, "a", 0)
+
+
+@pytest.fixture(autouse=True)
+def brokers_check_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    serve_unchecked(monkeypatch)
 
 
 def damage(lab: Cluster, node: str, change: Callable[[bytes], bytes]) -> str:

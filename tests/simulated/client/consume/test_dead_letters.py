@@ -10,7 +10,7 @@ import trio.testing
 
 import trmq
 from simulated.broker.secured import ROOT, SECURED, user
-from simulated.client.consume.records import DAMAGES
+from simulated.client.consume.records import DAMAGES, serve_unchecked
 from simulated.client.lab import running
 from trmq.client.admin.dead_letters import NOT_INDEXED, DeadLetters, Outcome, Resent
 from trmq.client.core.instance import Instance
@@ -139,7 +139,10 @@ async def test_each_failure_has_its_reason_and_stops_nothing(autojump_clock: tri
 
 
 @pytest.mark.parametrize("name", DAMAGES)
-async def test_a_damaged_dead_letter_is_reported_after_all_others(autojump_clock: trio.testing.MockClock, name: str) -> None:
+async def test_a_damaged_dead_letter_is_reported_after_all_others(
+    autojump_clock: trio.testing.MockClock, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    serve_unchecked(monkeypatch)
     async with running() as lab, lab.connect() as mq, mq.producer() as producer:
         await mq.admin.create_topic("%DLQ%G", queues=1)
         sent = [await producer.send("%DLQ%G", b"body %d" % number) for number in range(5)]

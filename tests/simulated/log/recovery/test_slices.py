@@ -47,6 +47,7 @@ def lose(machine: Machine, *folders: str) -> None:
 async def whole(machine: Machine, sent: dict[tuple[str, int], list[bytes]]) -> None:
     async with serving(machine) as service:
         assert everything(service) == sent
+        assert not service.store.indexes.repair.report.found, "recovery has left no queue for the repair"
         for number in range(45):
             assert len(service.store.query(QUEUES[number % 3][0], f"k{number}", 9, 0, 1 << 60)[0]) == 1, f"k{number}"
 

@@ -30,7 +30,7 @@ from trmq.broker.tables import deletion, offsets, topics
 from trmq.broker.tables.log.change_reader import ChangeReader
 from trmq.broker.tables.metadata import Metadata
 from trmq.broker.tables.table import Table, Tables
-from trmq.errors import ConnectionLost, RemoteProtocolError, TrmqError
+from trmq.errors import ConnectionLost, DiskFailed, RemoteProtocolError, TrmqError
 from trmq.remoting import Answer, Job
 from trmq.replica.slave import Slave
 from trmq.runtime.signals import Signal
@@ -262,6 +262,8 @@ class TableFollower:
                     with trio.CancelScope() as followed.scope:
                         await self._bring_up_to_date(followed)
                         attempt.has_succeeded = True
+            except DiskFailed:
+                raise
             except (TrmqError, OSError) as error:
                 logger.info("%s was not copied from %s: %s", table.path, self._source.master, error)
                 followed.needs_copy = True

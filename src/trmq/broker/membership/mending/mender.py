@@ -51,6 +51,8 @@ FIRST_PASS_S = 5.0
 """The scrubber leaves the disk to the start for this long."""
 NAMING_S = 1.0
 """The readers of a place without a copy wait at most this long while its messages are looked up."""
+FORGET_S = 24 * 3600.0
+"""A member that is neither linked nor registered for this long no longer counts as one that may have a copy."""
 NOTE_S = 300.0
 """A long pass saves its position at this interval."""
 
@@ -66,9 +68,11 @@ class Mender:
         self._saved = read_note(self._log.disk)
         self._saving = trio.Lock()
         self._found = Signal()
+        self._new_link = Signal()
         self._repair: LogRepair | None = None
         self._members: Members | None = None
         self._addresses = self._saved.members
+        self._seen_at: dict[str, float] = {}
         self._repairing = trio.Lock()
         self._start_port = StartPort(partial(serve, self._broker, self._log, self._epochs))
         opened.mending.value = self
@@ -91,7 +95,7 @@ class Mender:
                     self._found.set()
 
                 damage.on_change = changed
-                self._opened.store_service.cleaner.on_round = self._look_for_lost_files
+                self._opened.store_service.cleaner.on_round = self._look_around
                 recall_places(self._log, self._saved)
                 changed()
                 async with trio.open_nursery() as nursery:
@@ -133,6 +137,7 @@ class Mender:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._scrub_small_files, check_small_files)
+                nursery.start_soon(self._keep_members)
                 while True:
                     if self._broker.config.scrub_bytes_per_second:
                         await self._scrub_log()
@@ -143,7 +148,6 @@ class Mender:
     async def _scrub_small_files(self, check: Callable[[], Awaitable[None]]) -> None:
         """Check the tables and the files of the membership after each pause. A pass through the log may take days."""
         while True:
-            await self._remember_members()
             if self._broker.config.scrub_bytes_per_second:
                 await check()
             await trio.sleep(self._broker.config.scrub_pause_ms / 1000)
@@ -187,12 +191,27 @@ class Mender:
         failover = self._opened.failover
         return EpochList() if failover is None else failover.epochs
 
+    async def _keep_members(self) -> None:
+        """Save the members' addresses after each pause of the scrubber, and soon after a link to one has changed."""
+        while True:
+            await self._remember_members()
+            with trio.move_on_after(self._broker.config.scrub_pause_ms / 1000):
+                await self._new_link.wait()
+
+    def _look_around(self) -> None:
+        """Notice lost files and new members. The cleaner calls this in each round, so an idle broker needs no further timer."""
+        self._look_for_lost_files()
+        if not self._seen_at.keys() >= set(self._linked()):
+            self._new_link.set()
+
     async def _remember_members(self) -> None:
-        """Save the addresses of the other members. A former one stays until the group has as many members without it."""
+        """Save the addresses of the other members. A former one stays until the group has as many without it, or for `FORGET_S`."""
         if self._members is not None and has_members(self._broker):
             present = await self._members.addresses()
-            count = max(len(present), len(self._addresses))
-            self._addresses = tuple(dict.fromkeys([*present, *self._addresses]))[:count]
+            now = trio.current_time()
+            self._seen_at = {address: self._seen_at.get(address, now) for address in self._addresses} | dict.fromkeys(present, now)
+            former = [address for address in self._addresses if now < self._seen_at[address] + FORGET_S]
+            self._addresses = tuple(dict.fromkeys([*present, *former]))[: max(len(present), len(former))]
             await self.save()
 
     def _linked(self) -> list[str]:

@@ -20,6 +20,7 @@ import trio
 from trmq.broker.membership.failover import vote
 from trmq.broker.membership.mending.at_start import member_client
 from trmq.broker.serving.server.waiting_port import serve_while_waiting
+from trmq.broker.serving.server.waiting_tables import tables_below
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.process import BrokerProcess
 from trmq.broker.tables import mappings, offsets, topics
@@ -239,6 +240,9 @@ async def _wait_for_tables(
     """
     config = broker.config
     remembered = read_note(broker.host.disk).members
+    is_new_slave = broker.is_slave and not group_file.has_had_slaves(broker.host.disk)
+    log_start = min((int(name) for name in broker.host.disk.names(config.commit_log_folder) if name.isdecimal()), default=0)
+    needed = min(log_start, tables_below(broker))
     is_waiting = trio.Event()
     told = ""
 
@@ -250,7 +254,11 @@ async def _wait_for_tables(
     async with member_client(broker, offer_tables) as client:
         while supplied is None:
             problem = "no other broker of the group answers"
-            for source in await find_sources(client, config, remembered, broker.public_address):
+            for source in await find_sources(client, config, remembered, broker.public_address, is_new_slave=is_new_slave):
+                # A slave that was away for longer than the retention lacks changes whose records this log no longer has.
+                if not source.is_master and max(source.log_end, source.tables_below) < needed and not set(paths) <= set(PROGRESS):
+                    problem = f"the tables at {source.address} are older than the start of this log"
+                    continue
                 try:
                     texts = await fetch_files(client, config, source, paths)
                 except (TrmqError, OSError) as error:

@@ -55,20 +55,23 @@ class Source(NamedTuple):
     address: str
 
 
-async def find_sources(client: RemotingClient, config: BrokerConfig, known: Sequence[str], own: str) -> list[Source]:
+async def find_sources(
+    client: RemotingClient, config: BrokerConfig, known: Sequence[str], own: str, *, is_new_slave: bool = False
+) -> list[Source]:
     """The other brokers of the group that have its tables, the best first.
 
-    `known` has addresses besides those at the name servers. `own` is this broker's address.
+    `known` has addresses besides those at the name servers. `own` is this broker's address. A slave that has never joined also
+    takes the tables of a master that has never had a slave.
     """
     configured = [client_address(config.ha_master_address)] if config.ha_master_address else []
     sources = []
     for address in dict.fromkeys((*await member_addresses(client, config), *known, *configured)):
-        if address != own and (source := await _as_source(client, config, address)) is not None:
+        if address != own and (source := await _as_source(client, config, address, is_new_slave=is_new_slave)) is not None:
             sources.append(source)
     return sorted(sources, reverse=True)
 
 
-async def _as_source(client: RemotingClient, config: BrokerConfig, address: str) -> Source | None:
+async def _as_source(client: RemotingClient, config: BrokerConfig, address: str, *, is_new_slave: bool) -> Source | None:
     """Describe the broker at an address. None unless it belongs to this group, and has the group's tables."""
     runtime = await runtime_of(client, address)
     if not runtime:
@@ -85,6 +88,8 @@ async def _as_source(client: RemotingClient, config: BrokerConfig, address: str)
     is_master = described.get("brokerId") == "0"
     # Apache's brokers and earlier releases name no offset. Their masters have all changes, and their empty slaves have no tables yet.
     below = runtime.get(TABLES_BELOW, end if is_master else "0" if int(end) else "")
+    if is_new_slave and is_master and not below:
+        below = end
     if not below.isdecimal():
         return None
     return Source(is_running=True, is_master=is_master, log_end=int(end), tables_below=int(below), address=address)

@@ -32,7 +32,7 @@ def table_file(broker: BrokerProcess, command: Command) -> bytes:
         raise RemoteProtocolError("it has never had the group's tables", ResponseCode.SERVICE_NOT_AVAILABLE)
     path = command.ext.get("path", "")
     text = _sound_text(found, path) if path else b""
-    return encode_response(command, ResponseCode.SUCCESS, {TABLES_BELOW: str(_tables_below(broker))}, body=text)
+    return encode_response(command, ResponseCode.SUCCESS, {TABLES_BELOW: str(tables_below(broker))}, body=text)
 
 
 def _sound_text(found: Inspection, path: str) -> bytes:
@@ -46,7 +46,7 @@ def _sound_text(found: Inspection, path: str) -> bytes:
         raise RemoteProtocolError(f"it cannot read its own {path}", ResponseCode.SERVICE_NOT_AVAILABLE) from None
 
 
-def _tables_below(broker: BrokerProcess) -> int:
+def tables_below(broker: BrokerProcess) -> int:
     """The log offset below which all files have each change. 0 if that is unknown."""
     content = read_file(broker.host.disk, TABLES_POSITION)
     position = int(content) if content is not None and state_of(content) is State.SOUND else 0
