@@ -102,7 +102,7 @@ def a_query_reads_all_in_one_step(patch: Patch) -> None:
     patch.setattr(reader, "CANDIDATES_MAX", 1 << 30)
 
 
-@bug(tests=[f"{SLICES}::test_a_start_can_be_given_up_anywhere[lost0]"])
+@bug(tests=[f"{SLICES}::test_a_start_can_be_given_up_anywhere[lost4]"])
 def indexes_are_written_while_the_marks_call_them_whole(patch: Patch) -> None:
     patch.setattr(Slices, "rebuilds", lambda self, index_from: None)
 

@@ -52,7 +52,16 @@ async def whole(machine: Machine, sent: dict[tuple[str, int], list[bytes]]) -> N
             assert len(service.store.query(QUEUES[number % 3][0], f"k{number}", 9, 0, 1 << 60)[0]) == 1, f"k{number}"
 
 
-@pytest.mark.parametrize("lost", [("consumequeue/",), ("index/",), ("consumequeue/A/", "consumequeue/A"), ("consumequeue/", "index/")])
+@pytest.mark.parametrize(
+    "lost",
+    [
+        ("consumequeue/",),
+        ("index/",),
+        ("consumequeue/A/", "consumequeue/A"),
+        ("consumequeue/", "index/"),
+        ("consumequeue/", "trmq/queue-ledger"),
+    ],
+)
 async def test_a_start_can_be_given_up_anywhere(lost: tuple[str, ...], autojump_clock: MockClock) -> None:
     machine = Machine()
     sent = await fill(machine)
