@@ -41,7 +41,7 @@ def test_the_rows_cover_each_file_that_a_broker_has(mode, when, role):
     rows = [row for row in ROWS if row.is_in(when, role, mode)]
     without_file = [row.name for row in rows if not row.files(paths)]
     without_row = sorted(set(paths).difference(*(row.matches(paths) for row in rows)))
-    assert not (without_file or without_row), f"rows without a file: {without_file}; files without a row: {without_row}"
+    assert (without_file, without_row) == ([], [])
 
 
 @checks(*DAMAGE)
