@@ -15,6 +15,7 @@ import trio
 from trmq.errors import CorruptRecord, DiskFull, LogError
 from trmq.host import Disk, NotInMemory, WouldBlock
 from trmq.log.base.damage import Damaged
+from trmq.log.base.index_files import CorruptIndex
 
 T = TypeVar("T")
 LOADS_MAX = 64
@@ -31,7 +32,7 @@ class Unfinished(NotInMemory):
         self._step = step
 
     async def load(self, disk: Disk) -> None:
-        with suppress(Damaged, DiskFull, CorruptRecord):  # the next read meets the same error
+        with suppress(Damaged, DiskFull, CorruptIndex, CorruptRecord):  # the next read meets the same error
             await trio.lowlevel.checkpoint()
             while not await loaded(disk, self._step, is_patient=False):
                 await trio.lowlevel.checkpoint()

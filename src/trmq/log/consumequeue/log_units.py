@@ -28,8 +28,11 @@ class LogUnits:
         self.log = log
         self._levels_ms = levels_ms
 
-    def confirms(self, key: Key, offset: int, unit: tuple[int, int, int]) -> bool:
-        """Whether the unit points to the record with this topic, queue id and queue offset, and has its size and tags code."""
+    def confirms(self, key: Key, offset: int, unit: tuple[int, int, int], *, exactly: bool = False) -> bool:
+        """Whether the unit points to the record with this topic, queue id and queue offset, and has its size and tags code.
+
+        Without `exactly`, a tags code that Apache or other delay levels would give is right too.
+        """
         phy, size, code = unit
         segment = self.log.segment_at(phy)
         if segment is None or not 0 < size <= RECORD_BYTES_MAX:
@@ -40,6 +43,8 @@ class LogUnits:
         count, own_code = self._count_and_code(record)
         if not 0 <= offset - record.queue_offset < count:
             return False
+        if exactly:
+            return code == own_code
         if code == own_code or code < EXTENSION_BELOW:
             return True
         # The delay levels may have changed since. And Apache gives a timer the hash of its tag.

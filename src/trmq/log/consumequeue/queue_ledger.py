@@ -62,7 +62,6 @@ class QueueLedger:
     def __init__(self, disk: Disk) -> None:
         self.rows: dict[Key, QueueRow] = {}
         self.index_files: IndexSpans = {}
-        self.was_valid = False
         self._disk = disk
         self._incarnation: int | None = None
         self._mark = _INCOMPLETE
@@ -82,7 +81,6 @@ class QueueLedger:
         if last is None or last.incarnation not in (incarnation, incarnation + 1) or last.mark < durable:
             self._size = self._written_rows = 0
             return
-        self.was_valid = True
         self._incarnation = last.incarnation
         self._mark = durable
         self.index_files = last.index_files

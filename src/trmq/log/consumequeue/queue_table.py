@@ -18,7 +18,7 @@ from trmq.log.base.index_files import OPEN_FILES_MAX, UNIT, UNIT_SIZE, CorruptIn
 from trmq.log.consumequeue.queue_ends import Ends
 from trmq.log.consumequeue.queue_index import UNITS_PER_FILE, QueueIndex
 from trmq.log.consumequeue.queue_ledger import ROWS_A_STEP, IndexSpans, QueueLedger, QueueRow
-from trmq.log.consumequeue.queue_repair import QueueRepair
+from trmq.log.consumequeue.queue_repair import LIGHT_PREFIX, QueueRepair
 from trmq.log.consumequeue.queue_writer import QUEUES_A_STEP, QueueWriter
 from trmq.log.consumequeue.topic_folders import TopicFolders
 
@@ -70,6 +70,8 @@ class QueueIndexSet:
         """Checks a queue when it is opened, if it has no row in the ledger: see `end_check`."""
         self.closed_below = 1 << 63
         """No unopened queue has a record from this log offset on. Recovery sets it."""
+        self.recovered_end = 1 << 63
+        """The log's end, once the scan of recovery has found it."""
         self.removed = 0
         """Grows whenever queues are removed, or a slave's queue begins again at a lower offset."""
         self._expected: dict[tuple[str, int], tuple[int, int]] = {}  # (min offset, max offset) of unopened queues at the last clean stop
@@ -110,7 +112,7 @@ class QueueIndexSet:
             else:
                 self._compare(queue, row)
         except CorruptIndex as error:
-            if self.repair is None:
+            if self.repair is None or key[0].startswith(LIGHT_PREFIX):
                 raise CorruptIndex(f"queue {queue.folder}: {error}") from None
             self.repair.search_end(queue, row, str(error), self.closed_below, partial(self._hold_repaired, queue))
             return
@@ -159,6 +161,8 @@ class QueueIndexSet:
                 self._check_last_unit(queue)
         elif queue.max_offset < row.end or row.end_phy is None or not _ends_beyond(queue, row.end_phy):
             raise CorruptIndex(held)
+        else:  # garbage after the end may look like units
+            self._check_last_unit(queue)
 
     def _check_without_row(self, queue: QueueIndex) -> None:
         if self.check_end is not None:
@@ -167,7 +171,8 @@ class QueueIndexSet:
 
     def _check_last_unit(self, queue: QueueIndex) -> None:
         """Raise `CorruptIndex` if the last unit is wrong. The queue would take later records for ones that it has already."""
-        if self.repair is not None and not self.repair.has_sound_end(queue):
+        is_sound = queue.end_phy <= self.recovered_end if self.repair is None else self.repair.has_sound_end(queue)
+        if not is_sound:
             raise CorruptIndex(f"its last unit, {queue.max_offset - 1}, is damaged")
 
     def unknown(self) -> list[tuple[str, int]]:
@@ -244,12 +249,15 @@ class QueueIndexSet:
         self._changed[queue] = None
 
     def sound_units(self, queue: QueueIndex, block: int, end: int) -> bytes:
-        """See `Keeper`. During recovery the log cannot confirm a unit, so only a contradiction counts: it raises `CorruptIndex`."""
+        """See `Keeper`. During recovery the log cannot confirm a unit, so only a hole or a wrong order raises `CorruptIndex`.
+
+        A CRC that differs may be out of date. That is left to the repair of the open store.
+        """
         if self.repair is not None:
             return self.repair.sound_units(queue, block, end)
         units = queue.block(block)
         has_hole = valid_prefix(units) * UNIT_SIZE < len(units) and block >= queue.stored_from
-        if has_hole or (self.ledger.was_valid and queue.checks.sound_count(block, units) is None):
+        if has_hole or (queue.checks.sound_count(block, units) is None and not _ascend(units)):
             raise CorruptIndex(f"queue {queue.folder}: its units from queue offset {block} on are damaged")
         return units[: (end - block) * UNIT_SIZE]
 
@@ -260,7 +268,7 @@ class QueueIndexSet:
         if (row := self.ledger.rows.get(queue.key)) is None or end >= row.end:
             return
         self._unsaved[queue.key] = None
-        if end:
+        if end and row.end_phy is not None:
             # A truncation has lowered the checkpoint, so no start trusts the saved row.
             del self.ledger.rows[queue.key]
         else:
@@ -462,6 +470,12 @@ class QueueIndexSet:
         if self.repair is not None:
             self.repair.close()
         self.files.close()
+
+
+def _ascend(units: bytes) -> bool:
+    """Whether these units are in the order of the log, which a binary search needs."""
+    offsets = [unit[0] for unit in UNIT.iter_unpack(units)]
+    return offsets == sorted(offsets)
 
 
 def _ends_beyond(queue: QueueIndex, phy: int) -> bool:

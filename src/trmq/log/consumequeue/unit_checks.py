@@ -29,6 +29,12 @@ def check_prefix(folder: str) -> str:
     return hashlib.sha256(folder.encode()).hexdigest()[:16]
 
 
+def remove_checks(disk: Disk) -> None:
+    """Remove all check files, after another program has written the queues."""
+    for name in disk.names(FOLDER):
+        disk.remove(f"{FOLDER}/{name}")
+
+
 class UnitChecks:
     """The CRCs of the queue in `folder`. The methods name a block by the queue offset of its first unit."""
 
@@ -36,7 +42,7 @@ class UnitChecks:
 
     def __init__(self, disk: Disk, folder: str, units_per_file: int) -> None:
         self.prefixes: dict[int, tuple[int, int]] = {}
-        """For blocks that are known only in part: how many units are known, and their CRC."""
+        """For blocks that are known only in part, or whose CRC is 0: how many units are known, and their CRC."""
         self._disk = disk
         self._folder = folder
         self._per_file = units_per_file
@@ -101,6 +107,8 @@ class UnitChecks:
                 self.prefixes[block] = offset - block, crc
             else:
                 self.prefixes.pop(block, None)
+                if not crc:  # in the file it means "unknown"
+                    self.prefixes[block] = BLOCK_UNITS, 0
                 crcs += crc.to_bytes(_CRC_SIZE)
                 block = offset
         if crcs:

@@ -23,6 +23,7 @@ from trmq.errors import ConfigError, DiskFull
 from trmq.host import Disk, Host
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.config import StoreConfig
+from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.base.retention import DiskVerdict, Pressure, count_expired, deletable, pressure
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
@@ -330,8 +331,8 @@ class Cleaner:
         the event loop on the disk."""
         store = self._store
         async for key in paced(queues):
-            with suppress(*UNUSABLE):  # pulls skip the expired units anyway
-                await loaded(store.disk, partial(store.indexes.correct_min, *key))
+            with suppress(Damaged, *UNUSABLE):  # pulls skip the expired units anyway
+                await loaded(store.disk, partial(store.indexes.correct_min, *key), is_patient=False)
 
 
 async def _reuse_file(disk: Disk, spare: str, path: str, data: bytes) -> None:

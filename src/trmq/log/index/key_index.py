@@ -22,6 +22,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import closing, suppress
 from datetime import datetime, timedelta
 from functools import lru_cache
 from itertools import groupby, islice
@@ -29,11 +30,11 @@ from operator import itemgetter
 from typing import TypeAlias
 
 from trmq import kernel
-from trmq.errors import LogError, Unreadable
+from trmq.errors import DiskFull, LogError, Unreadable
 from trmq.host import Disk, File, NotInMemory
 from trmq.log.base.cold_reads import IndexDamaged
 from trmq.log.base.index_files import CorruptIndex, FileCache, ToSync
-from trmq.log.index.index_file import PACKED_KEY, IndexFile
+from trmq.log.index.index_file import HEADER_SIZE, PACKED_KEY, IndexFile
 from trmq.message import java_hash_extend
 
 logger = logging.getLogger("trmq.broker")
@@ -89,7 +90,7 @@ class KeyIndex:
         self.lacks_record: Callable[[int], bool] = lambda _phy: False
         """Whether no record begins at a log offset at which one should."""
         self._damaged: dict[str, str] = {}
-        """By path: the problem of each file that `close` removes, so that the next start builds it again."""
+        """By path: the problem of each file that `close` empties, so that the next start builds it again."""
         self._on_damage: Callable[[str, str], None] | None = None
         self._gathered: list[Indexed] = []
         """Records with few keys, collected for one put. It is empty while records are `waiting`."""
@@ -489,10 +490,16 @@ class KeyIndex:
             self._names_changed |= changed and not done
 
     def close(self) -> None:
-        """Close the handles without writing. Call `write_back` first. Damaged files are removed: the ledger tells the next start."""
+        """Close the handles without writing. Call `write_back` first.
+
+        Of a damaged file, only an invalid header is left, so that the next start builds it again. Without the file, only the ledger would
+        tell that start, and a full disk removes the ledger.
+        """
         self._cache.close()
-        for path in self._damaged:
-            self._disk.remove(path)
+        for path in [path for path in self.paths if path in self._damaged]:
+            with suppress(DiskFull), closing(self._disk.open(path)) as file:
+                file.truncate(HEADER_SIZE)
+                file.write_at(0, b"\xff" * HEADER_SIZE)
 
 
 def _weight(record: Indexed) -> int:

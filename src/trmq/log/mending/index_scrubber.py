@@ -14,7 +14,7 @@ from trmq.common.damage_report import DamageReport, Finding
 from trmq.errors import CorruptRecord, DiskFull, StoreMismatch, Unreadable
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.damage import Damaged
-from trmq.log.base.index_files import UNIT_SIZE, valid_prefix
+from trmq.log.base.index_files import UNIT_SIZE, CorruptIndex, valid_prefix
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.consumequeue.unit_checks import BLOCK_BYTES, BLOCK_UNITS, FOLDER, check_prefix
 from trmq.log.index.index_file import HEADER_SIZE, IndexFile
@@ -46,7 +46,7 @@ class IndexScrubber:
             await self._rest(0)
             if not self._is_on():
                 return
-            with suppress(Damaged, DiskFull, CorruptRecord, StoreMismatch):  # the queue's readers report these
+            with suppress(Damaged, DiskFull, CorruptIndex, CorruptRecord, StoreMismatch):  # the queue's readers report these
                 if (queue := await loaded(self._disk, partial(self._store.indexes.get, *key), is_patient=False)) is not None:
                     prefixes.add(check_prefix(queue.folder))
                     await self._check_queue(queue)

@@ -53,7 +53,8 @@ from trmq.log.consumequeue.queue_ends import Ends, distance, first_file, read_en
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.consumequeue.queue_repair import QueueRepair
 from trmq.log.consumequeue.queue_starts import Starts, read_starts
-from trmq.log.consumequeue.queue_table import QueueIndexSet
+from trmq.log.consumequeue.queue_table import UNKNOWN_END, QueueIndexSet
+from trmq.log.consumequeue.unit_checks import remove_checks
 from trmq.log.durability.checkpoint import ABORT_PATH, Checkpoints, Marks
 from trmq.log.durability.slices import Slices, Step
 from trmq.log.index.key_index import Indexed, KeyIndex
@@ -152,6 +153,8 @@ class Recovery(Slices):
     def steps(self) -> Generator[Step, None, Recovered]:
         """Run the recovery, and return its result. The caller carries out each `Step` before it takes the next: see `slices`."""
         self._load_log()
+        if self.foreign:
+            remove_checks(self.disk)
         self.indexes.load(clean=not (self.foreign and self.dirty_stop))
         if not self.foreign and self.log.segments:
             self.indexes.ledger.load(self.marks.incarnation, self.marks.queues, self.log.min_phy)
@@ -303,6 +306,7 @@ class Recovery(Slices):
         if self.ends_at is not None:
             yield from self.save_void()
             self._truncate_queues(scan.end)
+        self.indexes.recovered_end = scan.end
         yield from self._check_deleted()
         if self.broken:
             yield from self._rebuild(scan.end)
@@ -333,10 +337,12 @@ class Recovery(Slices):
         """Mark the queues as `broken` that the ledger has and the disk has not. Returns their ends."""
         rows = self.indexes.ledger.rows
         vanished = sorted(rows.keys() - self.indexes.closed)
-        deleted = {key for key in vanished if (rows[key].end_phy or 0) <= self.deleted.get(key[0], -1)}
+        # A row from `queue_ends` does not say where its last record is.
+        end_phys = {key: UNKNOWN_END if (phy := rows[key].end_phy) is None else phy for key in vanished}
+        deleted = {key for key in vanished if end_phys[key] <= self.deleted.get(key[0], -1)}
         ends = {key: rows[key].end for key in vanished if key not in deleted and rows[key].end}
         if queues_from > self.log.min_phy:
-            self.broken.update(key for key in ends if (rows[key].end_phy or 0) > self.log.min_phy)
+            self.broken.update(key for key in ends if end_phys[key] > self.log.min_phy)
         self.indexes.ledger.drop(deleted)
         return ends
 

@@ -9,7 +9,9 @@ import trio
 
 from simulated.broker.harness import BrokerRig, bodies, running
 from simulated.log.harms import Harm, cut, flip, remove, zero
+from trmq.broker.membership.roles.offset_fit import lower_offsets
 from trmq.errors import ConnectionLost
+from trmq.log.consumequeue.log_units import LogUnits
 from trmq.log.index.index_file import HEADER_SIZE
 from trmq.log.index.key_index import key_hash
 from trmq.sim.world import World
@@ -43,6 +45,34 @@ async def test_a_queue(harm: Harm, is_running: bool, autojump_clock: object) -> 
         assert bodies(await client.pull()) == [*SENT, b"3"]
         damage = lab.broker.damage
         assert (damage.found, damage.repaired, damage.findings) == (1, 1, {})
+
+
+@pytest.mark.parametrize("is_log_damaged", [False, True])
+async def test_offsets_are_compared_with_a_damaged_queue_in_steps(
+    is_log_damaged: bool, monkeypatch: pytest.MonkeyPatch, autojump_clock: object
+) -> None:
+    piece = LogUnits.piece
+    may_block: list[bool] = []
+
+    def noted(source: LogUnits, key: tuple[str, int], phy: int, end: int) -> object:
+        may_block.append(not source.log.disk.memory_only)
+        return piece(source, key, phy, end)
+
+    monkeypatch.setattr(LogUnits, "piece", noted)
+    async with running(world := World(7)) as lab:
+        await fill(lab)
+    disk = world.host("broker").disk
+    if is_log_damaged:
+        flip(f"commitlog/{0:020d}", int.from_bytes(disk.peek(QUEUE)[20:28]) + 5)(disk)
+    remove(QUEUE)(disk)
+    async with running(world) as lab:
+        broker = lab.broker
+        broker.offsets.table["T@g"] = {0: 9}
+        broker.offsets.log_end = 0
+        await lower_offsets(broker.store, broker.offsets, broker.metadata, trusted="none", is_slave=False)
+        assert broker.offsets.table["T@g"] == {0: 9 if is_log_damaged else 0}
+    assert may_block
+    assert not any(may_block)
 
 
 def index_harm(lab: BrokerRig, name: str) -> Harm:

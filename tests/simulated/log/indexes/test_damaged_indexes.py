@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 
 import attrs
+import msgspec
 import pytest
 import trio
 
@@ -17,7 +18,9 @@ from trmq.common.damage_report import DamageReport
 from trmq.common.message_filter import Filter
 from trmq.log import StoreConfig, StoreService, open_store
 from trmq.log.base.cold_reads import loaded
-from trmq.log.consumequeue import log_units, queue_ledger
+from trmq.log.base.damage import Damaged, Place
+from trmq.log.base.index_files import UNIT, CorruptIndex
+from trmq.log.consumequeue import log_units, queue_ledger, unit_checks
 from trmq.log.consumequeue.log_units import LogUnits
 from trmq.log.mending.scrubber import Scrubber
 from trmq.message import tags_code
@@ -48,6 +51,7 @@ QUEUE_HARMS: dict[str, Harm] = {
     "tags code": flip(FIRST, 150 * 20 + 19),
     "last tags code": flip(LAST, 49 * 20 + 19),
     "a unit after the end": flip(LAST, 50 * 20 + 11),
+    "text after the end": lambda disk: disk.rot(LAST, 50 * 20, b"some text " * 6),
     "zeros at the start": zero(FIRST, 0, 512),
     "zeros in the middle": zero(MIDDLE, 512, 3000),
     "zeros at the end": zero(LAST, 512, 512),
@@ -273,3 +277,136 @@ async def test_a_sound_store_is_read_without_a_look_at_the_log(
             assert await tagged(service) == end
             await scrub(service)
     assert machine.disk.size_of(queue_ledger.LEDGER_PATH) < 300
+
+
+def spoil_checks(disk: SimDisk) -> None:
+    """Let every CRC of a full block differ, as after another program's changes."""
+    at_each_check_file(lambda path: lambda disk: disk.rot(path, 0, b"\1" * disk.size_of(path)))(disk)
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+async def test_a_stale_crc_brings_no_deleted_message_back(sound: SimDisk, is_damaged: bool, autojump_clock: object) -> None:
+    """Another program has created the topic again, so nothing says where the deleted one ends."""
+    machine = Machine(sound.clone())
+    async with serving(machine, CONFIG) as service:
+        service.store.delete_topic("T")
+        await fill(service, "T", 1000, 1250)
+    remove("trmq/queue-ledger")(machine.disk)
+    spoil_checks(machine.disk)
+    async with serving(machine, CONFIG) as service:
+        service.store.open_queue("T", 0)
+        if is_damaged:
+            zero(FIRST, 0, 2500)(machine.disk)
+        assert await tagged(service) == 250
+        assert everything(service)["T", 0] == bodies(1000, 1250)
+        assert bool(watch(service).found) == is_damaged
+
+
+async def test_a_foreign_start_removes_the_checks(sound: SimDisk, autojump_clock: object) -> None:
+    machine = Machine(sound.clone())
+    spoil_checks(machine.disk)
+    machine.disk.open("abort").write_at(0, b"4711")
+    async with serving(machine, CONFIG) as service:
+        assert service.report.how == "apache-dirty"
+        assert not any(b"\1" * 4 in machine.disk.peek(f"trmq/queue-checks/{name}") for name in machine.disk.names("trmq/queue-checks"))
+
+
+async def test_recovery_takes_no_stale_crc_for_damage(sound: SimDisk, autojump_clock: object) -> None:
+    machine = Machine(sound.clone())
+    async with serving(machine, CONFIG, close=False) as service:
+        await service.cleaner.clean(0, at_once=True)
+        first = service.store.open_queue("T", 0).index.min_offset
+        put(service, "T", 0, b"%d" % COUNT, TAGS="TagA")
+        service.store.commit()
+    spoil_checks(machine.disk)
+    async with serving(machine, CONFIG) as service:
+        assert service.report.rebuilt_queues == ()
+        assert everything(service)["T", 0] == bodies(first, COUNT + 1)
+        assert not watch(service).found
+
+
+async def test_a_vanished_queue_of_an_earlier_release_is_built_again(sound: SimDisk, autojump_clock: object) -> None:
+    machine = Machine(sound.clone())
+    remove("trmq/queue-ledger")(machine.disk)
+    async with serving(machine, CONFIG, close=False) as service:
+        await fill(service, "U", COUNT, COUNT + 1)
+        assert service.store.indexes.ledger.rows["T", 0].end_phy is None
+    remove("consumequeue/T")(machine.disk)
+    async with serving(machine, CONFIG) as service:
+        assert everything(service)["T", 0] == bodies()
+
+
+async def test_a_block_may_have_the_crc_0(sound: SimDisk, monkeypatch: pytest.MonkeyPatch, autojump_clock: object) -> None:
+    monkeypatch.setattr(unit_checks, "crc32", lambda data, value: 0 if data else value)
+    async with serving(Machine(sound.clone()), CONFIG) as service:
+        assert await tagged(service) == COUNT
+
+
+def lose_record(service: StoreService, disk: SimDisk, queue_file: str) -> tuple[Place, Callable[[], None]]:
+    """Damage the record of unit 20 of a sound queue file, as if no member had a copy. Returns the place, and a function that repairs it."""
+    phy, size, _ = UNIT.unpack_from(disk.peek(queue_file), 20 * 20)
+    log = service.store.log
+    harm = flip(f"{log.folder}/{phy - phy % CONFIG.segment_size:020d}", phy % CONFIG.segment_size + 5)
+    harm(service.store.disk)  # type: ignore[arg-type]
+    place = Place(phy, phy + size, is_measured=True, is_lasting=True)
+    log.checked.damage.places.append(place)
+    log.checked.damage.on_change = lambda: None
+
+    def repair() -> None:
+        harm(service.store.disk)  # type: ignore[arg-type]
+        log.checked.damage.remove(place)
+
+    return place, repair
+
+
+@pytest.mark.parametrize("harm", [zero(MIDDLE, 0, 2000), remove(MIDDLE)])
+async def test_a_search_passes_a_lost_record_of_another_queue(sound: SimDisk, harm: Harm, autojump_clock: object) -> None:
+    machine = Machine(sound.clone())
+    harm(machine.disk)
+    async with serving(machine, CONFIG) as service:
+        lose_record(service, sound, MIDDLE.replace("T", "U"))
+        with trio.fail_after(60):
+            assert await tagged(service) == COUNT
+        assert not watch(service).findings
+
+
+@pytest.mark.parametrize(("path", "harm"), [(MIDDLE, zero(MIDDLE, 0, 2000)), (MIDDLE, remove(MIDDLE)), (LAST, remove(LAST))])
+async def test_a_search_waits_for_its_own_lost_record_and_retention_does_not(
+    sound: SimDisk, path: str, harm: Harm, autojump_clock: object
+) -> None:
+    machine = Machine(sound.clone())
+    harm(machine.disk)
+    async with serving(machine, CONFIG) as service:
+        store = service.store
+        place, repair = lose_record(service, sound, path)
+        with trio.fail_after(60):
+            assert await service.cleaner.clean(0, at_once=True)
+        with pytest.raises(Damaged) as raised:
+            await loaded(store.disk, partial(store.pull, "T", 0, 200, 5, 4096), is_patient=False)
+        assert raised.value.place is place
+        repair()
+        first = store.open_queue("T", 0).index.min_offset
+        assert everything(service)["T", 0] == bodies(first)
+
+
+async def test_a_queue_never_ends_below_its_known_end(sound: SimDisk, autojump_clock: object) -> None:
+    async with serving(Machine(sound.clone()), CONFIG) as service:
+        indexes = service.store.indexes
+        indexes.ledger.rows["T", 0] = msgspec.structs.replace(indexes.ledger.rows["T", 0], end=COUNT + 1)
+        with pytest.raises(CorruptIndex, match="lacks the queue offsets 450 to 451"):
+            await loaded(service.store.disk, partial(indexes.get, "T", 0))
+        assert [finding.is_lasting for finding in watch(service).findings.values()] == [True]
+        assert await service.cleaner.clean(0, at_once=True)
+        await scrub(service)
+
+
+async def test_a_queue_that_expires_during_its_search_keeps_its_numbering(sound: SimDisk, autojump_clock: object) -> None:
+    machine = Machine(sound.clone())
+    remove(LAST)(machine.disk)
+    async with serving(machine, attrs.evolve(CONFIG, delete_batch_max=100)) as service:
+        lose_record(service, sound, LAST)
+        with pytest.raises(Damaged):
+            service.store.open_queue("T", 0)
+        await fill(service, "U")
+        await service.cleaner.clean(0, at_once=True)
+        assert service.store.open_queue("T", 0).next_offset == COUNT

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Literal
 
 from trmq.broker.base.reading_rule import unreadable_file
@@ -18,6 +19,7 @@ from trmq.broker.tables import offsets
 from trmq.broker.tables.metadata import Metadata
 from trmq.broker.tables.offsets import OffsetTable
 from trmq.log import Store
+from trmq.log.base.cold_reads import loaded
 from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.commitlog.checksums import group_before
@@ -84,13 +86,26 @@ async def _lower_all(store: Store, table: OffsetTable, trusted: Trusted, maybe_n
     for topic, queue_id in maybe_new:
         ends.get(topic, {}).pop(queue_id, None)
 
-    def end_of(topic: str, queue_id: int) -> int | None:
+    to_open: dict[tuple[str, int], int | None] = {}
+
+    def known_end(topic: str, queue_id: int) -> int | None:
+        if (known := ends.get(topic, {}).get(queue_id)) is None:
+            to_open[topic, queue_id] = None
+        return known
+
+    def read_end(topic: str, queue_id: int) -> int | None:
         if written_at is not None and (topic, queue_id) in maybe_new and not began_below(store, topic, queue_id, written_at):
             return 0
-        known = ends.get(topic, {}).get(queue_id)
-        return _end_of(store, topic, queue_id) if known is None else known
+        return _end_of(store, topic, queue_id)
 
-    return await finished(table.end_with(end_of, ends))
+    lowered = await finished(table.end_with(known_end, ends))
+    # Opening a queue may need a search of the whole log, so it cannot be part of a step.
+    async for key in paced(list(to_open)):
+        with suppress(Damaged):  # its offsets stay unchanged
+            to_open[key] = await loaded(store.disk, partial(read_end, *key), is_patient=False)
+    if to_open:
+        lowered += await finished(table.end_with(lambda topic, queue_id: to_open.get((topic, queue_id)), ends))
+    return lowered
 
 
 async def _may_begin_after(store: Store, phy: int) -> set[tuple[str, int]]:

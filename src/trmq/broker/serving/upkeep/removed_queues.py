@@ -5,7 +5,7 @@ Apache's broker and earlier versions note no `removal`. For their tables it is i
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -34,7 +34,7 @@ async def unlisted_queues(
     for topic, queue_id in store.indexes.beyond(widths):
         await trio.lowlevel.checkpoint()
         removed_at = max((end for first, end in removals.get(topic, ()) if first <= queue_id), default=0)
-        if await loaded(store.disk, partial(_ends_after, store, topic, queue_id, removed_at)):
+        if await _ask(store, partial(_ends_after, store, topic, queue_id, removed_at), if_damaged=False):
             found.append((topic, queue_id, removed_at))
     return found
 
@@ -50,7 +50,7 @@ async def inferred_removals(
     firsts = dict[str, int]()
     removed = set[str]()
     async for topic, queue_id, removed_at in paced(sorted(await unlisted_queues(store, deleted, topics, table))):
-        inherited = removed_at < since and await loaded(store.disk, partial(began_below, store, topic, queue_id, since))
+        inherited = removed_at < since and await _ask(store, partial(began_below, store, topic, queue_id, since), if_damaged=True)
         if not inherited and await loaded(store.disk, partial(_ended_by, store, topic, queue_id, changed_ms)):
             removed.add(topic)
         else:
@@ -60,8 +60,15 @@ async def inferred_removals(
     return [removal(topic, firsts.get(topic, width(table[topic]))) for topic in sorted(removed)]
 
 
+async def _ask(store: Store, question: Callable[[], bool], *, if_damaged: bool) -> bool:
+    """Answer a question about a queue. The answer is `if_damaged` if it needs a record of which no member has a sound copy."""
+    with suppress(Damaged):
+        return await loaded(store.disk, question, is_patient=False)
+    return if_damaged
+
+
 def began_below(store: Store, topic: str, queue_id: int, end: int) -> bool:
-    """Whether the queue got a message below log offset `end`. True if the queue cannot be read."""
+    """Whether the queue got a message below log offset `end`. True if the queue cannot be read. Call it through `loaded`."""
     with suppress(*UNUSABLE):
         queue = store.queue(topic, queue_id)
         return queue is not None and queue.holds_below(1, end)
