@@ -304,11 +304,12 @@ async def test_a_stale_crc_brings_no_deleted_message_back(sound: SimDisk, is_dam
 
 async def test_a_foreign_start_removes_the_checks(sound: SimDisk, autojump_clock: object) -> None:
     machine = Machine(sound.clone())
-    spoil_checks(machine.disk)
+    stale = f"{unit_checks.FOLDER}/{unit_checks.check_prefix('consumequeue/V/0')}-0"
+    machine.disk.open(stale).write_at(0, b"\1" * 8)
     machine.disk.open("abort").write_at(0, b"4711")
     async with serving(machine, CONFIG) as service:
         assert service.report.how == "apache-dirty"
-        assert not any(b"\1" * 4 in machine.disk.peek(f"trmq/queue-checks/{name}") for name in machine.disk.names("trmq/queue-checks"))
+        assert not machine.disk.exists(stale)
 
 
 async def test_recovery_takes_no_stale_crc_for_damage(sound: SimDisk, autojump_clock: object) -> None:
