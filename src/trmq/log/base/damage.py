@@ -90,7 +90,8 @@ class DamagedPlaces:
             self.on_change()
 
     def path_of(self, place: Place) -> str:
-        return f"{self._folder}/{place.start - place.start % self._segment_size:020d}"
+        last = place.end - 1  # the start of a repaired place may be the next segment's
+        return f"{self._folder}/{last - last % self._segment_size:020d}"
 
     def describe(self, place: Place) -> str:
         """Say where the damage is, for the operator."""
