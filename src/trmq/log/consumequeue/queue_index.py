@@ -451,12 +451,12 @@ class QueueIndex:
             kept = self._from_file(block - block % self._per_file, block, end)
             # Recovery gets units that nothing has confirmed. A new CRC would hide their damage.
             is_proven = block + (self.checks.sound_count(block, self.block(block)) or 0) >= end
-            self.end_phy = sum(UNIT.unpack(kept[-UNIT_SIZE:])[:2])
+            self.end_phy = min(phy, sum(UNIT.unpack(kept[-UNIT_SIZE:])[:2]))  # the size in that unit may be damaged
             self._drop_from(end)
             if is_proven and end - block < BLOCK_UNITS:
                 self.checks.add(block, kept)
         else:
-            self.end_phy = last[0] + last[1] if (last := self.unit(end - 1)) else phy
+            self.end_phy = min(phy, last[0] + last[1]) if (last := self.unit(end - 1)) else phy
             self._drop_from(end)
         if not followed:
             self._plan_cut()

@@ -17,6 +17,15 @@ from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.consumequeue.queue_ledger import QueueRow
 
 
+class InPassedPlaces(Damaged):
+    """The missing record may be in any of the places that a search has passed over."""
+
+    async def repaired(self) -> None:
+        """Wait until any damaged place has changed."""
+        if self.is_watched and self.place in self._places.places:
+            await self._places.changed.wait()
+
+
 class Search(ABC):
     """One search in the log for units of a queue. It begins at the last sound unit below queue offset `below`, or else at `floor`."""
 
@@ -30,8 +39,8 @@ class Search(ABC):
         self._end_phy = end_phy
         self._distance = 1
         self._at: int | None = None
-        self._passed: list[Place] = []
-        """The damaged places that were passed over, and may hold records of this queue."""
+        self._passed: dict[Place, int] = {}
+        """The damaged places that were passed over, each with the log offset at which the search met it. A repair moves its start."""
         self._is_waiting = False
 
     def step(self) -> bool:
@@ -60,7 +69,7 @@ class Search(ABC):
             place = damaged.place
             if not (place.is_lasting and place.is_measured and place.start <= at < place.end):
                 raise
-            self._passed.append(place)
+            self._passed.setdefault(place, at)
             return place.end
         for first, units in runs:
             self._take(first, units)
@@ -70,14 +79,14 @@ class Search(ABC):
         """Called if a unit is missing. Raises `Damaged` if its record may be in a place that was passed over."""
         if self._passed:
             self._is_waiting = True
-            raise Damaged(self._damage, self._passed[0])
+            raise InPassedPlaces(self._damage, next(iter(self._passed)))
 
     def _go_back(self) -> None:
         """Search again from the first place that was passed over. Raises `Damaged` while all of them are still damaged."""
-        if all(place.is_lasting and place in self._damage.places for place in self._passed):
+        if all(place.is_lasting and place.start <= at and place in self._damage.places for place, at in self._passed.items()):
             self._wait_for_passed()
-        self._at = self._passed[0].start
-        self._passed = []
+        self._at = min(self._passed.values())
+        self._passed = {}
         self._is_waiting = False
 
     def _find_start(self) -> int:

@@ -355,6 +355,7 @@ def lose_record(service: StoreService, disk: SimDisk, queue_file: str) -> tuple[
 
     def repair() -> None:
         harm(service.store.disk)  # type: ignore[arg-type]
+        place.start = place.end  # as a repair leaves it
         log.checked.damage.remove(place)
 
     return place, repair
