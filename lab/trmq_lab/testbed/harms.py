@@ -64,4 +64,5 @@ def draw_file(paths: Iterable[str], rng: Random) -> str:
     kinds: dict[str, list[str]] = {}
     for path in paths:
         kinds.setdefault(path if (part := part_of(path)) is None else part.path, []).append(path)
-    return rng.choice((rng.random() < LOG_SHARE and kinds.get("commitlog")) or rng.choice(list(kinds.values())))
+    is_of_log = rng.random() < LOG_SHARE and "commitlog" in kinds
+    return rng.choice(kinds["commitlog"] if is_of_log else rng.choice(list(kinds.values())))

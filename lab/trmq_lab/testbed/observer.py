@@ -69,7 +69,7 @@ class Observer:
             self.masters[self.group_of(node)] = node
             self.tap.ha.master_began()
         former = self.logs.get(node)
-        log = self.logs[node] = DiskLog(host.disk, SEGMENT, former and former.corruptions)
+        log = self.logs[node] = DiskLog(host.disk, SEGMENT, None if former is None else former.corruptions)
         if former is not None and former.originals:
             log.originals = former.originals
             log.restart()
