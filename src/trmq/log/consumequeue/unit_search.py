@@ -252,7 +252,7 @@ class EndSearch(Search):
                 f"the log itself skips queue offset {queue.max_offset} of {queue.folder}; run `trmq store check`; {NEW_COPY}"
             )
         queue.replace_from(first, units)
-        self._passed = []
+        self._passed = {}
 
     def _check_complete(self) -> None:
         queue = self.queue
