@@ -64,6 +64,7 @@ GROUP_KEYS = frozenset(
         "diskSpaceWarningLevelRatio",
         "cleanFileForciblyEnable",
         "cleanResourceInterval",
+        "scrubBytesPerSecond",
         "initApplicationGroups",
     }
 )
