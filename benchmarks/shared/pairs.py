@@ -205,13 +205,13 @@ def create_topic(connection: Connection, topic: str, queues: int = 4, **more: st
         raise RuntimeError(f"topic {topic} was not created: {code} {fields['remark']}")
 
 
-def pull(connection: Connection, topic: str, queue: int = 0) -> tuple[int, str | None]:
-    """Code and remark of a pull at offset 0 that does not wait."""
-    fields = {
+def pull_fields(topic: str, queue: int, offset: int) -> dict[str, str]:
+    """For a pull of one message that does not wait."""
+    return {
         "consumerGroup": "bench",
         "topic": topic,
         "queueId": str(queue),
-        "queueOffset": "0",
+        "queueOffset": str(offset),
         "maxMsgNums": "1",
         "sysFlag": "4",
         "commitOffset": "0",
@@ -220,7 +220,11 @@ def pull(connection: Connection, topic: str, queue: int = 0) -> tuple[int, str |
         "subVersion": "0",
         "expressionType": "TAG",
     }
-    code, answer, _ = connection.call(PULL, fields)
+
+
+def pull(connection: Connection, topic: str, queue: int = 0) -> tuple[int, str | None]:
+    """Code and remark of a pull at offset 0 that does not wait."""
+    code, answer, _ = connection.call(PULL, pull_fields(topic, queue, 0))
     return code, answer["remark"]
 
 
