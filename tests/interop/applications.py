@@ -4,6 +4,7 @@ An application prints a line for each send and each delivery:
 
     sent KEY END_MS BEGIN_MS ok OFFSET_ID | ok null | failed CAUSE
     received KEY MS [CONSUMER]
+    altered CONSUMER MESSAGE
 """
 
 from __future__ import annotations
@@ -88,6 +89,7 @@ class Application:
 
     `sends` are by way, in the order of their ends. `deliveries` has, by consumer, the time of each key's first delivery, in that order.
     `received` has those whose lines name no consumer. `repeats` has, by consumer, the times of the further deliveries.
+    `altered` has the lines of an application that compares the messages with what it has sent.
     """
 
     subject = "Application"
@@ -98,6 +100,7 @@ class Application:
         self.deliveries: defaultdict[str, dict[str, int]] = defaultdict(dict)
         self.received = self.deliveries[""]
         self.repeats: defaultdict[str, list[int]] = defaultdict(list)
+        self.altered: list[str] = []
         home.mkdir(parents=True)
         command = program(client, self.subject, home)
         with open(home / "lines", "wb") as lines:
@@ -123,6 +126,8 @@ class Application:
                 if received[1] in times:
                     self.repeats[received[3]].append(int(received[2]))
                 times.setdefault(received[1], int(received[2]))
+            elif line.startswith("altered "):
+                self.altered.append(line)
         return self
 
     @property

@@ -82,6 +82,7 @@ SLOW_PARTS = {
         "interop/servers/test_protected_machines.py",
         "interop/servers/test_machines.py",
         "interop/servers/test_lost_machine.py",
+        "interop/servers/test_damage.py",
         "interop/servers/test_moving.py",
         "interop/servers/test_sites.py",
     ),
