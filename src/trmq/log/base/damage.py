@@ -78,7 +78,9 @@ class DamagedPlaces:
             self.on_change()
 
     def path_of(self, place: Place) -> str:
-        return f"{self._folder}/{place.start - place.start % self._segment_size:020d}"
+        """The file of a place. Its start does not tell, because a repair moves that up to the end, which may be the next file's base."""
+        last = place.end - 1
+        return f"{self._folder}/{last - last % self._segment_size:020d}"
 
     def describe(self, place: Place) -> str:
         """Say where the damage is, for the operator."""

@@ -68,7 +68,7 @@ async def test_a_diverged_copy_of_the_same_size_is_not_taken(autojump_clock):
         assert b"EUR-2" not in disk_of(two, "a").head(path(0), SIZE)
 
 
-async def test_a_vanished_oldest_file_is_not_retention(autojump_clock):
+async def test_a_vanished_oldest_file_is_not_retention(autojump_clock, caplog):
     async with pair(slave=SMALL, **SMALL) as two:
         await fill(two)
         sound = log_of(disk_of(two, "a"))
@@ -77,6 +77,7 @@ async def test_a_vanished_oldest_file_is_not_retention(autojump_clock):
         await two.master(**SMALL)
         await trio.sleep(60)
         assert log_of(disk_of(two, "a")) == log_of(disk_of(two, "a1")) == sound
+        assert f"{path(0)} is repaired from the copy" in caplog.text
 
 
 @pytest.mark.parametrize("slaves", [0, 1])
