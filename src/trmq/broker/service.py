@@ -36,6 +36,7 @@ from .membership.mending.mender import Mender
 from .membership.naming.addresses import find_own_ip
 from .membership.roles.loading import load_tables
 from .membership.small_files.at_start import keep_inventory, mend_small_files
+from .membership.small_files.running import check_small_files
 from .released import ReleasedBroker
 from .round import Rounds
 from .services.cluster.cluster_lookup import refuse_duplicate_broker
@@ -242,7 +243,7 @@ class Broker(BrokerProcess, ReleasedBroker):
         progress.tell("starting: %d topics and %d groups are loaded", len(self.topics.table), len(self.groups.table))
         async with trio.open_nursery() as nursery:
             await nursery.start(opened.clock_keeper.follow)
-            nursery.start_soon(mender.scrub)
+            nursery.start_soon(mender.scrub, partial(check_small_files, opened))
             await Rounds(loaded, self.latest_round, self._begin_round, self._round_started).run()
             nursery.cancel_scope.cancel()
         await mender.finish()

@@ -11,16 +11,13 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
-
-import trio
 
 from trmq.common.damage_report import DamageReport, Finding
 from trmq.common.remedies import NEW_COPY
-from trmq.errors import CorruptRecord, DiskFull, LogError
-from trmq.host import Disk, NotInMemory
-from trmq.log.base.cold_reads import loaded
+from trmq.errors import CorruptRecord, LogError
+from trmq.host import NotInMemory
+from trmq.log.base.cold_reads import Unfinished
 from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.consumequeue.log_units import PIECE_BYTES, LogUnits
@@ -29,20 +26,6 @@ from trmq.log.consumequeue.queue_ledger import Key, QueueRow
 
 LIGHT_PREFIX = "%LMQ%"
 """The units of Apache's light queues point to records of other topics, so the log cannot confirm them."""
-
-
-class Unfinished(NotInMemory):
-    """A read needs more work than fits into one step of the event loop. `step` does a part, and returns whether it was the last."""
-
-    def __init__(self, folder: str, step: Callable[[], bool]) -> None:
-        Exception.__init__(self, f"{folder} is being compared with the log")
-        self._step = step
-
-    async def load(self, disk: Disk) -> None:
-        with suppress(Damaged, DiskFull, CorruptRecord):  # the next read meets the same error
-            await trio.lowlevel.checkpoint()
-            while not await loaded(disk, self._step, is_patient=False):
-                await trio.lowlevel.checkpoint()
 
 
 class Search(ABC):
@@ -164,8 +147,7 @@ class EndSearch(Search):
         self.queue.replace_from(offset, unit)
 
     def _begin_without_units(self) -> None:
-        self.queue.remove_all()
-        self.queue.new_folders.clear()  # the next write-back creates the folder again
+        self.queue.clear()
 
     def _take(self, first: int, units: bytes) -> None:
         queue = self.queue
@@ -176,7 +158,8 @@ class EndSearch(Search):
         queue.replace_from(first, units)
 
     def finish(self) -> bool:
-        if not self.queue.max_offset and self._least_end:
+        # All messages have expired, and the queue keeps its numbering.
+        if not self.queue.max_offset and self._least_end and self._source.log.min_phy:
             self.queue.begin_at(self._least_end)
         self._on_done()
         return True
@@ -192,7 +175,7 @@ class QueueRepair:
         self.report = DamageReport()
         """A broker puts its own here."""
         self.on_search: Callable[[], None] = lambda: None
-        """Called when a search begins. A task should then call `finish_searches`, because the reader may give up."""
+        """Called when a search begins. A task should then load the `unfinished` ones, because the reader may give up."""
         self._source = source
         self._disk = source.log.disk
         self._deleted = deleted
@@ -274,20 +257,15 @@ class QueueRepair:
 
     # --- searches
 
-    @property
-    def is_searching(self) -> bool:
-        return bool(self._searches)
-
     def resume(self, key: Key) -> bool:
         """Finish the queue's search, and return whether it had one. Raises `NotInMemory` or `Damaged`."""
         if (search := self._searches.get(key)) is not None:
             self._run(search.queue, partial(self._step, search))
         return search is not None
 
-    async def finish_searches(self) -> None:
-        """Work on each search until it ends, or meets a full disk or a log that is damaged too."""
-        for search in list(self._searches.values()):
-            await Unfinished(search.queue.folder, partial(self._step, search)).load(self._disk)
+    def unfinished(self) -> list[Unfinished]:
+        """The present searches. A load works on one until it ends, or meets a full disk or a log that is damaged too."""
+        return [Unfinished(search.queue.folder, partial(self._step, search)) for search in self._searches.values()]
 
     def cancel(self, key: Key) -> QueueIndex | None:
         """End the search of a queue that is truncated or removed. Returns the queue if it had one."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import random
 from collections.abc import Callable
 from functools import partial
 
@@ -10,10 +11,11 @@ import attrs
 import pytest
 import trio
 
+from simulated.log.harms import Harm, cut, flip, remove, zero
 from simulated.log.store_world import Machine, everything, put, serving
 from trmq.common.damage_report import DamageReport
 from trmq.common.message_filter import Filter
-from trmq.log import StoreConfig, StoreService
+from trmq.log import StoreConfig, StoreService, open_store
 from trmq.log.base.cold_reads import loaded
 from trmq.log.consumequeue import log_units, queue_ledger
 from trmq.log.consumequeue.log_units import LogUnits
@@ -24,33 +26,6 @@ from trmq.sim.disk import SimDisk
 CONFIG = StoreConfig(segment_size=8192, queue_units=200, index_enabled=False, delete_batch_max=1)
 COUNT = 450
 FIRST, MIDDLE, LAST = (f"consumequeue/T/0/{start * 20:020d}" for start in (0, 200, 400))
-Harm = Callable[[SimDisk], None]
-
-
-def flip(path: str, offset: int, bit: int = 1) -> Harm:
-    return lambda disk: disk.flip(path, offset, bit)
-
-
-def zero(path: str, offset: int, size: int) -> Harm:
-    return lambda disk: disk.rot(path, offset, bytes(min(size, disk.size_of(path) - offset)))
-
-
-def cut(path: str, size: int) -> Harm:
-    def harm(disk: SimDisk) -> None:
-        file = disk.open(path)
-        file.truncate(size)
-        file.close()
-
-    return harm
-
-
-def remove(path: str) -> Harm:
-    def harm(disk: SimDisk) -> None:
-        for name in disk.names(path) if disk.is_folder(path) else ():
-            remove(f"{path}/{name}")(disk)
-        disk.remove(path)
-
-    return harm
 
 
 def at_each_check_file(harm: Callable[[str], Harm]) -> Harm:
@@ -216,6 +191,19 @@ async def test_damage_does_not_mislead_a_truncation(sound: SimDisk, harm: str, k
         await fill(service, "TU", kept, 320)
     async with serving(machine, CONFIG) as service:
         assert everything(service) == {("T", 0): bodies(0, 320), ("U", 0): bodies(0, 320)}
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_the_ledger_survives_a_truncation_and_a_power_cut(sound: SimDisk, seed: int, autojump_clock: object) -> None:
+    machine = Machine(sound.clone())
+    for kept in (430, None):
+        service = await open_store(machine, CONFIG)  # type: ignore[arg-type]
+        if kept:
+            await service.truncate(int.from_bytes(sound.peek(LAST)[kept % 200 * 20 :][:8]))
+        machine.disk = machine.disk.crash("power", random.Random(seed))
+    zero(LAST, 200, 512)(machine.disk)
+    async with serving(machine, CONFIG) as service:
+        assert everything(service)["T", 0] == bodies(0, 430)
 
 
 async def test_a_repair_takes_no_record_of_a_deleted_topic(sound: SimDisk, autojump_clock: object) -> None:
