@@ -7,6 +7,7 @@ is stopped. Some rounds then make that member the master, or kill another one wh
 
 Consumers that keep up read from memory. So after each damage, each application also reads its whole topic with a new consumer group, and
 resumes a group that has been away. Each consumer must get each acknowledged message, with its body, tag, key and property.
+A member with a damaged key index always becomes the master, and queries must find the keys of the damaged entries.
 
 A round ends when the files show the repair, and `trmq ha status --check` passes. At the end, the logs must be equal, and `trmq store check`
 must pass on each store.
@@ -19,12 +20,14 @@ After a failure, the run keeps its stores and logs.
 from __future__ import annotations
 
 import argparse
+import logging
 import re
 import shutil
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
+from functools import partial
 from itertools import combinations, islice
 from pathlib import Path
 from random import Random, SystemRandom
@@ -33,12 +36,13 @@ from typing import NamedTuple
 import trmq.sync
 from process.server import trmq as command
 from support.waiting import COMMAND_PAUSE_S, now_ms, wait_until
+from trmq import Received
 from trmq.config.client_file import load_client
 from trmq.errors import TrmqError
 
 from . import jvm, network
 from .applications import Application, program
-from .damage_files import HARMS, assert_repaired, do_damage
+from .damage_files import HARMS, Damage, assert_repaired, do_damage, indexed_offsets
 from .stores import Log, check_equal
 from .whole_machines import READY, STATE, UNIT, Machine, WholeMachines
 
@@ -55,6 +59,7 @@ KINDS = ("log", "log", "log", "log", "checksums", "queue", "queue", "index", "ta
 GROUP, BROKER_PORT = "a", 10911
 QUEUES, PAUSE_MS = 2, 200
 PATIENCE_S, LOOK_S = 90, 0.3
+QUERIED_MAX = 50
 
 
 class Plan(NamedTuple):
@@ -73,13 +78,12 @@ def in_shuffled_turns(choices: Sequence[str], rng: Random) -> Iterator[str]:
         yield from rng.sample(choices, len(choices))
 
 
-def plans(rng: Random) -> Iterator[Plan]:
-    kinds = in_shuffled_turns(KINDS, rng)
+def plans(kinds: Sequence[str], rng: Random) -> Iterator[Plan]:
     harms = in_shuffled_turns(HARMS, rng)
     roles = in_shuffled_turns(("master", "slave"), rng)
     states = in_shuffled_turns(("running", "killed", "stopped"), rng)
     sequels = in_shuffled_turns(("lead", "lead", "kill", "", ""), rng)
-    return map(Plan, kinds, harms, roles, states, sequels)
+    return map(Plan, in_shuffled_turns(kinds, rng), harms, roles, states, sequels)
 
 
 class Rereading(Application):
@@ -121,6 +125,11 @@ class Rereading(Application):
         assert not self.altered, f"{self.name} got altered messages: {self.altered[:10]}"
 
 
+def in_tuple(query: Callable[[str, str], Sequence[Received]], topic: str, key: str) -> tuple[Sequence[Received]]:
+    """A wait would take an empty answer for none."""
+    return (query(topic, key),)
+
+
 def store_of(machine: Machine) -> Path:
     return machine.path(STATE) / "store"
 
@@ -152,19 +161,21 @@ class Drill:
         if plan.state != "running":
             victim.start(SERVE)
             victim.wait_until_started()
-        if plan.sequel == "lead":
+        if plan.sequel == "lead" or plan.kind == "index":
             self.make_master(victim)
-        self.read_again(f"again{number}")
         sound_store = store_of(self.others(victim)[0])
+        if plan.kind == "index":
+            self.query_keys(damage, sound_store)
+        self.read_again(f"again{number}")
         evidence = wait_until(
             lambda: assert_repaired(damage, store_of(victim), sound_store),
             f"{damage.path} is repaired",
             PATIENCE_S,
-            COMMAND_PAUSE_S + PAUSE_MS / 3000,  # not in step with the sends
+            COMMAND_PAUSE_S,
             despite=(AssertionError, OSError),
         )
         self.cluster.wait_until_healthy()
-        repairs = re.findall(r"\S+ is repaired .*", victim.server.errors()[logged:])
+        repairs = re.findall(r"WARNING .*?\] (.*(?:is repaired|start repairs).*)", victim.server.errors()[logged:])
         print(f"    whole after {time.monotonic() - began:.0f} s: {evidence}; the broker logs {repairs[:3] or 'no repair'}", flush=True)
         if plan.sequel == "kill":
             self.kill_another(victim)
@@ -181,6 +192,18 @@ class Drill:
 
         wait_until(leads, f"{machine.name} is the master", PATIENCE_S, LOOK_S, despite=(TrmqError,))
         print(f"    {machine.name} is the master", flush=True)
+
+    def query_keys(self, damage: Damage, sound_store: Path) -> None:
+        """Only a query finds damage among the entries of an index file. The broker then opens its store again, and refuses meanwhile."""
+        sent = {record.offset: record for record in Log(sound_store).records if record.topic.endswith("-plain")}
+        records = [sent[offset] for offset in indexed_offsets(damage, KEYS["maxHashSlotNum"]) if offset in sent]
+        with trmq.sync.connect(config=self.cluster.operator_file) as mq:
+            for record in records[:QUERIED_MAX]:
+                for query, key in (mq.admin.messages_by_key, record.keys), (mq.admin.message_by_unique_key, record.unique_key):
+                    (found,) = wait_until(
+                        partial(in_tuple, query, record.topic, key), f"a query for {key} is answered", despite=(TrmqError,)
+                    )
+                    assert record.offset in [message.phy_offset for message in found], f"a query for {key} misses {record}"
 
     def read_again(self, new_consumer: str) -> None:
         for application in self.applications:
@@ -250,18 +273,20 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=30)
     parser.add_argument("--seed", type=int, help="default: a fresh one")
+    parser.add_argument("--kinds", nargs="+", choices=sorted(set(KINDS)), default=KINDS, help="of the damaged files")
     parser.add_argument("--keep", action="store_true", help="keep the stores and logs in any case")
     options = parser.parse_args()
     if not jvm.available() or not network.available():
         parser.error(network.MISSING if jvm.available() else jvm.MISSING)
     program("java")  # it needs the machine's network
     network.enter("--mount")
+    logging.getLogger("trmq").setLevel(logging.ERROR)  # the drill's own client warns of each fault
     seed = SystemRandom().randrange(1 << 31) if options.seed is None else options.seed
     home = Path(tempfile.mkdtemp(prefix="damage-"))
     print(f"the seed is {seed}; stores and logs are in {home}", flush=True)
     with WholeMachines(home) as cluster, ExitStack() as stack:
         drill = Drill(cluster, set_up(cluster, stack), Random(f"files {seed}"))
-        for number, plan in enumerate(islice(plans(Random(seed)), options.rounds), 1):
+        for number, plan in enumerate(islice(plans(options.kinds, Random(seed)), options.rounds), 1):
             drill.play(number, plan)
         drill.finish()
     if not options.keep:

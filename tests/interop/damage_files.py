@@ -10,6 +10,7 @@ from typing import NamedTuple
 from trmq.common.file_seal import seal_holds
 from trmq.common.store_layout import COMMIT_LOG, KEY_INDEX, QUEUES, VOTE, Mend, is_scrap, part_of
 from trmq.log.check.check import check_store
+from trmq.log.index.index_file import ENTRY, HEADER_SIZE
 from trmq.real_host import RealDisk
 
 KINDS = {
@@ -28,11 +29,12 @@ NEWEST_SHARE = 0.3
 
 
 class Damage(NamedTuple):
-    """`path` is relative to the store. `at` is the first changed byte, and `left` the content afterwards, or None after a removal."""
+    """`path` is relative to the store. `at` is the first changed byte. `left` is the content afterwards, or None after a removal."""
 
     path: str
     harm: str
     at: int
+    former: bytes
     left: bytes | None
 
     def __str__(self) -> str:
@@ -67,8 +69,9 @@ def do_damage(store: Path, kind: str, harm: str, rng: Random) -> Damage | None:
     is_newest = kind in KINDS.values() and rng.random() < NEWEST_SHARE
     path = max(paths, key=lambda path: (store / path).stat().st_mtime) if is_newest else rng.choice(paths)
     if harm == "remove":
+        content = (store / path).read_bytes()
         (store / path).unlink()
-        return Damage(path, harm, 0, None)
+        return Damage(path, harm, 0, content, None)
     with open(store / path, "r+b", buffering=0) as file:
         content = file.readall()
         used = len(content.rstrip(b"\0"))
@@ -86,7 +89,21 @@ def do_damage(store: Path, kind: str, harm: str, rng: Random) -> Damage | None:
             file.seek(at)
             file.write(bytes(min(SECTOR, len(content) - at)))
         file.seek(0)
-        return Damage(path, harm, at, file.readall())
+        return Damage(path, harm, at, content, file.readall())
+
+
+def indexed_offsets(damage: Damage, slots: int) -> list[int]:
+    """The log offsets in the entries of a damaged index file. Those come first whose entry or slot the damage has changed."""
+    left = damage.left or b""
+    changed: list[int] = []
+    others: list[int] = []
+    for at in range(HEADER_SIZE + 4 * slots, len(damage.former), ENTRY.size):
+        key_hash, offset, _, _ = ENTRY.unpack_from(damage.former, at)
+        slot_at = HEADER_SIZE + 4 * (key_hash % slots)
+        is_same = all(damage.former[part] == left[part] for part in (slice(at, at + ENTRY.size), slice(slot_at, slot_at + 4)))
+        if key_hash:
+            (others if is_same else changed).append(offset)
+    return list(dict.fromkeys(changed + others))
 
 
 def assert_repaired(damage: Damage, store: Path, sound_store: Path) -> str:
@@ -100,13 +117,15 @@ def assert_repaired(damage: Damage, store: Path, sound_store: Path) -> str:
     assert report.ok, [str(finding) for finding in report.findings]
     assert report.facts["records_with_checksum"] == report.facts["records"], "records lack their checksums"
     if kind in ("log", "queue", "epochs"):
-        assert content == content_of(sound_store / damage.path), f"{damage.path} differs from another member's"
+        used = len(damage.former.rstrip(b"\0"))  # the members write the later bytes at different times
+        sound = (sound_store / damage.path).read_bytes()
+        assert content is not None, f"{damage.path} is missing"
+        assert (len(content), content[:used]) == (len(sound), sound[:used]), f"{damage.path} differs from another member's"
         return "it equals another member's file"
     if kind == "checksums":
         return "each record matches a checksum"
     if kind == "index":
-        assert damage.left is None or not _keeps_damage(damage, content), f"{damage.path} still has the damaged bytes"
-        return "each key is found"
+        return "each key is found, and the file " + ("is replaced" if content is None else "is kept")
     part = part_of(damage.path)
     if part is not None and part.mend is not None and part.path == damage.path:
         is_merged = content is None and damage.path.endswith("-changes.json")
@@ -115,14 +134,3 @@ def assert_repaired(damage: Damage, store: Path, sound_store: Path) -> str:
         assert content is None or not part.is_sealed or seal_holds(content), f"{damage.path} has a wrong seal"
         return "the whole table has replaced it" if is_merged else "it is written again"
     return "the broker does without it" if content == damage.left else "it is written again"
-
-
-def _keeps_damage(damage: Damage, content: bytes | None) -> bool:
-    """For a file that may have grown since. A truncated one keeps its damage until it has more bytes."""
-    assert damage.left is not None
-    if content is None:
-        return False
-    if damage.harm == "truncate":
-        return len(content) <= damage.at
-    end = damage.at + (1 if damage.harm == "flip" else SECTOR)
-    return content[damage.at : end] == damage.left[damage.at : end]
