@@ -15,9 +15,10 @@ from posixpath import basename
 
 import trio
 
+from trmq.common.file_seal import seal_holds, sealed
 from trmq.common.generations import GENERATION_MAX
 from trmq.config import properties_text
-from trmq.errors import DiskFailed, DiskFull, RemoteProtocolError
+from trmq.errors import ConfigError, DiskFailed, DiskFull, RemoteProtocolError
 from trmq.host import Disk
 from trmq.message import WRITE
 from trmq.remoting import Connection, HandlerSteps, Job
@@ -35,6 +36,7 @@ from .settings import Settings
 log = logging.getLogger(__name__)
 
 WRITE_AGAIN_S = 60.0
+DAMAGED_ENDING = ".damaged"
 SAVED_BYTES_A_SECOND = 4 << 20
 """Each write encodes the whole table in one step. So the larger it is, the longer is the pause before the roster's next write."""
 
@@ -52,16 +54,20 @@ class ConfigRequests:
         self._kv_file = _inside(folder, basename(registry.config.kv_config_path) or "kvConfig.json")
         self._settings_file = _inside(folder, basename(registry.config.config_store_path) or "updated-config.json")
         self._settings = Settings(registry.config, origins)
+        self._is_replaceable = False
         self._writing = trio.Lock()
         self._roster_changed = Signal()
         self._kept_by_master: set[str] = set()
         """The groups whose present master writes their entry itself."""
 
-    def load(self) -> None:
-        """Read both files. Raises `ConfigError` if one is damaged."""
-        if (stored := read_file(self._disk, self._kv_file)) is not None:
-            self.kv = KeyValues.from_json(stored, self._kv_file)
-        self._settings.load(read_file(self._disk, self._settings_file), self._settings_file)
+    def load(self, *, is_replaceable: bool = False) -> None:
+        """Read both files. Raises `ConfigError` if one is damaged.
+
+        A name server that `is_replaceable` sets a damaged file aside instead. It seals its files, so that it notices each change.
+        """
+        self._is_replaceable = is_replaceable
+        self._load_file(self._kv_file, self._take_kv)
+        self._load_file(self._settings_file, self._settings.load)
         self._registry.config = self._settings.config
         # No broker has registered yet, so each group of the roster begins as down.
         for name, text in islice((self.kv.namespace(ROSTER) or {}).items(), DOWN_MAX):
@@ -69,6 +75,31 @@ class ConfigRequests:
         for name, text in (self.kv.namespace(GENERATIONS) or {}).items():
             if re.fullmatch("[0-9]{1,4}", text) and int(text) <= GENERATION_MAX:
                 self._registry.fencing.begin(name, int(text))
+
+    def _load_file(self, path: str, take: Callable[[bytes, str], None]) -> None:
+        """Pass the content and the path to `take`, which raises `ConfigError` for a bad content. A missing file is skipped."""
+        if (content := read_file(self._disk, path)) is None:
+            return
+        if not self._is_replaceable:
+            take(content, path)
+            return
+        if seal_holds(content) is not False:
+            with suppress(ConfigError):
+                take(content, path)
+                return
+        self._disk.rename(path, path + DAMAGED_ENDING)
+        log.warning(
+            "%s is damaged, and is kept as %s: this name server starts without it, as on a replaced machine; "
+            "check the disk, and repeat any change of keys that you have made at the name servers",
+            path,
+            path + DAMAGED_ENDING,
+        )
+
+    def _take_kv(self, content: bytes, path: str) -> None:
+        self.kv = KeyValues.from_json(content, path)
+
+    async def _save(self, path: str, content: bytes) -> None:
+        await replace_file(self._disk, path, sealed(content) if self._is_replaceable else content)
 
     def begin_generation(self, name: str, generation: int) -> None:
         """Note a forced switch of the broker group `name`, which fences its brokers of earlier generations.
@@ -132,7 +163,7 @@ class ConfigRequests:
             try:
                 async with self._writing:
                     content = self.kv.to_json()
-                    await replace_file(self._disk, self._kv_file, content)
+                    await self._save(self._kv_file, content)
                 await trio.sleep(len(content) / SAVED_BYTES_A_SECOND)
             except (DiskFull, DiskFailed) as error:
                 log.warning("the list of broker groups is not saved, so a restart would forget those that are down: %s", error)
@@ -202,7 +233,7 @@ class ConfigRequests:
         async def run() -> bytes:
             # The content is taken under the lock, so a later write never has older content.
             async with self._writing:
-                await replace_file(self._disk, path, content())
+                await self._save(path, content())
             return encode_response(command, ResponseCode.SUCCESS)
 
         return Job(run)

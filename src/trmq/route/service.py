@@ -78,6 +78,8 @@ class NameServer:
         self.budget: Budget[Connection] | None = None
         """Set this to share one budget with other servers of the process."""
         self.meter: RequestMeter | None = None
+        self.is_replaceable = False
+        """Set this if the cluster has other name servers. A damaged file then does not prevent the start."""
         self.registry: Registry = Registry(config or NamesrvConfig(), lambda topic: self.kv.get(ORDER_TOPICS, topic))
         self._configuration = ConfigRequests(host.disk, self.registry, folder, origins)
         self._notifier = Notifier(host)
@@ -110,7 +112,7 @@ class NameServer:
         """Serve until cancelled. `task_status.started` gets the bound address. Raises `ConfigError` for a damaged file
         or a port in use, and `DiskFailed` when a configuration could not be written."""
         step_clock.set(self._host.step_clock)
-        self._configuration.load()
+        self._configuration.load(is_replaceable=self.is_replaceable)
         self._ready_at = trio.current_time() + self.config.wait_seconds_for_service
         limits = Limits.of(self.config)
         async with trio.open_nursery() as nursery:

@@ -24,6 +24,7 @@ from trmq.remoting import Answer, Connection, Limits, RemotingClient, serve_remo
 from trmq.route import NameServer
 from trmq.route.registry import Registry
 from trmq.route.values import BrokerMember, Notice
+from trmq.runtime.durable_file import read_file, replace_file
 from trmq.sim.world import World
 from trmq.wire.bodies import decode_body, encode_body
 from trmq.wire.bodies.route import DataVersion, KVTable, RegisterBrokerBody, TopicConfig, TopicConfigSerializeWrapper
@@ -57,11 +58,14 @@ class NameServerRig:
 
 
 @asynccontextmanager
-async def lab(config: NamesrvConfig | None = None, world: World | None = None) -> AsyncIterator[NameServerRig]:
+async def lab(
+    config: NamesrvConfig | None = None, world: World | None = None, *, is_replaceable: bool = False
+) -> AsyncIterator[NameServerRig]:
     world = world or World(0)
     host = world.host("names", "10.0.0.1")
     async with trio.open_nursery() as nursery:
         server = NameServer(host, attrs.evolve(config or NamesrvConfig(), bind_address="10.0.0.1"))
+        server.is_replaceable = is_replaceable
         address = await nursery.start(server.run)
         client = RemotingClient(world.host("b", "10.0.0.2"), nursery)
         yield NameServerRig(world, nursery, server, address, client)
@@ -211,6 +215,28 @@ async def test_a_damaged_kv_file_is_named(content: bytes) -> None:
     host.disk.open("kvConfig.json").write_at(0, content)
     with pytest.raises(ConfigError, match=r"kvConfig\.json is damaged.*set kvConfigPath"):
         await NameServer(host, NamesrvConfig(listen_port=0)).run()
+
+
+@pytest.mark.parametrize("path", ["kvConfig.json", "updated-config.json"])
+@pytest.mark.parametrize("harm", ["none", "edited without the seal", "flipped", "truncated"])
+async def test_the_name_server_of_a_machine_starts_without_a_damaged_file(path: str, harm: str, caplog: pytest.LogCaptureFixture) -> None:
+    world = World(0)
+    async with lab(world=world, is_replaceable=True) as at:
+        await at.ask(RequestCode.PUT_KV_CONFIG, {"namespace": "N", "key": "k", "value": "70000"})
+        await at.ask(RequestCode.UPDATE_NAMESRV_CONFIG, body=b"brokerTimeoutMs=70000")
+    disk = world.host("names").disk
+    content = read_file(disk, path) or b""
+    flipped = content.replace(b"70000", b"60000")
+    left = {"none": content, "edited without the seal": flipped.rstrip(), "flipped": flipped, "truncated": content[:20]}[harm]
+    await replace_file(disk, path, left)
+    async with lab(world=world, is_replaceable=True) as at:
+        values = {"kvConfig.json": at.server.kv.get("N", "k"), "updated-config.json": str(at.server.config.broker_timeout_ms)}
+    default = None if path == "kvConfig.json" else str(NamesrvConfig().broker_timeout_ms)
+    assert values.pop(path) == {"none": "70000", "edited without the seal": "60000"}.get(harm, default)
+    assert list(values.values()) == ["70000"]
+    is_damaged = harm in ("flipped", "truncated")
+    assert read_file(disk, f"{path}.damaged") == (left if is_damaged else None)
+    assert (f"{path} is damaged" in caplog.text) == is_damaged
 
 
 async def test_configuration_by_admin_command() -> None:

@@ -56,6 +56,8 @@ async def start_name_server(nursery: trio.Nursery, config: BrokerConfig, folder:
     """Start the name server and print its boot line. Returns its address for brokers on this machine."""
     server = _name_server(config, folder, port)
     server.budget = budget
+    # Otherwise one damaged file of the name server would keep the machine's brokers down.
+    server.is_replaceable = config.is_machine and len(config.machine_hosts) > 1
     ip, port = await nursery.start(_run_name_server, server, "machineNamesrvPort" if config.is_machine else "--namesrv-port")
     say_namesrv((ip, port))
     return address_text({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(ip, ip), port)
