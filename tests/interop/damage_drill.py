@@ -54,7 +54,7 @@ KEYS = {
     "scrubPauseMs": 4000,
 }
 SERVE = " ".join([UNIT["ExecStart"], *(f"--set={key}={value}" for key, value in KEYS.items())])
-KINDS = ("log", "log", "log", "log", "checksums", "queue", "queue", "index", "table", "table", "vote", "epochs", "other", "other", "other")
+KINDS = ("log", "log", "log", "log", "checksums", "queue", "queue", "index", "table", "table", "vote", "epochs", "names", "other", "other")
 """The kinds of file, each as often as it occurs in 15 rounds."""
 GROUP, BROKER_PORT = "a", 10911
 QUEUES, PAUSE_MS = 2, 200
@@ -175,7 +175,7 @@ class Drill:
             despite=(AssertionError, OSError),
         )
         self.cluster.wait_until_healthy()
-        repairs = re.findall(r"WARNING .*?\] (.*(?:is repaired|start repairs).*)", victim.server.errors()[logged:])
+        repairs = re.findall(r"WARNING .*?\] (.*(?:is repaired|start repairs|starts without it).*)", victim.server.errors()[logged:])
         print(f"    whole after {time.monotonic() - began:.0f} s: {evidence}; the broker logs {repairs[:3] or 'no repair'}", flush=True)
         if plan.sequel == "kill":
             self.kill_another(victim)

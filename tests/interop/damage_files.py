@@ -8,10 +8,11 @@ from random import Random
 from typing import NamedTuple
 
 from trmq.common.file_seal import seal_holds
-from trmq.common.store_layout import COMMIT_LOG, KEY_INDEX, QUEUES, VOTE, Mend, is_scrap, part_of
+from trmq.common.store_layout import COMMIT_LOG, KEY_INDEX, NAMESRV, QUEUES, VOTE, Mend, is_scrap, part_of
 from trmq.log.check.check import check_store
 from trmq.log.index.index_file import ENTRY, HEADER_SIZE
 from trmq.real_host import RealDisk
+from trmq.route.config_requests import DAMAGED_ENDING
 
 KINDS = {
     COMMIT_LOG: "log",
@@ -20,6 +21,7 @@ KINDS = {
     KEY_INDEX: "index",
     VOTE: "vote",
     "epochFileCheckpoint": "epochs",
+    NAMESRV: "names",
 }
 """By the row of the store's layout. The other kinds are "table" and "other"."""
 HARMS = ("flip", "zero", "truncate", "remove")
@@ -43,7 +45,7 @@ class Damage(NamedTuple):
 
 def kind_of(path: str) -> str:
     part = part_of(path)
-    if part is None or path in part.paths[1:]:
+    if part is None or path in part.paths[1:] or path.endswith(DAMAGED_ENDING):
         return "other"
     return KINDS.get(part.path, "table" if part.mend is Mend.FROM_MEMBER else "other")
 
@@ -126,6 +128,9 @@ def assert_repaired(damage: Damage, store: Path, sound_store: Path) -> str:
         return "each record matches a checksum"
     if kind == "index":
         return "each key is found, and the file " + ("is replaced" if content is None else "is kept")
+    if kind == "names":
+        assert seal_holds(content or b""), f"{damage.path} is missing, or has a wrong seal"
+        return "it is written again"
     part = part_of(damage.path)
     if part is not None and part.mend is not None and part.path == damage.path:
         is_merged = content is None and damage.path.endswith("-changes.json")
