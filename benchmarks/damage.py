@@ -98,6 +98,7 @@ class Run:
     def __init__(self, group: Cluster, options: argparse.Namespace) -> None:
         self.group = group
         self.options = options
+        self.doubtful_turns = 0
 
     def set_scrub_rate(self, bytes_per_s: int) -> None:
         with trmq.sync.connect(self.group.name_server) as mq:
@@ -112,10 +113,12 @@ class Run:
         self.set_scrub_rate(scrub_rate)
         p99_of_sends(port, self.options.rate, SCRUB_PAUSE_S + 0.1)
         before = self.scrubbed()
+        began = time.monotonic()
         p99 = p99_of_sends(port, self.options.rate, self.options.secs)
-        seen_rate = (self.scrubbed() - before) / self.options.secs / len(self.group.brokers)
+        seen_rate = (self.scrubbed() - before) / (time.monotonic() - began) / len(self.group.brokers)
         print(f"  each scrubber reads {seen_rate / 1e6:.2f} MB/s: p99 is {p99:,.0f} µs", flush=True)
-        assert 0.7 * scrub_rate <= seen_rate <= 1.3 * scrub_rate, "the scrubbers are not in the midst of a pass at that rate"
+        if not 0.7 * scrub_rate <= seen_rate <= 1.3 * scrub_rate:
+            self.doubtful_turns += 1
         return p99
 
     def scrubber(self) -> bool:
@@ -129,7 +132,9 @@ class Run:
         ratio, error = mean_ratio([on / off for on, off in zip(p99s[default_rate], p99s[0], strict=True)])
         means = f"{geometric_mean(p99s[default_rate]):,.0f} µs with the scrubber, {geometric_mean(p99s[0]):,.0f} µs without"
         print(f"p99 of {self.options.rate} sends a second: {means}: {ratio:.2f}× ± {ratio * error:.2f}, at most {P99_RATIO_MAX}×")
-        return ratio <= P99_RATIO_MAX
+        if self.doubtful_turns:
+            print(f"  doubtful: in {self.doubtful_turns} turns, the scrubbers did not read at the set rate")
+        return ratio <= P99_RATIO_MAX and not self.doubtful_turns
 
     def record(self) -> bool:
         master = self.group.wait_for_master()
