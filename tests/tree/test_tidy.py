@@ -120,6 +120,7 @@ SHELL_MODULES = {
     "log/dropping.py",
     "log/base/cold_reads.py",
     "log/base/damage.py",
+    "log/consumequeue/unit_search.py",
     "log/mending/giving_up.py",
     "log/mending/lost_files.py",
     "log/mending/note.py",
