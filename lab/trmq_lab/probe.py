@@ -84,7 +84,7 @@ class Probe:
         return await self.ask(node, RequestCode.PULL_MESSAGE, fields_of(fields))
 
     async def read_queue(self, node: str, queue_id: int) -> list[str]:
-        """Read a queue like a consumer: skip a damaged record, and pull the records after it again."""
+        """Read each sound record of a queue. It passes over those that the broker refuses as damaged, as after a give-up."""
         found: list[str] = []
         offset = 0
         while True:
@@ -95,11 +95,8 @@ class Probe:
                     break
                 found.append(message.properties.get("UNIQ_KEY", "?"))
                 offset += 1
-            if (
-                offset == began
-                and answer.code
-                and not (self.nodes.logs[node].corruptions and offset < int(answer.ext.get("maxOffset", "0")))
-            ):
+            is_at_damage = self.nodes.logs[node].corruptions and "is damaged at byte" in (answer.remark or "")
+            if offset == began and answer.code and not is_at_damage:
                 return found
             self.passed_over += offset == began
             offset += offset == began

@@ -159,7 +159,7 @@ class _SlaveConnection:
         while True:
             while self._unsent:
                 await self._stream.send_all(self._unsent.pop(0))
-            if await loaded(self._host.disk, self._send_frame):
+            if await loaded(self._host.disk, self._send_frame, is_patient=self._sessions.config.elects):
                 await self._idle()
             else:
                 await trio.lowlevel.checkpoint()

@@ -21,6 +21,7 @@ import attrs
 from trmq.config import BrokerConfig
 from trmq.errors import TooManyFiles
 from trmq.host import Address, Buffer
+from trmq.log.base.damage import Damaged
 from trmq.log.commitlog.commit_log import CommitLog
 
 from .quorum import Replicas
@@ -132,6 +133,11 @@ class MasterSession:
                 checked = self._log.checked.run(offset, size)
             except TooManyFiles as error:
                 raise PeerRefused(f"it needs a segment that is closed, and this master {error}") from error
+            except Damaged as damaged:
+                # Consumers of all queues would wait for this slave. An elected master needs its report, to tell what is committed.
+                if damaged.is_lasting and not self._config.elects:
+                    raise PeerRefused(f"it needs a record without a sound copy: {damaged}") from None
+                raise
         body = checked[:size]
         self.end.next_offset += len(body)
         self._unsent = self.end.next_offset, checked[size:] or NO_BYTES
