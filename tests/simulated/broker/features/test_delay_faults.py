@@ -118,20 +118,20 @@ async def test_a_read_that_fails_once_loses_no_delayed_message(autojump_clock: M
 async def test_a_message_whose_unit_cannot_be_read_for_a_while_is_kept(trouble: str, autojump_clock: MockClock) -> None:
     """Neither retention nor delivery treats its level as empty."""
     settings: dict[str, Any] = {"file_reserved_time": 1, "mapped_file_size_commit_log": 1 << 16}
-    async with stops(world := World(7), "SCHEDULE_TOPIC_XXXX/17", **settings) as lab:
+    world = World(7)
+    # A failed read stops the broker. It builds a truncated file again.
+    async with stops(world, "SCHEDULE_TOPIC_XXXX/17", **settings) if trouble == "a read fails" else running(world, **settings) as lab:
         client, path = await lab.client(), f"consumequeue/SCHEDULE_TOPIC_XXXX/17/{0:020d}"
         await send_delayed(lab, client, 18)
         for _ in range(10):
             assert (await client.send("Other", bytes(20_000))).code == 0
         await trio.sleep(5400)
-        units, file = lab.disk.peek(path), lab.disk.open(path)
         if trouble == "a read fails":
             lab.disk.fail("read", path=path)
         else:
-            file.truncate(0)
+            lab.disk.open(path).truncate(0)
         await lab.broker.opened.store_service.cleaner.expire(any_hour=True)
         await trio.sleep(1900)
-    world.host("broker").disk.open(path).write_at(0, units)
     async with running(world, **settings) as lab:
         await trio.sleep(1900)
         assert bodies(await (await lab.client("later")).pull()) == [b"later"]

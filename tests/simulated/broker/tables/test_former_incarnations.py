@@ -143,7 +143,7 @@ async def both_are_killed_after_a_deletion() -> None:
 
 async def test_a_slave_that_dies_while_it_copies_a_deletion_never_has_it_beside_the_old_offsets(autojump_clock: MockClock) -> None:
     """It dies at each of its disk calls in turn, until one has saved the deletion."""
-    for calls in range(1, 60):
+    for calls in range(1, 150):
         async with pair() as two:
             client, master = await two.client(), two.lab.brokers["a"]
             await consumed(client, 3)

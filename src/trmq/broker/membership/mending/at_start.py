@@ -41,10 +41,12 @@ ServeLog = Callable[[BrokerProcess, CommitLog, Callable[[], EpochList]], Awaitab
 
 
 def has_members(broker: BrokerProcess) -> bool:
-    """Whether other brokers may have a copy of this log."""
+    """Whether other brokers may have a copy of this log. It reads a file."""
+    return has_had_slaves(broker.host.disk) or is_configured_as_member(broker)
+
+
+def is_configured_as_member(broker: BrokerProcess) -> bool:
     config = broker.config
-    if has_had_slaves(broker.host.disk):
-        return True
     if config.enable_dleger_commit_log:
         return len(configured_group(config).with_standbys) > 1
     return config.elects or broker.is_slave

@@ -36,7 +36,7 @@ from trmq.runtime.signals import Signal
 from trmq.wire.damage import GiveUp, GiveUpReport
 
 from . import at_start, log_repair
-from .at_start import RETRY_S, ServeLog, has_members, member_client
+from .at_start import RETRY_S, ServeLog, is_configured_as_member, member_client
 from .derived import mend_derived_files
 from .giving_up import give_up_place, list_places
 from .log_repair import LogRepair
@@ -187,6 +187,10 @@ class Mender:
 
     # --- the group
 
+    def _has_members(self) -> bool:
+        """Like `has_members`, from memory: the process may have no free descriptor."""
+        return self._opened.group_file.known.slaves > 0 or is_configured_as_member(self._broker)
+
     def _epochs(self) -> EpochList:
         failover = self._opened.failover
         return EpochList() if failover is None else failover.epochs
@@ -206,7 +210,7 @@ class Mender:
 
     async def _remember_members(self) -> None:
         """Save the addresses of the other members. A former one stays until the group has as many without it, or for `FORGET_S`."""
-        if self._members is not None and has_members(self._broker):
+        if self._members is not None and self._has_members():
             present = await self._members.addresses()
             now = trio.current_time()
             self._seen_at = {address: self._seen_at.get(address, now) for address in self._addresses} | dict.fromkeys(present, now)
@@ -244,7 +248,7 @@ class Mender:
             with trio.move_on_after(pause_s if places else inf):
                 await self._found.wait()
             pause_s = min(2 * pause_s, RETRY_MAX_S) if places else RETRY_S
-            if self._log.damage.places and has_members(self._broker):
+            if self._log.damage.places and self._has_members():
                 self._start_port.open(nursery)
             # New places come first, because their readers wait.
             for place in sorted(self._log.damage.places, key=lambda place: (place.is_lasting, place.start)):
@@ -259,7 +263,7 @@ class Mender:
             await self.save()
 
     async def _repair_one(self, repair: LogRepair, place: Place) -> None:
-        if not has_members(self._broker):
+        if not self._has_members():
             await self._drop_deleted_start()
         if place not in self._log.damage.places or not await self._restore_file(place):
             return
