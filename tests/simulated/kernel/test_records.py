@@ -112,6 +112,7 @@ def test_a_key_with_an_earlier_time_inside_a_run_is_found_by_its_time(packed):
     _, store = trio.run(filled, [], None)
     index, now = store.index, store.last_store_ms
     index.put_more()
+    index.lacks_record = lambda phy: False  # The offsets below are made up.
     records = [("T", [f"k{n}"], 1000 + n, store_ms) for n, store_ms in enumerate((now, now - 100_000, now))]
     keys = b"".join(PACKED_KEY.pack(key_hash(topic, key), phy, store_ms) for topic, (key,), phy, store_ms in records)
     index.put_all([keys] if packed else records)

@@ -88,6 +88,16 @@ async def during_a_send(fault: str, run: Run, master: str) -> None:
     FAULTS[fault](run, master)
 
 
+async def kill_over_long_links(run: Run, master: str) -> None:
+    """The slaves are far apart, so a pull reaches the next master before its first commit.
+
+    The consumer is far away too, so it would be late after a refusal and its pause.
+    """
+    _, one, other = roles(run)
+    run.bed.slow |= {(one, other): 0.03, (other, one): 0.03, (NAME, "proxy"): 0.2}
+    await during_a_send("kill", run, master)
+
+
 async def after_lost_answers(seconds: float, run: Run, master: str) -> None:
     """The next master has sends for which the proxy has no answer."""
     run.faults.cut(master, "proxy", NAME, one_way=True)
@@ -99,8 +109,7 @@ async def after_lost_answers(seconds: float, run: Run, master: str) -> None:
 SCENARIOS["links_end_with_their_master"] = partial(failovers, "cut_from_peers", language=OWN_LANGUAGE)
 SCENARIOS["answers_are_lost"] = partial(without_retries, partial(after_lost_answers, 1.0))
 SCENARIOS["answers_are_lost_for_long"] = partial(without_retries, partial(after_lost_answers, 4.0))
-# In this schedule, the first ack follows a pull so closely that a consumer's pause after a refusal would be too long.
-SCENARIOS["a_pull_just_before_the_first_ack"] = partial(without_retries, partial(during_a_send, "stop"), first_seed=15)
+SCENARIOS["a_pull_just_before_the_first_ack"] = partial(without_retries, kill_over_long_links)
 for fault in FAULTS:
     first_seed = int(fault in ("stop", "cut_from_peers"))
     SCENARIOS[f"no_client_retries/{fault}"] = partial(without_retries, partial(during_a_send, fault), first_seed=first_seed)

@@ -19,6 +19,7 @@ from trmq.replica.dispatcher import Dispatcher
 from trmq.wire import fastjson
 
 FORMER_INCARNATIONS = "simulated/broker/tables/test_former_incarnations.py"
+SLAVE_DISK = "simulated/broker/replication/test_slave_disk.py"
 
 
 @bug(
@@ -60,8 +61,8 @@ def a_slave_writes_offsets_later(patch: Patch) -> None:
     patch.setattr(DeletionCopy, "forget", forget)
 
 
-@bug(tests=[f"{FORMER_INCARNATIONS}::test_what_is_past_hides_nothing[a_damaged_queue]"])
-def a_damaged_queue_ends_the_slave(patch: Patch) -> None:
+@bug(tests=[f"{SLAVE_DISK}::test_a_slave_that_gets_no_copy_of_an_undispatched_record_truncates_there[False]"])
+def damage_that_the_dispatcher_meets_ends_the_slave(patch: Patch) -> None:
     patch.setattr(Dispatcher, "_repair", lambda self, error: error)
 
 
