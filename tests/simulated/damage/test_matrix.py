@@ -10,7 +10,7 @@ from simulated.damage.scene import check
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("case", packed_cases(), ids=str)
+@pytest.mark.parametrize("case", list(packed_cases()), ids=str)
 def test_the_group_mends_the_damage(case, seed):
     check(case, seed)
 

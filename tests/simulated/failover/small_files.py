@@ -121,8 +121,8 @@ class Scene(Group):
 
 
 @asynccontextmanager
-async def scene(mode: str, size: int = 3) -> AsyncIterator[Scene]:
-    async with group(mode, size, start=False, **secured.SECURED) as empty_group:
+async def scene(mode: str, size: int = 3, **config: Any) -> AsyncIterator[Scene]:
+    async with group(mode, size, start=False, **secured.SECURED, **config) as empty_group:
         made = Scene(empty_group.lab, mode, size, empty_group.config)
         made.controller = empty_group.controller
         for name in made.names:

@@ -17,7 +17,7 @@ from trmq.broker.membership.small_files.own_progress import own_progress
 from trmq.broker.membership.small_files.running import check_small_files
 from trmq.broker.membership.small_files.table_fetch import Source, fetch_files, find_sources
 from trmq.common.file_seal import sealed
-from trmq.common.store_layout import INVENTORY, TOPICS, is_scrap
+from trmq.common.store_layout import INVENTORY, TABLES_POSITION, TOPICS, is_scrap
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
 from trmq.remoting import RemotingClient
@@ -177,6 +177,28 @@ async def test_a_slave_supplies_tables_only_when_it_has_had_them_all_once(autoju
         made.crash("0")
         made.crash("2")
         assert (await made.start("2")).round.role.tables_below().isdecimal()
+
+
+async def test_a_voter_that_has_lost_its_position_too_takes_no_table_older_than_its_log(autojump_clock, caplog):
+    async with scene("vote", mapped_file_size_commit_log=1 << 16) as made:
+        master = await made.leader()
+        sound, stale = made.others(master)
+        made.crash(stale)
+        assert await made.send(master, *[bytes(20_000)] * 10) == [OK] * 10
+        await trio.sleep(12)
+        await made[master].opened.store_service.cleaner.clean(0, at_once=True)
+        assert made[master].store.log.min_phy
+        made.crash(master)
+        made.crash(sound)
+        flip(made.disk(master), USERS)
+        made.disk(master).remove(TABLES_POSITION)
+        await made.start(stale)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(made.start, master)
+            await trio.sleep(30)
+            assert "are older than the start of this log" in caplog.text
+            await made.start(sound)
+        assert "shop" in made[master].users.table
 
 
 @pytest.mark.parametrize(("mode", "size"), [("manual", 2), ("vote", 3)])

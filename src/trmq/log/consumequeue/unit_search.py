@@ -39,8 +39,8 @@ class Search(ABC):
         self._end_phy = end_phy
         self._distance = 1
         self._at: int | None = None
-        self._passed: dict[Place, int] = {}
-        """The damaged places that were passed over, each with the log offset at which the search met it. A repair moves its start."""
+        self._passed: dict[Place, range] = {}
+        """The damaged places that were passed over, each with the log offsets that the search skipped. A repair shortens a place."""
         self._is_waiting = False
 
     def step(self) -> bool:
@@ -69,7 +69,7 @@ class Search(ABC):
             place = damaged.place
             if not (place.is_lasting and place.is_measured and place.start <= at < place.end):
                 raise
-            self._passed.setdefault(place, at)
+            self._passed.setdefault(place, range(at, place.end))
             return place.end
         for first, units in runs:
             self._take(first, units)
@@ -83,11 +83,14 @@ class Search(ABC):
 
     def _go_back(self) -> None:
         """Search again from the first place that was passed over. Raises `Damaged` while all of them are still damaged."""
-        if all(place.is_lasting and place.start <= at and place in self._damage.places for place, at in self._passed.items()):
+        if all(self._is_still_damaged(place, skipped) for place, skipped in self._passed.items()):
             self._wait_for_passed()
-        self._at = min(self._passed.values())
+        self._at = min(skipped.start for skipped in self._passed.values())
         self._passed = {}
         self._is_waiting = False
+
+    def _is_still_damaged(self, place: Place, skipped: range) -> bool:
+        return place.is_lasting and place.start <= skipped.start and skipped.stop <= place.end and place in self._damage.places
 
     def _find_start(self) -> int:
         """The log offset of a sound unit below the damage. The distance doubles, because a whole file may be lost."""

@@ -343,9 +343,9 @@ async def test_a_block_may_have_the_crc_0(sound: SimDisk, monkeypatch: pytest.Mo
         assert await tagged(service) == COUNT
 
 
-def lose_record(service: StoreService, disk: SimDisk, queue_file: str) -> tuple[Place, Callable[[], None]]:
-    """Damage the record of unit 20 of a sound queue file, as if no member had a copy. Returns the place, and a function that repairs it."""
-    phy, size, _ = UNIT.unpack_from(disk.peek(queue_file), 20 * 20)
+def lose_record(service: StoreService, disk: SimDisk, queue_file: str, unit: int = 20) -> tuple[Place, Callable[[], None]]:
+    """Damage the record of a unit of a sound queue file, as if no member had a copy. Returns the place, and a function that repairs it."""
+    phy, size, _ = UNIT.unpack_from(disk.peek(queue_file), unit * UNIT.size)
     log = service.store.log
     harm = flip(f"{log.folder}/{phy - phy % CONFIG.segment_size:020d}", phy % CONFIG.segment_size + 5)
     harm(service.store.disk)  # type: ignore[arg-type]
@@ -389,6 +389,29 @@ async def test_a_search_waits_for_its_own_lost_record_and_retention_does_not(
         repair()
         first = store.open_queue("T", 0).index.min_offset
         assert everything(service)["T", 0] == bodies(first)
+
+
+async def test_a_search_goes_on_when_only_the_end_of_a_place_is_repaired(sound: SimDisk, autojump_clock: object) -> None:
+    machine = Machine(sound.clone())
+    remove(MIDDLE)(machine.disk)
+    async with serving(machine, CONFIG) as service:
+        store = service.store
+        own, repair = lose_record(service, sound, MIDDLE)
+        foreign, _ = lose_record(service, sound, MIDDLE.replace("T", "U"), unit=19)
+        assert foreign.end == own.start
+        own_start = own.start
+        store.log.checked.damage.remove(own)
+        foreign.end = own.end
+        pull = partial(loaded, store.disk, partial(store.pull, "T", 0, 200, 5, 4096), is_patient=False)
+        with trio.fail_after(60):
+            assert await service.cleaner.clean(0, at_once=True)
+        with pytest.raises(Damaged):
+            await pull()
+        foreign.end = own_start
+        repair()
+        await trio.sleep(5)
+        await pull()
+        assert not watch(service).findings
 
 
 async def test_a_queue_never_ends_below_its_known_end(sound: SimDisk, autojump_clock: object) -> None:

@@ -82,17 +82,29 @@ def _went_on(log: CommitLog, at: int) -> bool:
     return segment.end < log.max_phy or not log.disk.exists(segment.path) or log.checked.saved.has_record_at(at, log.checked.raw)
 
 
+async def _ask_all(members: Members, at: int, size: int) -> dict[str, bytes]:
+    """The records of each member that answers in time. All are asked at once, so a silent one takes no time from another."""
+    copies = {}
+
+    async def ask(address: str) -> None:
+        copies[address] = (await members.fetch(address, at, size)).records
+
+    addresses = await members.addresses()
+    with trio.move_on_after(ASK_S):
+        async with trio.open_nursery() as nursery:
+            for address in addresses:
+                nursery.start_soon(ask, address)
+    return copies
+
+
 async def _copy_records(broker: BrokerProcess, log: CommitLog, at: int) -> int:
     """Write the next records of a member's log, as far as they match this log's checksums. Returns their size."""
     segment = _segment(log, at)
     remembered = read_note(log.disk).members
     async with member_client(broker) as client:
         members = Members(broker, client, lambda: remembered)
-        copies = []
-        with trio.move_on_after(ASK_S):
-            for address in await members.addresses():
-                copies.append((address, (await members.fetch(address, at, min(PIECE_BYTES, segment.end - at))).records))
-    for address, records in copies:
+        copies = await _ask_all(members, at, min(PIECE_BYTES, segment.end - at))
+    for address, records in copies.items():
         if not records:
             continue
         await restore_file(log.disk, segment.path, segment.size)

@@ -242,7 +242,9 @@ async def _wait_for_tables(
     remembered = read_note(broker.host.disk).members
     is_new_slave = broker.is_slave and not group_file.has_had_slaves(broker.host.disk)
     log_start = min((int(name) for name in broker.host.disk.names(config.commit_log_folder) if name.isdecimal()), default=0)
-    needed = min(log_start, tables_below(broker))
+    position = tables_below(broker)
+    # If the position is lost together with a table, the table may have had every change below the start of the log.
+    needed = log_start if config.elects and not position else min(log_start, position)
     is_waiting = trio.Event()
     told = ""
 
