@@ -315,8 +315,8 @@ def index_runs_ahead(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def tail_truncated(seed: str, patient: bool) -> Iterator[History]:
-    """The power fails in a disk call of a truncation, or just after it."""
-    for fuse in range(1, 60, 4):
+    """The power fails in each disk call of a truncation, or just after it."""
+    for fuse in range(1, 60):
         lab = RoleRig(seed, sync_flush=False, patient=patient)
         lab.live((("send", 4), ("send", 4), ("flush",), ("checkpoint",), ("fuse", fuse), ("truncate", 5)), end="leave")
         lab.crash("power", kept="none")
