@@ -141,9 +141,9 @@ def in_order_across_a_swap(seed: str, patient: bool) -> Iterator[History]:
             await trio.sleep(35)
             for number in range(8):
                 await lab.send(str(number), queue=MessageQueue(TOPIC, "a", number % 2))
+            lab.cut("c1", "names")  # it must hear neither of its master's death nor of the new master
             getattr(lab, how)("a1")  # and back again: c1 knows a1 as the master
             await trio.sleep(45)  # its locks run out
-            lab.cut("c1", "names")  # it must not hear of the new master at once
             await lab.close("a0")
             await lab.start_broker("a0", broker_id=0)
             await lab.start_broker("a1", broker_id=1)
