@@ -59,8 +59,11 @@ class Story:
         await run.strike()
         if len(servers.brokers) > 1:
             await self.promote_a_new_broker()
-        await self.send(IDLE, "c")
         given_up_at = trio.current_time() + 600
+        while (IDLE, "c") not in self.acked:  # the first attempt may use a connection to a process that has crashed since
+            assert trio.current_time() < given_up_at, "the master acknowledges no message"
+            await self.send(IDLE, "c")
+            await trio.sleep(0.5)
         for name in servers.brokers:
             while not await self.read(name, BUSY) or not await self.read(name, IDLE):
                 assert trio.current_time() < given_up_at, f"{name} never serves all that was acknowledged"
