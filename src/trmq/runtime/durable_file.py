@@ -33,11 +33,11 @@ class Replacement:
         self._file.write_at(self._size, piece)
         self._size += len(piece)
 
-    async def finish(self) -> None:
-        """Put the new content in place. It is durable when this returns."""
+    async def finish(self, *, is_folder_durable: bool = False) -> None:
+        """Put the new content in place. It is durable when this returns. For `is_folder_durable`, see `sync_name`."""
         await self._file.sync()
         self.finish_unsynced()
-        await sync_name(self._disk, self._path)
+        await sync_name(self._disk, self._path, is_folder_durable=is_folder_durable)
 
     def finish_unsynced(self) -> None:
         """Put the new content in place without waiting. It survives the death of the process, but a power cut may tear it."""
@@ -52,20 +52,25 @@ class Replacement:
         self._file.close()
 
 
-async def sync_name(disk: Disk, path: str) -> None:
-    """Make the last rename to `path` durable. That may also be a rename by an earlier process, which was killed before its sync."""
+async def sync_name(disk: Disk, path: str, *, is_folder_durable: bool = False) -> None:
+    """Make the last rename to `path` durable. That may also be a rename by an earlier process, which was killed before its sync.
+
+    `is_folder_durable` says that the folder's own name is durable already, which saves a sync.
+    """
     folder = path.rpartition("/")[0]
     await disk.sync_directory(folder)
-    if folder:  # the folder may be new too
+    if folder and not is_folder_durable:
         await disk.sync_directory(folder.rpartition("/")[0])
 
 
-async def replace_file(disk: Disk, path: str, data: Buffer, *, backup: bool = False, aside: str | None = None) -> None:
+async def replace_file(
+    disk: Disk, path: str, data: Buffer, *, backup: bool = False, aside: str | None = None, is_folder_durable: bool = False
+) -> None:
     """Replace the content of `path` durably. Raises `DiskFull` (the old content stays) or `DiskFailed`."""
     await disk.ready()
     with closing(Replacement(disk, path, backup=backup, aside=aside)) as fresh:
         fresh.write(data)
-        await fresh.finish()
+        await fresh.finish(is_folder_durable=is_folder_durable)
 
 
 async def remove_file(disk: Disk, path: str) -> bool:

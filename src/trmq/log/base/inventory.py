@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime
 from enum import Enum, auto
+from posixpath import dirname
 from typing import NamedTuple
 
 import msgspec
@@ -27,6 +28,7 @@ from trmq.common.store_layout import ASIDE_PREFIX, INVENTORY, PARTS, UNFINISHED_
 from trmq.errors import DiskFull, Unreadable
 from trmq.host import Disk
 from trmq.runtime.durable_file import read_file, remove_file, replace_file
+from trmq.runtime.nursery import first_cause
 
 from .config_file import is_whole
 
@@ -126,6 +128,8 @@ class Inventory:
         """A start is mending files. The inventory may be the only evidence of the damage, so a full disk must not remove it."""
         self._saved: bytes | None = None
         """The content of the file, None if there is none."""
+        self._has_saved = False
+        """The file was written since `begin`, so the name of its folder is durable."""
         self._held: dict[str, trio.Event] = {}
         """The paths that a task holds now. Each event is set when the task lets go."""
 
@@ -133,6 +137,7 @@ class Inventory:
         """Take the list that a start has found in the store."""
         self.listed = listed or Listed()
         self._saved = None if listed is None else sealed(msgspec.json.encode(listed))
+        self._has_saved = False
         self.rewriters = {}
         self.aside = {}
         self.offers = {}
@@ -155,9 +160,40 @@ class Inventory:
     async def replace(self, path: str, content: bytes, *, backup: bool = False, how: str = WRITTEN) -> None:
         """Replace a small file durably, and list it. `how` is for `written`. Raises `DiskFull` or `DiskFailed`."""
         async with self.holding(path):
+            is_durable = self._has_saved and dirname(path) == dirname(INVENTORY)
             with self.renaming(path, content):
-                await replace_file(self._disk, path, content, backup=backup, aside=self.aside.get(path))
+                await replace_file(self._disk, path, content, backup=backup, aside=self.aside.get(path), is_folder_durable=is_durable)
             await self.written(path, content, how)
+
+    async def replace_in_parallel(self, path: str, content: bytes) -> None:
+        """Like `replace`, but save the inventory at the same time. It is for a copied file that sends wait for in a failover.
+
+        After a crash, the copy may be newer than the file. So the file must have a checksum of its own.
+        """
+        # A file is listed only once it exists, or a crash would leave a vanished file.
+        if self.copy_of(path) is None or path in self.aside:
+            await self.replace(path, content)
+            return
+        async with self.holding(path):
+            try:
+                await self._write_with_copy(path, content)
+            except DiskFull:
+                await self.save()  # the saved copy may have content that the file has not got
+                raise
+            await self.written(path, content)
+
+    async def _write_with_copy(self, path: str, content: bytes) -> None:
+        """Write a file and the inventory concurrently. After an error, the copy in memory is equal to the file."""
+        former = self.listed.files[path]
+        self._enter(path, content)
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.save)
+                await replace_file(self._disk, path, content)
+        except BaseException as errors:
+            self.listed.files[path] = former
+            with self.renaming(path, content):
+                raise first_cause(errors) from None
 
     async def restore(self, path: str, content: bytes, how: str, now_ms: int) -> None:
         """Replace a damaged file at a start, and keep it aside. Raises `DiskFull`; the damaged file then stays.
@@ -225,8 +261,9 @@ class Inventory:
                 return
             self._saved = None
             try:
-                await replace_file(self._disk, INVENTORY, content)
+                await replace_file(self._disk, INVENTORY, content, is_folder_durable=self._has_saved)
                 self._saved = content
+                self._has_saved = True
             except DiskFull:
                 if self.is_mending:
                     raise

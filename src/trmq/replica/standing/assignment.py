@@ -354,7 +354,7 @@ class Failover:
         return epochs
 
     async def _save(self, epochs: EpochList) -> None:
-        await self._inventory.replace(PATH, epochs.encode())
+        await self._inventory.replace_in_parallel(PATH, epochs.encode())
         self.epochs = epochs
 
 
