@@ -28,7 +28,7 @@ from trmq.remoting.service import Answer, Deferred, HandlerSteps, Job, Service, 
 from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.frame import GRPC_PORT, FrameRun, begins_http2_server, in_turn
-from trmq.wire.hand_over import NOT_MASTER
+from trmq.wire.hand_over import NOT_MASTER, ROLE_CHANGED
 from trmq.wire.proxy_protocol import NOT_TRUSTED
 
 FREE_JOB_BYTES = 8 * 1024
@@ -300,6 +300,4 @@ def _interrupted(command: Command) -> bytes:
     A send stores its messages in its last step, so an interrupted one has stored nothing. `NOT_MASTER` tells its sender that.
     """
     fields = {NOT_MASTER: "true"} if command.code in _SENDS else None
-    return encode_response(
-        command, ResponseCode.SYSTEM_ERROR, fields, remark="the server changed its role during this request: send it again"
-    )
+    return encode_response(command, ResponseCode.SYSTEM_ERROR, fields, remark=ROLE_CHANGED)

@@ -22,6 +22,8 @@ IN_DOUBT = "trmqMasterInDoubt"
 
 It is a field of its own, because older clients take any value of `NOT_MASTER` for a hand-over.
 """
+ROLE_CHANGED = "the server changed its role during this request: send it again"
+"""The remark for a request whose handler a change of the role has interrupted. It may have taken effect."""
 NOT_THE_MASTER = ("is handing over", "is no longer the master", "is stopping or changing its role", "is a slave", "was replaced")
 """Words in a refusal's remark that mean the same as `NOT_MASTER`. Older brokers send no such field, and older clients read none."""
 _CODES_WITH_WORDS = (ResponseCode.SERVICE_NOT_AVAILABLE, ResponseCode.NO_PERMISSION, ResponseCode.SLAVE_NOT_AVAILABLE)

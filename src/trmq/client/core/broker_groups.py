@@ -20,7 +20,7 @@ from trmq.errors import ConnectionLost, RemoteRefused, RequestTimeout, RouteNotF
 from trmq.host import address_text
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
-from trmq.wire.hand_over import NOT_THE_MASTER
+from trmq.wire.hand_over import NOT_THE_MASTER, ROLE_CHANGED
 
 from .calls import API_TIMEOUT
 from .instance import Instance
@@ -93,7 +93,7 @@ class BrokerGroups:
             try:
                 return await change(address)
             except (ConnectionLost, RemoteRefused) as error:
-                may_have_moved = isinstance(error, ConnectionLost) or any(words in str(error) for words in NOT_THE_MASTER)
+                may_have_moved = isinstance(error, ConnectionLost) or any(words in str(error) for words in (*NOT_THE_MASTER, ROLE_CHANGED))
                 if name is None or not may_have_moved or trio.current_time() > deadline:
                     raise
             await trio.sleep(AGAIN_S)
