@@ -14,7 +14,7 @@ import trio.testing
 from trmq.errors import ConfigError, DiskFailed, DiskFull, Unreadable
 from trmq.host import NotInMemory
 from trmq.log.commitlog.segment import last_nonzero
-from trmq.real_host import RealDisk, RealFile, positional
+from trmq.real_host import RealDisk, RealFile, positional, uncached
 from trmq.real_host import file as real_file
 
 
@@ -47,6 +47,24 @@ async def test_files_are_made_with_their_folders_and_kept(disk: RealDisk) -> Non
     disk.remove("commitlog")
     assert disk.names("") == ["other"]
     again.close()
+
+
+@pytest.mark.parametrize("has_direct_reads", [True, False])
+async def test_a_read_past_the_cache_takes_any_offset_and_size(
+    disk: RealDisk, monkeypatch: pytest.MonkeyPatch, has_direct_reads: bool
+) -> None:
+    if not has_direct_reads:
+        monkeypatch.setattr(uncached, "O_DIRECT", 0)
+    content = bytes(at % 251 for at in range(10_000))
+    file = disk.open("segment")
+    file.write_at(0, content)
+    assert await disk.read_uncached("segment", 4096, 4096) == content[4096:8192]
+    assert await disk.read_uncached("segment", 4001, 4300) == content[4001:8301]
+    assert await disk.read_uncached("segment", 9990, 5000) == content[9990:]
+    assert await disk.read_uncached("segment", 10_001, 10) == b""
+    assert await disk.read_uncached("segment", 20_000, 10) == b""
+    assert await disk.read_uncached("missing", 0, 10) == b""
+    file.close()
 
 
 def test_what_was_read_stays_and_what_is_not_in_memory_is_said(disk: RealDisk) -> None:
