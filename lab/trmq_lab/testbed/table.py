@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import attrs
 
-from trmq_lab.testbed import hindrances, stops
+from trmq_lab.testbed import damage, hindrances, stops
 from trmq_lab.testbed.cluster import Testbed
-from trmq_lab.testbed.plan import MODES, NEARLY_FULL, UNREADABLE, Plan
+from trmq_lab.testbed.plan import DAMAGE, MODES, NEARLY_FULL, UNREADABLE, Plan
 from trmq_lab.testbed.scripted import Strike
 
 REPLICATED = tuple(mode for mode in MODES if mode != "single")
@@ -92,7 +92,10 @@ FAULTS: Mapping[str, Kind] = {
     "garbage": Kind("garbage from a stranger", hindrances.garbage, _running),
     "no-names": Kind("a broker loses only the name server", hindrances.no_names, _brokers),
     "slow-work": Kind("a disk is slow in one kind of work", hindrances.slow_work, _brokers),
+    DAMAGE: Kind("a file changes, shrinks or vanishes", damage.damage, _brokers, REPLICATED, lambda plan: DAMAGE in plan.kinds, slow=True),
 }
+TAKE_DATA = ("power", "blackout", "disk")
+"""These wait until damaged files are mended, because together they might take each copy."""
 
 
 def possible(plan: Plan) -> tuple[str, ...]:
