@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import mmap
 import os
+import sys
 
 from .file import OPEN_FLAGS
 from .positional import calls
@@ -30,6 +31,8 @@ def read_uncached(full_path: str, offset: int, size: int) -> bytes:
 
 
 def _read_directly(full_path: str, offset: int, size: int) -> bytes:
+    if sys.platform == "win32":
+        raise OSError(errno.EINVAL, "Windows has no direct reads")
     skipped = offset % ALIGNMENT
     blocks = (skipped + size) // ALIGNMENT + 1
     fd = os.open(full_path, OPEN_FLAGS | os.O_RDONLY | O_DIRECT)
