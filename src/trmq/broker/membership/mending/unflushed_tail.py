@@ -53,14 +53,26 @@ async def mend_unflushed_tail(broker: BrokerProcess, config: StoreConfig) -> Non
         base += config.segment_size
     with closing(CommitLog(host.disk, config.commit_log_path, config.segment_size, segments)) as log, suppress(DiskFull):
         log.max_phy = base
-        at = marks.flushed
-        while segments and at < log.max_phy:
-            await trio.lowlevel.checkpoint()
-            sound = await loaded(host.disk, partial(_sound_bytes, log, at))
-            size = sound or (await _copy_records(broker, log, at) if await loaded(host.disk, partial(_went_on, log, at)) else 0)
-            if not size:
-                return
-            at += size
+        at = await _next_damage(log, marks.flushed) if segments else None
+        if at is None:
+            return
+        remembered = read_note(host.disk).members
+        async with member_client(broker) as client:
+            members = Members(broker, client, lambda: remembered)
+            addresses = await members.addresses()
+            while at is not None and (size := await _copy_records(broker, members, addresses, log, at)):
+                at = await _next_damage(log, at + size)
+
+
+async def _next_damage(log: CommitLog, at: int) -> int | None:
+    """The log offset of the first damaged record from `at` on. None if the log ends with sound records."""
+    while at < log.max_phy:
+        await trio.lowlevel.checkpoint()
+        size = await loaded(log.disk, partial(_sound_bytes, log, at))
+        if not size:
+            return at if await loaded(log.disk, partial(_went_on, log, at)) else None
+        at += size
+    return None
 
 
 def _segment(log: CommitLog, at: int) -> Segment:
@@ -82,35 +94,38 @@ def _went_on(log: CommitLog, at: int) -> bool:
     return segment.end < log.max_phy or not log.disk.exists(segment.path) or log.checked.saved.has_record_at(at, log.checked.raw)
 
 
-async def _ask_all(members: Members, at: int, size: int) -> dict[str, bytes]:
-    """The records of each member that answers in time. All are asked at once, so a silent one takes no time from another."""
-    copies = {}
+async def _copy_records(broker: BrokerProcess, members: Members, addresses: list[str], log: CommitLog, at: int) -> int:
+    """Write the first copy of the next records that matches this log's checksums. Returns its size, or 0 if there is none.
+
+    All members are asked at once, so a silent one takes no time from another.
+    """
+    answered, answers = trio.open_memory_channel[tuple[str, bytes]](len(addresses))
 
     async def ask(address: str) -> None:
-        copies[address] = (await members.fetch(address, at, size)).records
+        records = b""
+        with trio.move_on_after(ASK_S):
+            records = (await members.fetch(address, at, min(PIECE_BYTES, _segment(log, at).end - at))).records
+        answered.send_nowait((address, records))
 
-    addresses = await members.addresses()
-    with trio.move_on_after(ASK_S):
-        async with trio.open_nursery() as nursery:
-            for address in addresses:
-                nursery.start_soon(ask, address)
-    return copies
+    size = 0
+    async with trio.open_nursery() as nursery:
+        for address in addresses:
+            nursery.start_soon(ask, address)
+        for _ in addresses:
+            address, records = await answers.receive()
+            if records and (size := await _write_copy(broker, log, at, address, records)):
+                break
+        nursery.cancel_scope.cancel()
+    return size
 
 
-async def _copy_records(broker: BrokerProcess, log: CommitLog, at: int) -> int:
-    """Write the next records of a member's log, as far as they match this log's checksums. Returns their size."""
+async def _write_copy(broker: BrokerProcess, log: CommitLog, at: int, address: str, records: bytes) -> int:
+    """Write the records of the member at `address`, as far as they match this log's checksums. Returns their size."""
     segment = _segment(log, at)
-    remembered = read_note(log.disk).members
-    async with member_client(broker) as client:
-        members = Members(broker, client, lambda: remembered)
-        copies = await _ask_all(members, at, min(PIECE_BYTES, segment.end - at))
-    for address, records in copies.items():
-        if not records:
-            continue
-        await restore_file(log.disk, segment.path, segment.size)
-        if size := await loaded(log.disk, partial(log.checked.sound_end, records, at, strictly=True)) - at:
-            broker.damage.note(KEY, Finding(segment.path, f"{segment.path} is damaged at byte {at - segment.base} (log offset {at})"))
-            await overwrite(log, at, records[:size])
-            broker.damage.note_repaired(KEY, f"from the copy at {address}")
-            return size
-    return 0
+    await restore_file(log.disk, segment.path, segment.size)
+    size = await loaded(log.disk, partial(log.checked.sound_end, records, at, strictly=True)) - at
+    if size:
+        broker.damage.note(KEY, Finding(segment.path, f"{segment.path} is damaged at byte {at - segment.base} (log offset {at})"))
+        await overwrite(log, at, records[:size])
+        broker.damage.note_repaired(KEY, f"from the copy at {address}")
+    return size

@@ -244,7 +244,7 @@ async def _wait_for_tables(
     log_start = min((int(name) for name in broker.host.disk.names(config.commit_log_folder) if name.isdecimal()), default=0)
     position = tables_below(broker)
     # If the position is lost together with a table, the table may have had every change below the start of the log.
-    needed = log_start if config.elects and not position else min(log_start, position)
+    needed = min(log_start, position) if position else log_start
     is_waiting = trio.Event()
     told = ""
 
