@@ -171,7 +171,7 @@ class Inventory:
         After a crash, the copy may be newer than the file. So the file must have a checksum of its own.
         """
         # A file is listed only once it exists, or a crash would leave a vanished file.
-        if self.copy_of(path) is None or path in self.aside:
+        if not self.is_in_group() or self.copy_of(path) is None or path in self.aside:
             await self.replace(path, content)
             return
         async with self.holding(path):

@@ -81,11 +81,14 @@ async def test_a_slave_saves_the_topics_that_its_master_has_added_and_removed(au
         master = two.lab.brokers["a"]
         await fill(master, 300)
         await trio.sleep(20)
+        disk = two.lab.world.host("broker-a1").disk
+        # The slave may have saved the whole table before it had copied the last topics.
+        earlier = list(json.loads(disk.peek(CHANGES_PATH))["changed"]) if disk.exists(CHANGES_PATH) else []
         master.topics.delete("T1")
         master.topics.update(queues("new", 1))
         await trio.sleep(20)
-        changes = json.loads(two.lab.world.host("broker-a1").disk.peek(CHANGES_PATH))
-        assert (list(changes["changed"]), changes["deleted"]) == (["new"], ["T1"])
+        changes = json.loads(disk.peek(CHANGES_PATH))
+        assert (list(changes["changed"]), changes["deleted"]) == ([*earlier, "new"], ["T1"])
 
 
 @pytest.mark.parametrize("kept_queues", [False, True], ids=["master", "slave"])
