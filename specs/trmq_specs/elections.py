@@ -459,7 +459,8 @@ def read_is_kept(history: History) -> Witnesses:
 @clause(
     "P-EL-6",
     "Under a vote, a majority of the voters has a record when its success code arrives. Under SYNC_FLUSH their copies are durable. "
-    "Exception: a broker that has lost data counts as having it until the group is whole. This requires faults that the group survives.",
+    "Exception: a broker that has lost data, or has damaged files, counts as having it until the group is whole. This requires faults "
+    "that the group survives.",
     source="ref:ha-semantics#P-RAFT-4",
     upstream="DLedger answers before any fsync (ref:ha#H28)",
     modes=VOTE,
