@@ -11,7 +11,6 @@ Source: `DefaultHAClient#dispatchReadRequest`, `CommitLog#appendData`, `ReputMes
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Callable
 from functools import partial
 
@@ -25,14 +24,10 @@ from trmq.log.recovery.reused_offsets import drop_reused
 from trmq.log.store import Queue, Store
 from trmq.log.unit_gatherer import UnitGatherer, UnitRun
 
-REMEMBERED_BYTES_MAX = 4 << 20
+REMEMBERED_MAX = 1 << 18
 """The limit for the checksums of undispatched records in memory. Dispatch compares the records beyond it with the checksum files."""
 WINDOW_SLACK = 64 * 1024
 """Dispatch reads this many extra bytes, so that its last record is usually complete."""
-
-
-def _packed(checks: list[int]) -> bytes:
-    return array("I", checks).tobytes()
 
 
 class Follower:
@@ -53,7 +48,7 @@ class Follower:
         """Under an elected master: the end of the committed records, where dispatch stops. None means no such limit."""
         self.damage: CorruptRecord | None = None
         """The last `CorruptRecord` that `dispatch` has raised."""
-        self._checks = bytearray()  # the checksums of the undispatched records from log offset `_checks_from` on, packed
+        self._checks: list[int] = []  # the checksums of the undispatched records from log offset `_checks_from` on
         self._checks_from = store.log.max_phy
         self._checks_end = store.log.max_phy
         self._gatherer = UnitGatherer(store, former)
@@ -110,10 +105,10 @@ class Follower:
     def _remember(self, start: int, end: int, checks: list[int]) -> None:
         """Keep the checksums of the copied records in [start, end), so that dispatch notices if the disk gives other bytes back."""
         # The last write was refused, the log has begun elsewhere, or the slave is far behind.
-        if start != self._checks_end or len(self._checks) > REMEMBERED_BYTES_MAX:
+        if start != self._checks_end or len(self._checks) > REMEMBERED_MAX:
             self._checks.clear()
             self._checks_from = start
-        self._checks += _packed(checks)
+        self._checks += checks
         self._checks_end = end
 
     # --- dispatch
@@ -155,13 +150,12 @@ class Follower:
         # After an error, the gathered units are dropped. The next call gathers the same records again.
         finally:
             runs = self._gatherer.take_runs()
-        packed = _packed(checks)
-        is_remembered = start >= self._checks_from and self._checks.startswith(packed)
+        is_remembered = start >= self._checks_from and self._checks[: len(checks)] == checks
         if not is_remembered:
             self._check(start, end)
         touched = self._extend(runs)
         if end > self._checks_from:
-            del self._checks[: len(packed)]
+            del self._checks[: len(checks)]
             self._checks_from = end
         self.store.confirm = end
         self._hand_over(touched, keyed)

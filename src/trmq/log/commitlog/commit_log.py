@@ -28,7 +28,7 @@ from trmq.log.commitlog.blocks import Blocks
 from trmq.log.commitlog.checked import CheckedLog
 from trmq.log.commitlog.checksums import ChecksumFile, KeptChecksums, checksum_path, encode_group
 from trmq.log.commitlog.segment import OpenSegments, Segment, blank, removed_meanwhile, zero_again, zero_out
-from trmq.log.commitlog.walk import walk_records
+from trmq.log.commitlog.walk import checksums_of
 
 ZEROED_AT_ONCE = 4 << 20
 """Bytes that one step of a truncation overwrites with zeros."""
@@ -122,6 +122,8 @@ class CommitLog:
 
         Raises `DiskFull` if a segment cannot be created. The bytes before that segment stay gathered.
         """
+        if self.next_phy + len(data) <= self.room:
+            return self._gather_raw(data)
         checks: list[int] = []
         at = 0
         while at < len(data):
@@ -131,12 +133,17 @@ class CommitLog:
                     self._close_chunk(self._segment)
                 self._enter(segment, self.next_phy)
             part = data[at : at + segment.end - self.next_phy]
-            of_part = walk_records(bytes(part), self.next_phy, segment.end, with_bodies=False).checks
-            self.parts.append(part)
-            self.checks += of_part
-            checks += of_part
-            self.next_phy += len(part)
+            checks += self._gather_raw(part)
             at += len(part)
+        return checks
+
+    def _gather_raw(self, data: memoryview) -> list[int]:
+        """Do `place_raw` for bytes that fit into the present segment."""
+        assert self._segment is not None
+        checks = checksums_of(data.tobytes(), self.next_phy, self._segment.end)
+        self.parts.append(data)
+        self.checks += checks
+        self.next_phy += len(data)
         return checks
 
     def begin_at(self, base: int) -> None:

@@ -18,6 +18,15 @@ class Walked(NamedTuple):
     end: int
 
 
+def checksums_of(data: bytes, base: int, segment_end: int) -> list[int]:
+    """The checksums that `walk_records` finds, for records whose bodies are checked already. A slave needs them for each read."""
+    if kernel.compiled:
+        _, checks, size = kernel.native.record_checks(data, 0, (base,), (len(data),), False)
+        if size == len(data):
+            return checks
+    return walk_records(data, base, segment_end, with_bodies=False).checks
+
+
 def walk_records(data: bytes, base: int, segment_end: int, *, with_bodies: bool = True) -> Walked:
     """Walk `data`, which begins at log offset `base` and lies in one segment, up to the first incomplete or inconsistent record.
 
