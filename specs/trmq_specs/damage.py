@@ -13,6 +13,7 @@ data: stops, kills, pauses and cuts. Another broker must have each damaged recor
 - A record that only the damaged broker has: at a lone broker, under ASYNC_MASTER, or in a manual master's tail that no slave has copied.
   Its queue waits until an operator runs `trmq ha give-up`.
 - That damage is noticed in a header or a property without a checksum. Apache's broker writes none, and a power cut may take the newest.
+- That a query by key notices a damaged time or link in an entry of the key index without a checksum, for the same reasons.
 - A repair while the scrubber is off and nobody reads the damaged part.
 - A repair of the log from a broker of Apache's or of an earlier release.
 - The content of a tail file. No other broker has it.
@@ -144,7 +145,7 @@ def nothing_is_altered(history: History) -> Witnesses:
     "P-DMG-2",
     "After damage, each broker of the group delivers each acknowledged message, and finds it by its key. No deleted or purged message "
     "returns, and no consumer offset moves forward. Topics, groups, users, rights and settings stay as they were. This requires damage "
-    "that the group survives. A query by key may miss messages until the broker has noticed damage in its key index.",
+    "that the group survives.",
     source="ref:articles#reliability",
     upstream="no table has a checksum, and a damaged queue hides its messages",
     modes=GROUPS,

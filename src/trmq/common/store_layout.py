@@ -188,7 +188,7 @@ PARTS = (
     Part("trmq/checksums", "a checksum for each record", Backup.BUILDS, Resync.MOVES),
     Part("trmq/queue-ends", "each queue's offsets at the last clean stop", Backup.COPIES, Resync.MOVES),
     Part("trmq/queue-ledger", "each queue's offsets and the key index's files at the last checkpoint", Backup.SKIPS, Resync.MOVES),
-    Part("trmq/queue-checks", "a checksum for each 100 units of a queue", Backup.SKIPS, Resync.MOVES),
+    Part("trmq/index-checks", "a checksum for each 100 entries of a queue or of the key index", Backup.SKIPS, Resync.MOVES),
     Part("trmq/queue-starts-*", "the next offsets of queues that a full disk left without files", Backup.COPIES, Resync.MOVES),
     Part("trmq/removed", "the queues of deleted topics, until they are cleaned", Backup.SKIPS, Resync.MOVES),
     Part(TAILS, "truncated records, perhaps their only copy", Backup.COPIES, Resync.KEEPS),

@@ -12,11 +12,11 @@ from contextlib import suppress
 import trio
 
 from trmq.host import Disk
+from trmq.log.base.index_files import CHECK_FOLDER
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.consumequeue.batch_queues import BATCH_FOLDER
 from trmq.log.consumequeue.queue_ends import ENDS_PATH, topic_names
 from trmq.log.consumequeue.queue_ledger import LEDGER_PATH
-from trmq.log.consumequeue.unit_checks import FOLDER as UNIT_CHECK_FOLDER
 from trmq.log.durability.checkpoint import ABORT_PATH, APACHE_PATH, OWN_PATH
 from trmq.log.recovery.recovery import INDEX_FOLDER
 from trmq.log.store import QUEUE_FOLDER
@@ -41,7 +41,7 @@ async def finish_drop(disk: Disk, log_folder: str) -> None:
     await sync_name(disk, PATH)
     tops = [QUEUE_FOLDER, BATCH_FOLDER]
     queues = list(_queue_folders(disk))
-    folders = [log_folder, CHECKSUM_FOLDER, UNIT_CHECK_FOLDER, INDEX_FOLDER, *queues]
+    folders = [log_folder, CHECKSUM_FOLDER, CHECK_FOLDER, INDEX_FOLDER, *queues]
     for folder in folders:
         for name in disk.names(folder):
             # In the log's folder, only the segments are removed. Their names are numbers.

@@ -61,7 +61,7 @@ OF_MESSAGES = (
     Row("index/*", "first"),
     Row("index/*", "last"),
     Row("trmq/queue-ledger"),
-    Row("trmq/queue-checks/*"),
+    Row("trmq/index-checks/*"),
     Row("trmq/queue-ends", whens=CLOSED),
     Row("checkpoint"),
     Row("trmq/checkpoint"),

@@ -12,7 +12,6 @@ import pytest
 import trio
 
 from simulated.broker import secured
-from simulated.damage.application import KEYS as MESSAGE_KEYS
 from simulated.damage.application import ORDERS, USERS, Application
 from simulated.damage.rows import CHANGES, Case
 from trmq.broker.membership.mending import mender
@@ -112,9 +111,8 @@ class Scene:
                 break
         self._meant = await self.application.meant()
 
-    async def look(self, node: str, *, may_miss_keys: bool = False) -> None:
-        meant = self.application.messages.items()
-        messages = tuple((name, tuple(ids)) for name, ids in meant if not (may_miss_keys and name in MESSAGE_KEYS))
+    async def look(self, node: str) -> None:
+        messages = tuple((name, tuple(ids)) for name, ids in self.application.messages.items())
         self.servers.events.append(ApplicationLooked("", messages, self._meant.offsets, self._meant.entries))
         self.servers.events.append(await self.application.look(node))
 
@@ -171,9 +169,7 @@ def play(case: Case, seed: int, *, reads_first: bool | None = None) -> History:
 
             assert await at_a_moment(servers, node, case.when, harm), f"{node} does not stop"
             if reads_first:
-                # A zeroed slot looks empty to a query. Only the scrubber counts the slots.
-                has_zeroed_slots = case.harm == "zero" and any(row.pattern == "index/*" for row in case.rows)
-                await made.look(node, may_miss_keys=has_zeroed_slots)
+                await made.look(node)
             if not await servers.mended():
                 return servers.history()
             if case.when == "running":  # only a start reads some files

@@ -7,6 +7,7 @@ import json
 import pytest
 
 from trmq.common.record import MAGIC_BLANK, encode_record
+from trmq.log.base.index_files import remove_checks
 from trmq.log.check.check import check_store
 from trmq.log.check.report import CheckReport
 from trmq.log.consumequeue.queue_table import QueueIndexSet
@@ -152,11 +153,14 @@ class TestDamage:
         store.write_back()
         path = store.index.paths[0]
         store.disk.rot(path, 40 + 200 + 20 * 7, b"\0\0\0\1")
+        assert "contradict their checksum" in str(store.check().findings)
+        remove_checks(store.disk)
         report = store.check()
         assert {f.kind for f in report.findings if f.severity == "error"} == {"index-key"}
 
     def test_a_link_that_leads_up(self, store):
         store.write_back()
+        remove_checks(store.disk)
         store.disk.rot(store.index.paths[0], 40 + 200 + 20 * 7 + 16, b"\0\0\0\x20")
         assert "index-link" in kinds(store.check())
 

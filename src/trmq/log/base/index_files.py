@@ -16,6 +16,8 @@ from typing import NamedTuple
 from trmq.errors import LogError, StoreMismatch, Unreadable
 from trmq.host import Disk, File, NotInMemory
 
+CHECK_FOLDER = "trmq/index-checks"
+"""Has the CRCs of the queues' units and of the key index's entries."""
 OPEN_FILES_MAX = 512
 UNIT = struct.Struct(">qiq")
 """An entry of a consume queue: log offset, record size, tags code. See `queue_index`."""
@@ -151,6 +153,12 @@ class UnitCounter:
                 return done + valid
             done = self._valid[file.path] = done + valid
         return limit
+
+
+def remove_checks(disk: Disk) -> None:
+    """Remove all check files, after another program has written the indexes."""
+    for name in disk.names(CHECK_FOLDER):
+        disk.remove(f"{CHECK_FOLDER}/{name}")
 
 
 def first_true(low: int, high: int, true_at: Callable[[int], bool]) -> int:

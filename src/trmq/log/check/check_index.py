@@ -1,6 +1,6 @@
 """The part of `trmq store check` for the key index.
 
-It checks links, slots and headers, and that the keys of the log's records are found.
+It checks entries, links, slots and headers, and that the keys of the log's records are found.
 """
 
 from __future__ import annotations
@@ -142,7 +142,7 @@ class IndexCheck:
         self._cache.close()
 
     def _check_entries(self, file: IndexFile) -> None:
-        """Report the first bad link or the first decreasing log offset among the file's entries.
+        """Report the first wrong checksum, bad link or decreasing log offset among the file's entries.
 
         Links must lead to lower indexes, so that every walk ends. Log offsets must not decrease, because truncation bisects them.
         """
@@ -150,17 +150,17 @@ class IndexCheck:
         last = file.begin_phy
         for first in range(1, file.count, _CHUNK_ENTRIES):
             n = min(_CHUNK_ENTRIES, file.count - first)
-            words = slots_from_disk(bytes(handle.read_at(file._entries_at + first * ENTRY_SIZE, n * ENTRY_SIZE)))
+            entries = bytes(handle.read_at(file.position_of(first), n * ENTRY_SIZE))
+            if not file.checks.agree(first, entries, file.begin_ms):
+                problem = f"some of the entries {first} to {first + n - 1} contradict their checksum"
+                self._report.add("error", "index-checksum", file.path, file.position_of(first), problem, REBUILD)
+                return
+            words = slots_from_disk(entries)
             links = words[4::5]
             if any(map(ge, links, count(first))) or min(links) < 0:
                 at = next(i for i, prev in enumerate(links, first) if not 0 <= prev < i)
                 self._report.add(
-                    "error",
-                    "index-link",
-                    file.path,
-                    file._entries_at + at * ENTRY_SIZE,
-                    f"entry {at} links to entry {links[at - first]}",
-                    REBUILD,
+                    "error", "index-link", file.path, file.position_of(at), f"entry {at} links to entry {links[at - first]}", REBUILD
                 )
                 return
             offsets = [high << 32 | (low & 0xFFFFFFFF) for high, low in zip(words[1::5], words[2::5], strict=True)]
@@ -169,7 +169,7 @@ class IndexCheck:
                     "error",
                     "index-order",
                     file.path,
-                    file._entries_at + first * ENTRY_SIZE,
+                    file.position_of(first),
                     f"log offsets decrease among entries {first} to {first + n - 1}",
                     REBUILD,
                 )

@@ -1,6 +1,6 @@
 """`UnitChecks`: the CRCs of one queue's units. Apache's queue files have none, and keep their format.
 
-A *block* is `BLOCK_UNITS` consecutive units of a queue file. Each queue file with a full block has a *check file* in `trmq/queue-checks/`,
+A *block* is `BLOCK_UNITS` consecutive units of a queue file. Each queue file with a full block has a *check file* in `trmq/index-checks/`,
 with 4 bytes for each block. 0 means that the CRC is unknown. The CRC of a queue's last, partial block is saved in the `queue_ledger`.
 
 A CRC says only that these bytes were right once. Where it is missing or differs, the log decides (`queue_repair`). So check files need no
@@ -15,9 +15,8 @@ from zlib import crc32
 
 from trmq.errors import DiskFull, Unreadable
 from trmq.host import Buffer, Disk
-from trmq.log.base.index_files import UNIT_SIZE
+from trmq.log.base.index_files import CHECK_FOLDER, UNIT_SIZE
 
-FOLDER = "trmq/queue-checks"
 BLOCK_UNITS = 100
 BLOCK_BYTES = BLOCK_UNITS * UNIT_SIZE
 _CRC_SIZE = 4
@@ -27,12 +26,6 @@ _UNKNOWN = bytes(_CRC_SIZE)
 def check_prefix(folder: str) -> str:
     """How the names of a queue's check files begin. It is a hash, because a topic may have 255 bytes."""
     return hashlib.sha256(folder.encode()).hexdigest()[:16]
-
-
-def remove_checks(disk: Disk) -> None:
-    """Remove all check files, after another program has written the queues."""
-    for name in disk.names(FOLDER):
-        disk.remove(f"{FOLDER}/{name}")
 
 
 class UnitChecks:
@@ -146,7 +139,7 @@ class UnitChecks:
             file.write_at(at, crcs)
 
     def _path(self, start: int) -> str:
-        return f"{FOLDER}/{check_prefix(self._folder)}-{start}"
+        return f"{CHECK_FOLDER}/{check_prefix(self._folder)}-{start}"
 
 
 def _seed(block: int) -> int:

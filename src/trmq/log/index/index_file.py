@@ -15,6 +15,9 @@ the header. So whatever a crash leaves,
 Before a new record overwrites an entry >= N, such slots are reset and synced ("settled"). A slot is 4 aligned bytes, so no sector border
 tears it. The header lies in one sector.
 
+A look-up relies on nothing unchecked. Entries have CRCs (`entry_checks`), and a slot must lead to an entry of its own chain. A zeroed slot
+looks unused. So before a look-up believes an empty slot in the file, the used slots are counted once, and compared with the header.
+
 Source: ref:store#3; `IndexFile`, `IndexHeader`.
 """
 
@@ -31,18 +34,20 @@ from trmq import kernel
 from trmq.errors import LogError, Unreadable
 from trmq.host import File, NotInMemory
 from trmq.log.base.index_files import CorruptIndex, FileCache, first_true, slots_from_disk, slots_to_disk
+from trmq.log.index.entry_checks import BLOCK_ENTRIES, ENTRY_SIZE, EntryChecks, block_of
 from trmq.log.index.slots import ABSENT, CLEAN, DIRTY, PAGE_SLOTS, Slots, count_used, slots_from
 
 HEADER = struct.Struct(">qqqqii")
 HEADER_SIZE = 40
 ENTRY = struct.Struct(">iqii")
-ENTRY_SIZE = 20
 PACKED_KEY = struct.Struct(">iqq")
 """Key hash, log offset and store time, as the kernel gives them."""
 WALK_MAX = 256
 """Entries that one step of a look-up or of `shrink` reads."""
 LOAD_SLOTS = 256 * PAGE_SLOTS
 """Slots that one step loads."""
+COUNT_PAGES = 64
+"""Pages of slots that one step of a look-up counts."""
 NEAR_BYTES = 4 << 20
 """Bytes of entries that a start reads with one call when it needs many."""
 WRITE_PAGES = 512
@@ -81,6 +86,7 @@ class IndexFile:
         self.begin_ms = self.end_ms = self.begin_phy = self.end_phy = 0
         self.slots_used = 0
         self.count = 1
+        self.checks = EntryChecks(files, path, self._read_entries)
         self._files = files
         self._entries_at = HEADER_SIZE + slots * 4
         self._slots = Slots(slots)
@@ -89,6 +95,7 @@ class IndexFile:
         self._saved = 1  # next index of the header on disk
         self._repair: tuple[bytes, dict[int, bytes]] | None = None  # header and slots to be durable before entries are overwritten
         self._checked: set[int] = set()  # pages of slots that `_load_page` has checked for impossible values
+        self._counted: tuple[int, array[int]] = -1, array("H")  # a generation, and the used slots that each page had in it
         self._generation = 0  # grows with each truncation, so that a paused look-up or write-back notices it
         self._left = False  # puts go to a newer file, see `leave`
         self._near: tuple[int, bytes] = 0, b""  # first entry, entries: read at once while slots are settled
@@ -113,6 +120,15 @@ class IndexFile:
     def resting_state(self) -> tuple[int, int] | None:
         """A value that changes with each change of the file. None while the file lacks a change."""
         return None if self.dirty else (self._generation, self.count)
+
+    @property
+    def written(self) -> tuple[int, int]:
+        """The generation, and the index below which entries are in the file. These do not change within a generation."""
+        return self._generation, self._written
+
+    def position_of(self, index: int) -> int:
+        """Where the file has entry `index`."""
+        return self._entries_at + index * ENTRY_SIZE
 
     @property
     def room(self) -> int:
@@ -187,7 +203,7 @@ class IndexFile:
         """Yield the log offsets of the entries with this hash that were stored in [begin_ms, end_ms], newest first.
 
         Times are exact to the second. A chain can be as long as the file, so None is yielded as a pause every `WALK_MAX` entries. With
-        `Disk.memory_only` it also yields the ranges to load. Raises `CorruptIndex` if a link does not lead to a lower index.
+        `Disk.memory_only` it also yields the ranges to load. Raises `CorruptIndex` for damage.
         """
         if self.count <= 1 or end_ms < self.begin_ms or begin_ms >= self.end_ms + 1000:
             return
@@ -208,23 +224,23 @@ class IndexFile:
     def _walk(self, key_hash: int, begin_ms: int, end_ms: int) -> Iterator[int | NotInMemory | None]:
         """Follow the chain of the hash's slot once, and yield what `find` yields. A read is repeated after its range was yielded."""
         slot = key_hash % self.slots
-        index = self._slots.get(slot)
+        index = yield from self._head_of(slot)
         walked = 0
-        while index is None:
-            try:
-                index = self._slot_on_disk(slot)
-            except NotInMemory as missing:
-                yield missing
+        block = range(0)  # the entries in `checked`
+        checked = b""
         while index > 0:
             walked += 1
             if not walked % WALK_MAX:
                 yield None
             try:
-                entry_hash, phy, seconds, prev = self.entry(index)
+                if index < self._written and index not in block:
+                    block, checked = self._checked_block(index)
             except NotInMemory as missing:
                 yield missing
                 continue
-            # Nearly each damaged slot, link or hash leads out of the slot's chain.
+            entry = ENTRY.unpack_from(checked, (index - block.start) * ENTRY_SIZE) if index in block else self.entry(index)
+            entry_hash, phy, seconds, prev = entry
+            # Nearly each damaged slot leads out of its chain, as does a damaged link or hash without a CRC.
             if entry_hash % self.slots != slot or seconds < 0 or not self.begin_phy <= phy <= self.end_phy or prev < 0:
                 raise CorruptIndex(f"{self.path}: entry {index} does not belong to the chain of slot {slot}; {REMEDY}")
             # In a file of Apache's broker, the seconds of the first entry count from the end of the previous file.
@@ -235,15 +251,69 @@ class IndexFile:
                 raise CorruptIndex(f"{self.path}: entry {index} links to entry {prev}; {REMEDY}")
             index = prev
 
+    def _head_of(self, slot: int) -> Generator[NotInMemory | None, None, int]:
+        """Return the value of a slot, without caching its page. Yields pauses, and the ranges to load."""
+        number = slot // PAGE_SLOTS
+        while (index := self._slots.get(slot)) is None:
+            try:
+                index = self._slot_on_disk(slot)
+                if index or not self.is_saved:
+                    return index
+                generation, counts = self._counted
+                if generation == self._generation:
+                    self._must_have_slots(count_used(self._page_bytes(number)), counts[number])
+                    return 0
+            except NotInMemory as missing:
+                yield missing
+            else:
+                yield from self._count_slots()
+        return index
+
+    def _count_slots(self) -> Iterator[NotInMemory | None]:
+        """Count the used slots of each page, in steps. Raises `CorruptIndex` if there are fewer than the header says."""
+        generation = self._generation
+        expected = self.slots_used  # puts during the pauses only add to it
+        pages = len(self._slots.states)
+        counts = array("H")
+        while (number := len(counts)) < pages:
+            try:
+                is_loaded = self._slots.states[number] != ABSENT
+                counts.append(self._slots.used_in(number) if is_loaded else count_used(self._page_bytes(number)))
+            except NotInMemory:
+                yield self._range_of_slots(number * PAGE_SLOTS)
+            else:
+                if not len(counts) % COUNT_PAGES:
+                    yield None
+        self._must_have_slots(sum(counts), expected)
+        self._counted = generation, counts
+
+    def _must_have_slots(self, used: int, expected: int) -> None:
+        if used < expected:
+            raise CorruptIndex(f"{self.path} has lost {expected - used} of its slots; {REMEDY}")
+
+    def _checked_block(self, index: int) -> tuple[range, bytes]:
+        """Read the block that has entry `index`. Returns the indexes and the bytes of its entries. Raises `CorruptIndex`."""
+        first = block_of(index)
+        block = range(first, min(first + BLOCK_ENTRIES, self._written))
+        entries = self._read_entries(first, len(block))
+        if len(entries) < len(block) * ENTRY_SIZE:
+            raise CorruptIndex(f"{self.path} was truncated; {REMEDY}")
+        if not self.checks.agree(first, entries, self.begin_ms):
+            raise CorruptIndex(f"{self.path}: the entries from number {first} on contradict their checksum; {REMEDY}")
+        return block, entries
+
+    def _read_entries(self, first: int, count: int) -> bytes:
+        return bytes(self._file().read_at(self.position_of(first), count * ENTRY_SIZE))
+
     def entry(self, index: int) -> KeyEntry:
-        """Entry number `index`, in memory or on disk."""
+        """Entry number `index`, in memory or on disk. It is not compared with its CRC."""
         if index >= self._written:
             at = (index - self._written) * ENTRY_SIZE
             if at + ENTRY_SIZE <= len(self._pending):
                 return KeyEntry(*ENTRY.unpack_from(self._pending, at))
         if not 0 < index < self.entries_max:
             raise CorruptIndex(f"{self.path}: a chain leads to entry {index}, which can't exist; {REMEDY}")
-        raw = self._file().read_at(self._entries_at + index * ENTRY_SIZE, ENTRY_SIZE)
+        raw = self._read_entries(index, 1)
         if len(raw) < ENTRY_SIZE:
             raise CorruptIndex(f"{self.path} was truncated; {REMEDY}")
         return KeyEntry(*ENTRY.unpack(raw))
@@ -256,13 +326,17 @@ class IndexFile:
         used = 0
         for at in range(0, self.slots if self.made else 0, LOAD_SLOTS):
             count = min(LOAD_SLOTS, self.slots - at)
-            yield NotInMemory(self._file(), HEADER_SIZE + at * 4, count * 4)
+            yield self._range_of_slots(at)
             for number in range(at // PAGE_SLOTS, (at + count + PAGE_SLOTS - 1) // PAGE_SLOTS):
                 with suppress(Unreadable):  # a put that needs this page begins a new file
                     self._load_page(number)
                     used += self._slots.used_in(number)
         if self.made and used < self.slots_used:
             self.problem = f"{self.path} has lost {self.slots_used - used} of its slots"
+
+    def _range_of_slots(self, first: int) -> NotInMemory:
+        """The range of the file that one step loads, from slot `first` on."""
+        return NotInMemory(self._file(), HEADER_SIZE + first * 4, min(LOAD_SLOTS, self.slots - first) * 4)
 
     def leave(self) -> None:
         """Note that puts go to a newer file. The slots stay in memory until a `write_back` has made them durable."""
@@ -296,13 +370,24 @@ class IndexFile:
         # The header contradicts itself or the entries.
         if not sane or self.entry(count - 1).phy != self.end_phy or self.entry(1).phy != self.begin_phy:
             self._derive_header()
+        # A look-up skips the whole file by the header's times. The CRCs confirm the first time, and the last entry gives the other.
+        self._checked_block(1)
+        self._checked_block(self.count - 1)
+        self._end_at(self.count - 1)
         if not clean:
             changed, used = self._settle(self.entries_max, verify=True)
-            if used < self.slots_used:
-                raise CorruptIndex(f"{self.path} has lost {self.slots_used - used} of its slots; {REMEDY}")
+            self._must_have_slots(used, self.slots_used)
             self.slots_used = used
             if changed:
                 self._repair = self._header(), self._slots.for_disk(changed)
+
+    def _end_at(self, index: int) -> None:
+        """Let the header describe entry `index` as the last one. Its time is known to the second."""
+        _, self.end_phy, seconds, _ = self.entry(index)
+        # In a file of Apache's broker, the seconds of the first entry count from the end of the previous file.
+        second_ms = self.begin_ms + (seconds * 1000 if index > 1 else 0)
+        if not second_ms <= self.end_ms < second_ms + 1000:
+            self.end_ms = second_ms + 999
 
     def save_again(self) -> None:
         """Have the next `write_back` make the header durable before any entry is overwritten.
@@ -323,9 +408,8 @@ class IndexFile:
         self.count = self._written = newest + 1
         self._saved = 0
         self.begin_phy = self.entry(1).phy
-        _, self.end_phy, seconds, _ = self.entry(newest)
-        self.end_ms = self.begin_ms + seconds * 1000 + 999
-        if not 0 <= self.begin_phy <= self.end_phy or seconds < 0:
+        self._end_at(newest)
+        if not 0 <= self.begin_phy <= self.end_phy or self.end_ms < self.begin_ms:
             raise CorruptIndex(f"{self.path}: the header does not fit the entries, nor do these fit each other; {REMEDY}")
         _, self.slots_used = self._settle(self.entries_max)
 
@@ -338,8 +422,7 @@ class IndexFile:
         limit = self.count
         self.count = count
         if count > 1:
-            _, self.end_phy, seconds, _ = self.entry(count - 1)
-            self.end_ms = min(self.end_ms, self.begin_ms + seconds * 1000 + 999)
+            self._end_at(count - 1)
         changed, self.slots_used = self._settle(limit)
         if count >= self._written:  # the file needs no change
             del self._pending[(count - self._written) * ENTRY_SIZE :]
@@ -355,8 +438,7 @@ class IndexFile:
         """Drop up to `WALK_MAX` of the last entries from log offset `phy` on, but never the first one. Unlike `truncate`, it touches only
         their slots. It reads before it changes anything. Raises `CorruptIndex` if slots and entries disagree."""
         count, heads = self._heads_without_tail(phy)
-        _, self.end_phy, seconds, _ = self.entry(count - 1)
-        self.end_ms = min(self.end_ms, self.begin_ms + seconds * 1000 + 999)
+        self._end_at(count - 1)
         self.count = count
         self._left = False
         self._generation += 1
@@ -404,7 +486,7 @@ class IndexFile:
         changed = set()
         if not self._pending:
             size = min((limit - floor) * ENTRY_SIZE, NEAR_BYTES)
-            self._near = floor, bytes(self._file().read_at(self._entries_at + floor * ENTRY_SIZE, size))
+            self._near = floor, bytes(self._file().read_at(self.position_of(floor), size))
         for number in range((self.slots + PAGE_SLOTS - 1) // PAGE_SLOTS):
             loaded = self._slots.page(number)
             raw = self._page_bytes(number) if loaded is None else slots_to_disk(loaded)
@@ -461,13 +543,15 @@ class IndexFile:
                     return  # truncated meanwhile
 
     def write_repair(self) -> Iterator[File | None]:
-        """Write the header and the slots that a truncation or a recovery has changed."""
+        """Write the header and the slots that a truncation or a recovery has changed. Remove the CRCs of the dropped entries."""
         if self._repair is not None:
             # the header first: after a crash, recovery resets the slots that are ahead of it from the intact entries
             repair_header, repair_pages = self._repair
             self._file().write_at(0, repair_header)
             yield self._file()
             yield from self._write_slots(repair_pages)
+            if (check_file := self.checks.cut(self._written)) is not None:
+                yield check_file
             self._repair = None
 
     def _write_back(self, generation: int) -> Generator[File | None, None, None]:
@@ -495,6 +579,7 @@ class IndexFile:
             pages = {}
             if self._left and not self._slots.has_dirty:
                 self._slots = Slots(self.slots)  # this frees their memory
+                self._counted = -1, array("H")  # pages may have gained slots since
         finally:
             if generation == self._generation:
                 # If the write-back did not finish, the next one must write these pages. After a finished one, `pages` is empty.
@@ -502,14 +587,16 @@ class IndexFile:
 
     def _write_entries(self) -> Iterator[File | None]:
         """Write the pending entries, with pauses, then yield the file."""
-        size = len(self._pending)
-        piece = WRITE_PAGES * PAGE_SLOTS * 4
-        for at in range(0, size, piece):
-            if at:
+        end = self.count
+        while self._written < end:
+            count = min(end - self._written, WRITE_PAGES * PAGE_SLOTS * 4 // ENTRY_SIZE)
+            entries = bytes(self._pending[: count * ENTRY_SIZE])
+            self._file().write_at(self.position_of(self._written), entries)
+            self.checks.add(self._written, entries, self.begin_ms)
+            self._written += count
+            del self._pending[: len(entries)]
+            if self._written < end:
                 yield None
-            self._file().write_at(self._entries_at + self._written * ENTRY_SIZE + at, self._pending[at : min(size, at + piece)])
-        self._written += size // ENTRY_SIZE
-        del self._pending[:size]
         yield self._file()
 
     def _write_slots(self, pages: dict[int, bytes]) -> Iterator[File | None]:

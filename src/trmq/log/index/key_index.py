@@ -33,7 +33,7 @@ from trmq import kernel
 from trmq.errors import DiskFull, LogError, Unreadable
 from trmq.host import Disk, File, NotInMemory
 from trmq.log.base.cold_reads import IndexDamaged
-from trmq.log.base.index_files import CorruptIndex, FileCache, ToSync
+from trmq.log.base.index_files import CHECK_FOLDER, CorruptIndex, FileCache, ToSync
 from trmq.log.index.index_file import HEADER_SIZE, PACKED_KEY, IndexFile
 from trmq.message import java_hash_extend
 
@@ -433,6 +433,7 @@ class KeyIndex:
         self._end = -1
 
     def _remove(self, file: IndexFile) -> None:
+        file.checks.remove()
         self._cache.drop(file.path)
         self._disk.remove(file.path)
         self._names_changed = True
@@ -454,7 +455,9 @@ class KeyIndex:
         for _ in self._catch_up():
             yield ToSync([], [])
         for file in self._kept([file for file in self._files if file.dirty]):
-            self._names_changed |= not file.made  # this write-back creates the file
+            if not file.made:  # this write-back creates the file
+                file.checks.remove()  # a crash may have left those of an earlier file with this name
+                self._names_changed = True
             yield from self._write_file(file, file.write_back())
         if self._names_changed:
             yield from self._step([])
@@ -469,9 +472,10 @@ class KeyIndex:
     def _write_file(self, file: IndexFile, steps: Iterator[File | None]) -> Iterator[ToSync]:
         """Yield the write steps of one file. Its handle stays open while the caller syncs it."""
         for handle in steps:
-            self._cache.pin((file.path,))
+            paths = (file.path if handle is None else handle.path,)
+            self._cache.pin(paths)
             yield from self._step([] if handle is None else [handle])
-            self._cache.unpin((file.path,))
+            self._cache.unpin(paths)
             if file not in self._files:
                 break  # it was truncated or has expired meanwhile
 
@@ -484,10 +488,17 @@ class KeyIndex:
         self._names_changed = False
         done = False
         try:
-            yield ToSync(files, sorted({self.folder, self.folder.rpartition("/")[0]}) if changed else [])
+            yield ToSync(files, self._folders() if changed else [])
             done = True
         finally:
             self._names_changed |= changed and not done
+
+    def _folders(self) -> list[str]:
+        """The folders in which files of the index are made and removed."""
+        folders = {self.folder, self.folder.rpartition("/")[0]}
+        if self._disk.is_folder(CHECK_FOLDER):
+            folders.add(CHECK_FOLDER)
+        return sorted(folders)
 
     def close(self) -> None:
         """Close the handles without writing. Call `write_back` first.

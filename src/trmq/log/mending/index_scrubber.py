@@ -14,15 +14,17 @@ from trmq.common.damage_report import DamageReport, Finding
 from trmq.errors import CorruptRecord, DiskFull, StoreMismatch, Unreadable
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.damage import Damaged
-from trmq.log.base.index_files import UNIT_SIZE, CorruptIndex, valid_prefix
+from trmq.log.base.index_files import CHECK_FOLDER, UNIT_SIZE, CorruptIndex, valid_prefix
 from trmq.log.consumequeue.queue_index import QueueIndex
-from trmq.log.consumequeue.unit_checks import BLOCK_BYTES, BLOCK_UNITS, FOLDER, check_prefix
+from trmq.log.consumequeue.unit_checks import BLOCK_BYTES, BLOCK_UNITS, check_prefix
+from trmq.log.index.entry_checks import BLOCK_ENTRIES, ENTRY_SIZE
 from trmq.log.index.index_file import HEADER_SIZE, IndexFile
 from trmq.log.index.key_index import KeyIndex
 from trmq.log.index.slots import count_used
 from trmq.log.store import Store
 
 STEP_UNITS = 50 * BLOCK_UNITS
+STEP_ENTRIES = 50 * BLOCK_ENTRIES
 STEP_SLOT_BYTES = 64 << 10
 
 
@@ -37,10 +39,10 @@ class IndexScrubber:
         self._is_on = is_on
 
     async def run_pass(self) -> None:
-        """Check each file once, and remove the check files of deleted queues."""
+        """Check each file once, and remove the check files of deleted queues and index files."""
         names: list[str] = []
         with suppress(DiskFull):  # no free descriptor
-            names = self._disk.names(FOLDER)
+            names = self._disk.names(CHECK_FOLDER)
         prefixes = set()
         for key in self._store.queues():
             await self._rest(0)
@@ -50,11 +52,13 @@ class IndexScrubber:
                 if (queue := await loaded(self._disk, partial(self._store.indexes.get, *key), is_patient=False)) is not None:
                     prefixes.add(check_prefix(queue.folder))
                     await self._check_queue(queue)
+        index = self._store.index
+        prefixes.update(file.checks.name for file in (index.files if index is not None else ()))
         for name in names:
             if name.partition("-")[0] not in prefixes:
-                self._disk.remove(f"{FOLDER}/{name}")
+                self._disk.remove(f"{CHECK_FOLDER}/{name}")
                 await self._rest(0)
-        if (index := self._store.index) is not None:
+        if index is not None:
             for file in index.files:
                 with suppress(DiskFull):
                     await self._check_index_file(index, file)
@@ -97,12 +101,38 @@ class IndexScrubber:
     # --- the key index
 
     async def _check_index_file(self, index: KeyIndex, file: IndexFile) -> None:
-        """Check the size of a file, and count its used slots. A look-up cannot tell a zeroed slot from an unused one."""
+        """Check the size of a file, its slots and its entries."""
         if not file.is_saved or file not in index.files:
             return
         if not self._disk.exists(file.path) or self._disk.size_of(file.path) != file.size:
             index.note_damage(file, f"{file.path} has vanished, or was truncated")
             return
+        await self._check_slots(index, file)
+        await self._check_entries(index, file)
+
+    async def _check_entries(self, index: KeyIndex, file: IndexFile) -> None:
+        generation, end = file.written
+
+        def is_unchanged() -> bool:
+            return file in index.files and file.written[0] == generation
+
+        def looks_damaged(first: int, entries: bytes) -> bool:
+            return is_unchanged() and not file.checks.agree(first, entries, file.begin_ms)
+
+        for first in range(1, end, STEP_ENTRIES):
+            if not self._is_on() or not is_unchanged():
+                return
+            size = min(STEP_ENTRIES, end - first) * ENTRY_SIZE
+            entries = b""
+            with suppress(Unreadable):  # such entries count as zeroed
+                entries = await self._disk.read_uncached(file.path, file.position_of(first), size)
+            if await loaded(self._disk, partial(looks_damaged, first, entries.ljust(size, b"\0"))):
+                index.note_damage(file, f"{file.path}: entries from number {first} on contradict their checksum")
+                return
+            await self._rest(size)
+
+    async def _check_slots(self, index: KeyIndex, file: IndexFile) -> None:
+        """Count the used slots, unless the file changes meanwhile."""
         state = file.resting_state()
         used = 0
         for at in range(0, file.slots * 4, STEP_SLOT_BYTES):

@@ -40,7 +40,7 @@ from trmq.log.base.config import StoreConfig
 from trmq.log.base.damage import Damaged
 from trmq.log.base.deleted_topics import read_deleted_topics
 from trmq.log.base.dispatch import INNER_TAGS, UNINDEXED, UNQUEUED, tags_and_keys
-from trmq.log.base.index_files import UNIT, UNIT_SIZE, CorruptIndex
+from trmq.log.base.index_files import UNIT, UNIT_SIZE, CorruptIndex, remove_checks
 from trmq.log.base.results import FRONT_SIZE, record_front
 from trmq.log.commitlog.checksums import checks_until
 from trmq.log.commitlog.commit_log import CommitLog
@@ -54,7 +54,6 @@ from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.consumequeue.queue_repair import QueueRepair
 from trmq.log.consumequeue.queue_starts import Starts, read_starts
 from trmq.log.consumequeue.queue_table import UNKNOWN_END, QueueIndexSet
-from trmq.log.consumequeue.unit_checks import remove_checks
 from trmq.log.durability.checkpoint import ABORT_PATH, Checkpoints, Marks
 from trmq.log.durability.slices import Slices, Step
 from trmq.log.index.key_index import Indexed, KeyIndex

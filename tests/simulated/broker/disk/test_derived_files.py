@@ -10,10 +10,12 @@ import trio
 from simulated.broker.harness import BrokerRig, bodies, running
 from simulated.log.harms import Harm, cut, flip, remove, zero
 from trmq.broker.membership.roles.offset_fit import lower_offsets
+from trmq.common.damage_report import DamageReport
 from trmq.errors import ConnectionLost
 from trmq.log.consumequeue.log_units import LogUnits
 from trmq.log.index.index_file import HEADER_SIZE
 from trmq.log.index.key_index import key_hash
+from trmq.log.mending.index_scrubber import IndexScrubber
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.pull import QueryMessage
@@ -75,9 +77,13 @@ async def test_offsets_are_compared_with_a_damaged_queue_in_steps(
     assert not any(may_block)
 
 
+INDEX_HARMS = ["slot flipped", "slot zeroed", "hash flipped", "log offset flipped", "link flipped", "link shortened", "time flipped"]
+INDEX_HARMS += ["header's time flipped", "entry zeroed", "truncated", "removed"]
+
+
 def index_harm(lab: BrokerRig, name: str) -> Harm:
     assert lab.broker.store.index is not None
-    [file] = lab.broker.store.index.files
+    file = lab.broker.store.index.files[0]
     slot = HEADER_SIZE + key_hash("T", "k") % file.slots * 4
     entry = HEADER_SIZE + file.slots * 4 + (file.count - 1) * 20
     return {
@@ -86,6 +92,9 @@ def index_harm(lab: BrokerRig, name: str) -> Harm:
         "hash flipped": flip(file.path, entry + 3),
         "log offset flipped": flip(file.path, entry + 11),
         "link flipped": flip(file.path, entry + 18),
+        "time flipped": flip(file.path, entry + 12),
+        "link shortened": zero(file.path, entry + 16, 4),
+        "header's time flipped": flip(file.path, 2),
         "entry zeroed": zero(file.path, entry, 20),
         "truncated": cut(file.path, entry),
         "removed": remove(file.path),
@@ -93,19 +102,25 @@ def index_harm(lab: BrokerRig, name: str) -> Harm:
 
 
 @pytest.mark.parametrize("is_running", [True, False])
-@pytest.mark.parametrize(
-    "name", ["slot flipped", "slot zeroed", "hash flipped", "log offset flipped", "link flipped", "entry zeroed", "truncated", "removed"]
-)
-async def test_the_key_index(name: str, is_running: bool, autojump_clock: object) -> None:
+@pytest.mark.parametrize("is_newest", [True, False])
+@pytest.mark.parametrize("name", INDEX_HARMS)
+async def test_the_key_index(name: str, is_newest: bool, is_running: bool, autojump_clock: object) -> None:
     async def found(lab: BrokerRig) -> list[bytes]:
         while True:
             with suppress(ConnectionLost):  # the store is being opened again
                 client = await lab.client()
-                return sorted(bodies(await client.ask(RequestCode.QUERY_MESSAGE, QueryMessage("T", "k", 10, 0, 1 << 62))))
+                query = QueryMessage("T", "k", 10, 0, sent_ms + 1000)
+                return sorted(bodies(await client.ask(RequestCode.QUERY_MESSAGE, query)))
             await trio.sleep(1)
 
     async with running(world := World(7)) as lab:
         await fill(lab)
+        if not is_newest:  # only the newest file has its slots in memory
+            lab.broker.store.index._add_file()
+            await (await lab.client()).send("T", b"later", {"KEYS": "other"})
+            await lab.broker.latest_store.value.store_service.flush()
+            await lab.broker.latest_store.value.store_service.durability.checkpoint()
+        sent_ms = lab.broker.store.index.last_store_ms
         harm = index_harm(lab, name)
         if is_running:
             harm(lab.disk)
@@ -115,3 +130,17 @@ async def test_the_key_index(name: str, is_running: bool, autojump_clock: object
     async with running(world) as lab:
         assert await found(lab) == SENT
         assert not lab.broker.damage.findings
+
+
+async def test_the_scrubber_finds_a_damaged_entry_of_the_key_index(autojump_clock: object) -> None:
+    async with running(World(7)) as lab:
+        await fill(lab)
+        store = lab.broker.store
+        problems: list[str] = []
+        store.index.watch(lambda _path, problem: problems.append(problem))
+        scrubber = IndexScrubber(store, DamageReport(), lambda _size: trio.lowlevel.checkpoint(), lambda: True)
+        await scrubber.run_pass()
+        assert not problems
+        index_harm(lab, "time flipped")(lab.disk)
+        await scrubber.run_pass()
+        assert "contradict their checksum" in problems[0]

@@ -33,10 +33,10 @@ FIRST, MIDDLE, LAST = (f"consumequeue/T/0/{start * 20:020d}" for start in (0, 20
 
 def at_each_check_file(harm: Callable[[str], Harm]) -> Harm:
     def each(disk: SimDisk) -> None:
-        names = disk.names("trmq/queue-checks")
+        names = disk.names("trmq/index-checks")
         assert names
         for name in names:
-            harm(f"trmq/queue-checks/{name}")(disk)
+            harm(f"trmq/index-checks/{name}")(disk)
 
     return each
 
@@ -67,7 +67,7 @@ OWN_HARMS: dict[str, Harm] = {
     "checks flipped": at_each_check_file(partial(flip, offset=1)),
     "checks zeroed": at_each_check_file(partial(zero, offset=0, size=8)),
     "checks truncated": at_each_check_file(partial(cut, size=3)),
-    "checks removed": remove("trmq/queue-checks"),
+    "checks removed": remove("trmq/index-checks"),
     **{f"{name} flipped": flip(f"trmq/queue-{name}", 20) for name in ("ledger", "ends")},
     **{f"{name} zeroed": zero(f"trmq/queue-{name}", 0, 512) for name in ("ledger", "ends")},
     **{f"{name} truncated": cut(f"trmq/queue-{name}", 20) for name in ("ledger", "ends")},
@@ -158,7 +158,7 @@ async def test_no_message_and_no_offset_is_lost(
 async def test_a_store_without_checks_is_compared_with_its_log(sound: SimDisk, harm: str, autojump_clock: object) -> None:
     """An earlier release has written it."""
     machine = Machine(sound.clone())
-    for damage in (remove("trmq/queue-checks"), remove("trmq/queue-ledger"), QUEUE_HARMS[harm]):
+    for damage in (remove("trmq/index-checks"), remove("trmq/queue-ledger"), QUEUE_HARMS[harm]):
         damage(machine.disk)
     async with serving(machine, CONFIG) as service:
         assert await tagged(service) == COUNT
@@ -227,7 +227,7 @@ async def test_a_topic_that_was_deleted_just_before_a_kill_is_not_missed(sound: 
     async with serving(machine, CONFIG) as service:
         assert service.store.queues() == [("U", 0)]
         await scrub(service)
-    assert len(machine.disk.names("trmq/queue-checks")) == 2
+    assert len(machine.disk.names("trmq/index-checks")) == 2
 
 
 @pytest.mark.parametrize("path", [LAST, "consumequeue/T"])
@@ -245,7 +245,7 @@ async def test_changes_by_an_earlier_release_are_no_damage(
     sound: SimDisk, caplog: pytest.LogCaptureFixture, autojump_clock: object
 ) -> None:
     machine = Machine(sound.clone())
-    own = [path for path in sound.paths() if path.startswith(("trmq/queue-checks/", "trmq/queue-ledger"))]
+    own = [path for path in sound.paths() if path.startswith(("trmq/index-checks/", "trmq/queue-ledger"))]
     async with serving(machine, CONFIG, close=False) as service:
         await service.truncate(int.from_bytes(sound.peek(FIRST)[50 * 20 :][:8]))
         service.store.delete_topic("U")
@@ -304,7 +304,7 @@ async def test_a_stale_crc_brings_no_deleted_message_back(sound: SimDisk, is_dam
 
 async def test_a_foreign_start_removes_the_checks(sound: SimDisk, autojump_clock: object) -> None:
     machine = Machine(sound.clone())
-    stale = f"{unit_checks.FOLDER}/{unit_checks.check_prefix('consumequeue/V/0')}-0"
+    stale = f"trmq/index-checks/{unit_checks.check_prefix('consumequeue/V/0')}-0"
     machine.disk.open(stale).write_at(0, b"\1" * 8)
     machine.disk.open("abort").write_at(0, b"4711")
     async with serving(machine, CONFIG) as service:

@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from trmq.errors import DiskFull
+from trmq.log.base.index_files import remove_checks
 from trmq.log.index.index_file import HEADER, IndexFile
 from trmq.log.index.key_index import KEYS_A_STEP, KeyIndex, _name_of, _next_name, key_hash
 from trmq.sim.disk import SimDisk
@@ -58,7 +59,7 @@ class TestApachesFiles:
         for record in golden_puts():
             index.put(*record)
         settle(index)
-        assert disk.paths() == [f"index/{NAME}"]
+        assert disk.names("index") == [NAME]
         assert disk.peek(f"index/{NAME}") == (GOLDEN / "apache_10_20.bin").read_bytes()
 
     @pytest.mark.parametrize("source", ["apache", "memory"])
@@ -258,7 +259,8 @@ class TestManyFiles:
         index.delete_below(1000)
         assert len(index.paths) == 3
         index.delete_below(10**9)
-        assert index.paths == disk.paths() == [f"index/{int(NAME) + 3}"]
+        assert index.paths == [f"index/{int(NAME) + 3}"]
+        assert disk.names("index") == disk.names("trmq/index-checks") == [str(int(NAME) + 3)]
 
     @pytest.mark.parametrize("keep", [0, 1, 8, 9, 10, 25, 29, 30])
     @pytest.mark.parametrize("written", [True, False])
@@ -318,11 +320,66 @@ def test_a_full_disk_loses_nothing(nth):
     assert (find(index, "a"), find(index, "b")) == ([100, 0], [0])
 
 
+class TestChecksums:
+    """Two files. The first has 499 entries of one key, in five blocks, and four pages of slots."""
+
+    SLOTS = 4000
+    ENTRY_250 = 40 + 4 * SLOTS + 250 * 20
+
+    def filled(self) -> tuple[SimDisk, KeyIndex]:
+        index = index_on(disk := SimDisk(), self.SLOTS, 500)
+        for n in range(510):
+            index.put("T", ["k"], n * 100, BEGIN + n * 1000)
+            if n % 73 == 0:
+                settle(index)
+        settle(index)
+        return disk, index_on(disk, self.SLOTS, 500)
+
+    def count(self, index: KeyIndex) -> int:
+        return sum(isinstance(phy, int) for phy in index.candidates("T", "k", BEGIN, BEGIN + 510_000))
+
+    @pytest.mark.parametrize("field", [12, 19])  # a time in the future, and a link that passes over an entry of the same key
+    def test_a_query_notices_an_entry_that_still_fits_its_chain(self, field):
+        disk, index = self.filled()
+        disk.flip(index.paths[0], self.ENTRY_250 + field)
+        self.count(index)
+        assert "from number 201 on contradict their checksum" in index.problems[0]
+
+    @pytest.mark.parametrize("is_counted", [False, True])
+    def test_a_query_notices_a_zeroed_slot_of_an_older_file(self, is_counted):
+        disk, index = self.filled()
+        if is_counted:
+            assert (find(index, "unknown"), index.problems) == ([], [])
+        disk.rot(index.paths[0], 40 + key_hash("T", "k") % self.SLOTS * 4, bytes(4))
+        self.count(index)
+        assert "has lost 1 of its slots" in index.problems[0]
+
+    @pytest.mark.parametrize("byte", range(16, 24))
+    def test_a_damaged_check_file_condemns_no_entry(self, byte):
+        disk, index = self.filled()
+        disk.flip(f"trmq/index-checks/{NAME}", byte)
+        assert (self.count(index), index.problems) == (510, [])
+
+    def test_entries_that_replace_truncated_ones_get_new_checksums(self):
+        disk, index = self.filled()
+        index.truncate(250 * 100)
+        for n in range(250, 510):
+            index.put("T", ["k"], n * 101, BEGIN + n * 1000)
+        settle(index)
+        index = index_on(disk, self.SLOTS, 500)
+        assert (self.count(index), index.problems) == (510, [])
+        disk.flip(index.paths[0], self.ENTRY_250 + 12)
+        self.count(index)
+        assert index.problems
+
+
 class TestDamage:
     def broken(self, offset: int, data: bytes) -> KeyIndex:
+        """Damage the third file. The entries have no CRCs, as in Apache's files."""
         disk = SimDisk()
         index = TestManyFiles().filled(disk)
         settle(index)
+        remove_checks(disk)
         disk.rot(index.paths[2], offset, data)
         return index_on(disk)
 
@@ -434,7 +491,7 @@ def test_a_file_that_expires_before_its_turn_is_not_made_again(work):
     next(steps)
     index.delete_below(300)
     list(steps)
-    assert disk.paths() == index.paths
+    assert disk.names("index") == disk.names("trmq/index-checks") == [path.removeprefix("index/") for path in index.paths]
 
 
 @pytest.mark.parametrize("work", ["write-back", "query"])
