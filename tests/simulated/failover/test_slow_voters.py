@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from simulated.failover.group import OK, group
-from support.defects import known_defect
 from trmq.broker.membership.failover.vote import PATH
+from trmq.broker.services.fitness.check import FitnessCheck
 from trmq.errors import DiskFull
 from trmq.raft.vote_file import VoteFile
 from trmq.replica.standing.assignment import Failover
@@ -47,16 +47,21 @@ async def epochs_with_a_slow_preferred_voter(seed: int) -> int:
         await made.start("1")
         first = made["0"].failover.assignment.epoch
         await trio.sleep(60)
-        return made["0"].failover.assignment.epoch - first
+        epochs = made["0"].failover.assignment.epoch - first
+        if not epochs:
+            made.world.host("broker-1").disk.latency = 0
+            await trio.sleep(15)
+            assert await made.master() == "1"
+        return epochs
 
 
 @pytest.mark.slow
-async def test_a_preferred_voter_that_loses_its_votes_tries_less_and_less_often(autojump_clock, seed):
+async def test_a_preferred_voter_that_loses_its_votes_tries_less_and_less_often(autojump_clock, seed, monkeypatch):
+    monkeypatch.setattr(FitnessCheck, "_may_save_too_slowly", lambda *_: False)  # the voter does not know why it loses
     assert 0 < await epochs_with_a_slow_preferred_voter(seed) <= 9
 
 
 @pytest.mark.slow
-@known_defect("a preferred voter with a slow disk deposes the master")
 async def test_a_preferred_voter_with_a_slow_disk_leaves_the_master_alone(autojump_clock, seed):
     assert await epochs_with_a_slow_preferred_voter(seed) == 0
 

@@ -106,6 +106,8 @@ class FitnessCheck:
         """Each is a `Backoff` with the time at which it was noted. The properties add the age since then."""
         self._pings: dict[Link, Pings] = {}
         self._probed_at = self._probes_until = -inf
+        self._probe_s = 0.0
+        """The duration of the last probe of the disk."""
         self._loop_delays = deque[tuple[float, float]](maxlen=round(WINDOW_S / TICK_S))
         """When each measurement of the event loop ended, and by how many seconds it was late."""
         self._tasks: set[object] = set()
@@ -198,12 +200,14 @@ class FitnessCheck:
         """Note that a master has chosen this broker as its successor. That begins the pause of `invitations`, or doubles it."""
         self._invitations = self.invitations.after_move(frozenset()), trio.current_time()
 
-    def avoids_role(self, *, is_master: bool, is_preferred: bool) -> bool:
+    def avoids_role(self, *, is_master: bool, is_preferred: bool, vote_s: float) -> bool:
         """Whether this broker is too unfit to be the master (`Condition.UNFIT`).
 
         A `CERTAIN` ailment always counts. With any other ailment, a master first compares itself with its slaves. And a slave still accepts
         a transfer, because all brokers may have that ailment, and their master may be stopping. But the preferred voter (preferredLeaderId)
         must be fit, because it would depose a sound master. Any slave that lacks descriptors is unfit too, unless a master has invited it.
+
+        `vote_s` is the time in which a voter must win the vote of a transfer.
         """
         if self._is_unreadable() or self.lacks_room():
             return True
@@ -222,7 +226,20 @@ class FitnessCheck:
             return self._host.descriptors.are_short()
         links = self._registration.links
         is_unlisted = bool(links) and not any(link.registered for link in links)  # just after a start, that is no ailment yet
-        return is_unlisted or (self.is_in_doubt() and bool(self.reasons()))
+        return is_unlisted or (self.is_in_doubt() and bool(self.reasons())) or self._may_save_too_slowly(vote_s)
+
+    def _may_save_too_slowly(self, vote_s: float) -> bool:
+        """Whether the disk has had a slow call, and no probe has shown since that a vote would be saved in time. It starts the probes.
+
+        A disk without an ailment can be too slow for that, because a vote takes several syncs.
+        """
+        now = trio.current_time()
+        meter = self._host.disk_meter
+        if not meter.has_slow_call(meter.clock() - WINDOW_S, LATE_MIN_S):
+            return False
+        if now >= self._probes_until:
+            self.probe()
+        return now >= self._probed_at + WINDOW_S or self._probe_s >= vote_s
 
     # --- for the operator
 
@@ -292,7 +309,8 @@ class FitnessCheck:
         while (began := trio.current_time()) < self._probes_until:
             has_succeeded = await self._host.probe_disk(self._store.config.commit_log_path)
             self._probed_at = trio.current_time() if has_succeeded else -inf
-            if trio.current_time() < began + LATE_MIN_S:
+            self._probe_s = trio.current_time() - began
+            if self._probe_s < LATE_MIN_S:
                 return
 
     async def _time_the_loop(self) -> None:
