@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Protocol, TypeVar, cast
 
 import attrs
@@ -467,12 +468,7 @@ class Connection:
     def end(self) -> None:
         """The reader has ended: free all memory and wake all tasks that wait."""
         if not self._sending and self._outbox:
-            taken = self._taken
-            try:  # send the last frames, if the transport takes them
-                self._send_now(self._take())
-            except trio.BrokenResourceError:
-                # The connection was broken already, so these requests still count as not sent.
-                self._taken = taken
+            self._send_last_frames()
         self.closed = True
         self.reason = self.reason or "shut down"
         self._outbox.clear()
@@ -489,6 +485,20 @@ class Connection:
         self._callbacks = {}
         for then, number in callbacks.values():
             then(self._lost(number))
+
+    def _send_last_frames(self) -> None:
+        """Send the outbox, as far as the transport takes it at once."""
+        taken = self._taken
+        first, *later = joined(self._take())
+        try:
+            rest = self._send_now([first])
+        except trio.BrokenResourceError:
+            # The connection was broken already, so these requests still count as not sent.
+            self._taken = taken
+            return
+        if not rest:
+            with suppress(trio.BrokenResourceError):  # the peer may have got the first part
+                self._send_now(later)
 
 
 def pieces(frames: list[Buffer]) -> Iterator[Buffer]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
+from itertools import count
 
 import pytest
 import trio
@@ -11,6 +12,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from simulated.remoting.helpers import PORT, Bench, Echo, serving
 from trmq.errors import ConfigError, ConnectionLost, RequestTimeout
 from trmq.remoting import Job, Limits, RemotingClient, parse_address
+from trmq.remoting.connection import CHUNK_BYTES
 from trmq.wire.command import encode_response
 
 SERVER = ("10.0.0.1", PORT)
@@ -183,6 +185,25 @@ async def test_what_never_left_is_definite(autojump_clock: MockClock) -> None:
             await trio.sleep(1)
             bench.world.net.reset("client", "server")
         assert outcome == {"first": False, "second": True}
+
+
+@pytest.mark.parametrize("sound_writes", [0, 1])
+async def test_the_last_requests_are_definite_only_if_no_write_took_any(autojump_clock: MockClock, monkeypatch, sound_writes) -> None:
+    def send_now(stream, data):
+        if next(writes) >= sound_writes:
+            raise trio.BrokenResourceError
+        return len(data)
+
+    async with serving(Echo()) as bench, calling(bench) as client:
+        conn = await client.connection(SERVER)
+        writes, outcomes = count(), []
+        monkeypatch.setattr(conn._host, "send_now", send_now)
+        conn.marked = True  # so the frames stay in the outbox until the end
+        for _ in range(3):
+            conn.request_then(10, {}, bytes(CHUNK_BYTES), outcomes.append)
+        conn.close_soon("test")
+        await wait_all_tasks_blocked()
+        assert [lost.definite for lost in outcomes] == [not sound_writes] * 3
 
 
 async def test_a_cancelled_request_leaves_the_connection_usable(autojump_clock: MockClock) -> None:
