@@ -243,6 +243,8 @@ class RequestRead(FeatureEvent):
     kind: str
     is_one_way: bool
     at: float
+    timeout_s: float = TIMEOUT_S
+    """The proxy's `clientSendTimeoutMs`."""
 
 
 @event
@@ -639,7 +641,7 @@ def a_given_up_send_is_not_repeated(history: History) -> Witnesses:
     "P-PXY-10",
     "Until the proxy ends its connection, an official client gets one answer to each two-way request, and none to a one-way request. The"
     f" answer to a lock comes within {LOCK_TIMEOUT_S:g} s. No request but a poll or a pop waits for a missing broker once it is"
-    f" {TIMEOUT_S:g} s old, unless clientSendTimeoutMs is longer. An answered request holds no memory.",
+    f" {TIMEOUT_S:g} s old. A longer clientSendTimeoutMs takes the place of that time. An answered request holds no memory.",
     source="ref:client#3; ref:refusals#4",
     upstream="a request to a dead broker runs into its timeout",
     modes=EVERYWHERE,
@@ -665,13 +667,13 @@ def each_request_has_one_answer(history: History) -> Witnesses:
 def _answer_is_due(history: History, request: RequestRead) -> float:
     """The latest time for the answer to this request, or infinity if P-PXY-10 sets none.
 
-    A lock has a fixed time. A poll or a pop has none. Any other request is due at the first moment at which it is `TIMEOUT_S` old and the
+    A lock has a fixed time. A poll or a pop has none. Any other request is due at the first moment at which it is `timeout_s` old and the
     proxy has no broker.
     """
     if request.kind == "lock":
         return request.at + LOCK_TIMEOUT_S
     waits = () if request.kind in ("poll", "pop") else history.all(BrokerAwaited)
-    return min((due for wait in waits if (due := max(wait.began, request.at + TIMEOUT_S)) < wait.at), default=math.inf)
+    return min((due for wait in waits if (due := max(wait.began, request.at + request.timeout_s)) < wait.at), default=math.inf)
 
 
 @clause(

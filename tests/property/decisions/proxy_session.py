@@ -70,9 +70,6 @@ class ProxySession(Machine):
         send_timeout_s=st.sampled_from([3, 3, 3, 6]),
     )
     def start(self, language, uses_kernel, is_member, first, send_timeout_s=3):
-        """P-PXY-10 states the times of the default `send_timeout_s`, so it does not judge a run with a longer one."""
-        if send_timeout_s > proxy.TIMEOUT_S:
-            self.CLAUSES = tuple(id for id in self.CLAUSES if id != "P-PXY-10")
         self.events, self.queue, self.ids = [], [], count()
         self.options = {"language": language, "uses_kernel": uses_kernel, "opaques": count(1), "send_timeout_s": send_timeout_s}
         self.open_link(0.0)

@@ -49,7 +49,7 @@ class RecordedLink:
         opaque = next(self.opaques)
         timeout_s = {"send": self.send_timeout_s, "lock": proxy.LOCK_TIMEOUT_S}.get(kind, proxy.TIMEOUT_S)
         self.reads[opaque] = self.now, timeout_s
-        self.events.append(proxy.RequestRead(opaque, kind, oneway, self.now))
+        self.events.append(proxy.RequestRead(opaque, kind, oneway, self.now, self.send_timeout_s))
         self.events += [proxy.TryBegan(id, -opaque if oneway else self.number, self.now) for id in ids]
         if not oneway:
             self.sends[opaque] = ids, self.now

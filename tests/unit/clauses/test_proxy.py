@@ -16,6 +16,11 @@ HARMS = [
 ]
 
 
+def answered_without_a_broker(timeout_s):
+    request = proxy.RequestRead(1, "send", False, 100, timeout_s)
+    return [request, proxy.AnswerPassedOn(1, 105), proxy.BrokerAwaited(100, 110), proxy.LinkEnded(False, 0)]
+
+
 def settled(at):
     return proxy.GroupSettled(at, "a", "a0", ("a0", "a1", "a2", "proxy"))
 
@@ -78,6 +83,7 @@ EDGES = [
     Edge("P-PXY-7", "another connection", overtaken(connection=1), overtaken(connection=0)),
     Edge("P-PXY-8", "the wait for the next master", pulled_after_the_first_ack(2.9), pulled_after_the_first_ack(3.1)),
     Edge("P-PXY-9", "a recent send", [proxy.SendPassedOn("m", 100, 102.9)], [proxy.SendPassedOn("m", 100, 103.1)]),
+    Edge("P-PXY-10", "a longer timeout", answered_without_a_broker(timeout_s=6), answered_without_a_broker(timeout_s=4)),
     Edge("P-PXY-14", "the time for a delivery", delivered(104.9), delivered(105.1)),
     Edge("P-PXY-15", "no orderly stop", failed_with_the_list(), failed_with_the_list("stop")),
     Edge("P-PXY-16", "the master's machine", failed_with_the_list(), failed_with_the_list(had_master=False)),
