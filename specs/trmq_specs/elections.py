@@ -239,15 +239,24 @@ class OutsiderWatched(FeatureEvent):
     seconds: float
 
 
+@recorded
+class LogDamaged(FeatureEvent):
+    """The fault "damage" has struck the log of a broker, and not only its other files."""
+
+    node: str
+    at: float
+
+
 @dataclass
 class Survival:
     """Model: the table of faults. Records are promised if they were sent or read after `promised_from`."""
 
     group: GroupFormed
     promised_from: float = -math.inf  # infinite from faults that the group does not survive until it is whole again
-    faults: int = 0  # since the group was last whole, like the next two
+    faults: int = 0  # since the group was last whole, like the next three
     forgot: list[NodeStopped] = field(default_factory=list)  # the faults that took data from a broker
     damaged: set[str] = field(default_factory=set)  # the brokers with damaged files
+    damaged_logs: set[str] = field(default_factory=set)  # those among them whose log is damaged
 
     def step(self, event: object) -> None:
         match event:
@@ -256,6 +265,9 @@ class Survival:
                 self.faults = 0
                 self.forgot = []
                 self.damaged = set()
+                self.damaged_logs = set()
+            case LogDamaged():
+                self.damaged_logs.add(event.node)
             case FaultBegan() | NodeStopped():
                 self.faults += 1
                 if isinstance(event, NodeStopped) and self.takes_data(event):
@@ -292,7 +304,7 @@ def with_survival(history: History) -> Iterator[tuple[object, Survival]]:
     judged = SendAcknowledged, SyncStateSetChanged, LogCommitted, MajorityServed
     for group in history.all(GroupFormed):
         model = Survival(group)
-        for event in history.of(GroupFormed, GroupWhole, FaultBegan, NodeStopped, *judged):
+        for event in history.of(GroupFormed, GroupWhole, FaultBegan, LogDamaged, NodeStopped, *judged):
             model.step(event)
             yield event, model
 
@@ -459,7 +471,7 @@ def read_is_kept(history: History) -> Witnesses:
 @clause(
     "P-EL-6",
     "Under a vote, a majority of the voters has a record when its success code arrives. Under SYNC_FLUSH their copies are durable. "
-    "Exception: a broker that has lost data, or has damaged files, counts as having it until the group is whole. This requires faults "
+    "Exception: a broker that has lost data, or has a damaged log, counts as having it until the group is whole. This requires faults "
     "that the group survives.",
     source="ref:ha-semantics#P-RAFT-4",
     upstream="DLedger answers before any fsync (ref:ha#H28)",
@@ -472,7 +484,7 @@ def a_majority_has_it(history: History) -> Witnesses:
         forgot |= {stop.node: stop.at for stop in model.forgot}
         if isinstance(event, SendAcknowledged) and event.began > model.promised_from:
             counted = event.holders | {node for node, at in forgot.items() if at >= event.began} | {stop.node for stop in model.forgot}
-            counted |= model.damaged
+            counted |= model.damaged_logs
             yield event, 2 * len(counted) > len(model.group.brokers)
 
 
@@ -482,7 +494,8 @@ def a_majority_has_it(history: History) -> Witnesses:
 @clause(
     "P-EL-7",
     "Every member of the controller's SyncStateSet has every acknowledged record, from the moment that it is added. Under SYNC_FLUSH its "
-    "copy is durable. Exception: the member has lost data since the group was whole. This requires faults that the group survives.",
+    "copy is durable. Exception: the member has lost data, or its log was damaged, since the group was whole. This requires faults "
+    "that the group survives.",
     source="ref:ha-semantics#P-SSS-2",
     upstream="the master stops waiting for a slave before the controller has removed it (ref:ha#H17)",
     modes=CONTROLLER,
@@ -499,7 +512,7 @@ def members_have_everything(history: History) -> Witnesses:
     members: tuple[str, ...] = ()
     acks: list[SendAcknowledged] = []
     for event, model in with_survival(history) if any(history.all(SyncStateSetChanged)) else ():
-        excused = {stop.node for stop in model.forgot} | model.damaged
+        excused = {stop.node for stop in model.forgot} | model.damaged_logs
         if isinstance(event, SendAcknowledged):
             acks.append(event)
             if members and event.began > model.promised_from:

@@ -16,7 +16,7 @@ from trmq_lab.testbed.scripted import ScriptedFaults, Strike
 from trmq_lab.testbed.servers import Servers
 from trmq_lab.testbed.settings import SEGMENT
 from trmq_specs.damage import FileDamaged
-from trmq_specs.elections import HEALS_S
+from trmq_specs.elections import HEALS_S, LogDamaged
 from trmq_specs.history import FaultBegan
 
 When = Literal["running", "stopped", "killed"]
@@ -37,6 +37,8 @@ def harm_file(servers: Servers, node: str, path: str, harm: str, rng: Random) ->
     """Damage a file now, and record that."""
     now = trio.current_time()
     servers.events += FaultBegan(node, DAMAGE, now), FileDamaged(node, path, harm, now, has_copy(servers, node, path))
+    if path.startswith("commitlog/"):
+        servers.events.append(LogDamaged(node, now))
     HARMS[harm](servers.bed.disk_of(node), path, rng)
     servers.mending = Mending(node, lambda: servers.serving)
 

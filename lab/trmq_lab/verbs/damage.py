@@ -19,6 +19,7 @@ from trmq_lab.testbed.mending import Mending
 from trmq_lab.testbed.nodes import until
 from trmq_lab.testbed.settings import SEGMENT
 from trmq_specs.damage import FileDamaged
+from trmq_specs.elections import LogDamaged
 from trmq_specs.history import FaultBegan, FaultEnded, FaultsHealed
 
 CATCH_UP_S = 5.0
@@ -75,6 +76,8 @@ def _harm_a_file(group: ManualGroup, node: str, harm: str) -> None:
     elif base is not None:
         log.corruptions[base] = disk.peek(path)[:size], before[:size]
     cluster.note(FaultBegan(node, "damage", trio.current_time()))
+    if base is not None:
+        cluster.note(LogDamaged(node, trio.current_time()))
     cluster.note(FileDamaged(node, path, harm, trio.current_time()))
 
 

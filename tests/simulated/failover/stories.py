@@ -14,6 +14,7 @@ from trmq_lab.group_clients.locks import Members
 from trmq_lab.group_clients.tables import ENTRIES, Operator
 from trmq_lab.testbed.nodes import Stop, until
 from trmq_lab.testbed.plan import Plan
+from trmq_specs.elections import LogDamaged
 from trmq_specs.history import FaultBegan, History
 
 SCENARIOS: dict[str, Callable[[str, bool], Iterator[History]]] = {}
@@ -157,7 +158,7 @@ async def the_second_copy_is_damaged(run: Run) -> None:
     await trio.sleep(0.05)
     with damaging(servers.serving[near], lambda: run.faults.cut(old, near, one_way=True)):
         await run.clients.send(old)
-    servers.events.append(FaultBegan(near, "damage", trio.current_time()))
+    servers.events += FaultBegan(near, "damage", trio.current_time()), LogDamaged(near, trio.current_time())
     servers.crash(old)
     servers.world.net.reset(old, near)
     await trio.sleep(1.5)

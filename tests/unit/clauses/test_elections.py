@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import trmq_specs.history as h
 from trmq_specs import healing, proxy
+from trmq_specs.elections import LogDamaged
 from unit.clauses.edges import QUEUE, Edge, each, fault, stop, timeline
 
 
@@ -70,6 +71,7 @@ def second_vote_after_a_lost_disk(first):
     return [h.VoteGiven("a", 1, first, (1, first)), h.NodeStopped("a", "disk"), h.VoteGiven("a", 1, "c", (1, "c"))]
 
 
+A1_DAMAGED = h.FaultBegan("a1", "damage", 1)
 EDGES = [
     Edge("P-RAFT-9", "its vote for itself", inside=second_vote_after_a_lost_disk("a"), outside=second_vote_after_a_lost_disk("b")),
     Edge("P-EL-4", "faults beyond the table", forgotten(blackout(101)), forgotten(blackout(98))),
@@ -98,6 +100,8 @@ EDGES = [
     ),
     Edge("P-EL-6", "a broker that lost data", one_holder(stop("disk", 1, "a1")), one_holder(stop("disk", 1, "a1"), h.GroupWhole(99))),
     Edge("P-EL-7", "a broker that lost data", one_holder(stop("disk", 1, "a1")), one_holder(stop("disk", 1, "a1"), h.GroupWhole(99))),
+    Edge("P-EL-6", "a damaged log", one_holder(A1_DAMAGED, LogDamaged("a1", 1)), one_holder(A1_DAMAGED)),
+    Edge("P-EL-7", "a damaged log", one_holder(A1_DAMAGED, LogDamaged("a1", 1)), one_holder(A1_DAMAGED)),
     Edge("P-EL-6", "faults beyond the table", one_holder(blackout(99.5)), one_holder(blackout(98))),
     Edge("P-EL-7", "faults beyond the table", one_holder(blackout(99.5)), one_holder(blackout(98))),
     Edge("P-EL-2", "a recognised retry", deposed(repeats=True), deposed(repeats=False)),
