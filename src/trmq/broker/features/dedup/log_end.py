@@ -12,6 +12,7 @@ import re
 import struct
 from collections.abc import Iterator
 
+from trmq.broker.base.reading_rule import unless_damaged
 from trmq.common.record import FIXED_SIZE, MAGIC_V1, decode_record
 from trmq.errors import CorruptRecord
 from trmq.log import Store
@@ -76,10 +77,7 @@ class Age:
 
 def unchecked(store: Store, phy: int, size: int) -> memoryview | None:
     """Bytes of the log in which to look for candidates. None if the log or its file lacks them: no send waits for that repair."""
-    try:
-        return store.log.read(phy, size)
-    except Damaged:
-        return None
+    return unless_damaged(store.log.read, phy, size)
 
 
 def record_at(store: Store, phy: int, size_max: int) -> StoredMessage | None:

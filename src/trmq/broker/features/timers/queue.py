@@ -111,14 +111,14 @@ class TimerQueue:
             found.update({offset: UNIT.unpack_from(units, (offset - first) * UNIT_SIZE) for offset in ordered[start:end]})
         return [found[offset] for offset in offsets]
 
-    async def read(self, offset: int) -> StoredMessage | None:
-        """Like `message`, but it waits for a cold read."""
-        return await loaded(self._store.disk, partial(self.message, offset), is_patient=self._is_patient)
+    async def read(self, offset: int, *, is_patient: bool = True) -> StoredMessage | None:
+        """Like `message`, but it waits for a cold read. It waits for a repair only if both the call and this queue are patient."""
+        return await loaded(self._store.disk, partial(self.message, offset), is_patient=is_patient and self._is_patient)
 
     async def store_ms(self, offset: int) -> int | None:
         """The store time of a record. None if it is gone, or if its damage lasts: the other timers must not wait for that."""
         try:
-            message = await loaded(self._store.disk, partial(self.message, offset), is_patient=False)
+            message = await self.read(offset, is_patient=False)
         except Damaged:
             return None
         return None if message is None else message.store_ms

@@ -200,7 +200,7 @@ class Worker:
 
         Raises `Damaged` if its damage lasts, unless `is_patient`.
         """
-        if (message := await loaded(self._store.disk, partial(self._queue.message, offset), is_patient=is_patient)) is None:
+        if (message := await self._queue.read(offset, is_patient=is_patient)) is None:
             self._lose_record(offset)
         return message
 

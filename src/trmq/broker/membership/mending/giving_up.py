@@ -6,8 +6,8 @@ from contextlib import suppress
 
 import trio
 
+from trmq.broker.membership.failover.vote import configured_group
 from trmq.broker.state.open_store import OpenStore
-from trmq.config.fields import peer_entries
 from trmq.errors import ConfigError, NotNow
 from trmq.log.base.damage import Damaged, Place
 from trmq.log.base.index_files import UNUSABLE
@@ -78,7 +78,7 @@ def _check_all_answered(opened: OpenStore, refusals: list[Copy]) -> None:
     config = opened.broker.config
     others = max(opened.group_file.known.slaves, 1 if opened.broker.is_slave else 0)
     if config.enable_dleger_commit_log:
-        others = len({*dict(peer_entries(config.dleger_peers)), *dict(peer_entries(config.standby_peers))}) - 1
+        others = len(configured_group(config).with_standbys) - 1
     # A member may be known under two addresses, and one of those may be this broker's.
     answered = len({copy.member for copy in refusals if copy.verdict != "silent"} - {opened.broker.public_address})
     others = max(others, answered + sum(copy.verdict == "silent" for copy in refusals))
