@@ -28,6 +28,7 @@ from trmq.log.base.dispatch import INNER_MARK, TAGS_KEY_PREFIX
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.base.placeholder import GivenUp, is_placeholder
 from trmq.log.base.results import Pull, PullStatus
+from trmq.log.commitlog.blocks import MANY
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.segment import Segment
 from trmq.log.consumequeue.queue_index import LostUnit, QueueIndex
@@ -228,17 +229,18 @@ class StoreReader:
             return self.unpacker.pull(index, units, offset, max_messages, max_bytes, wanted, unpacks)
         if wanted is not None and wanted.accepts is not None:
             return self._sift(index, units, offset, max_messages, max_bytes, wanted)
-        if wanted is None or not kernel.compiled:  # without a filter, there is no walk that the kernel could save
+        # The kernel joins adjacent records. A few are better taken one by one, because each may lie in another of the newest writes.
+        if not kernel.compiled or (wanted is None and len(units) < MANY * UNIT_SIZE):
             return self._gather(index, units, offset, max_messages, max_bytes, wanted)
         found = self._gather_in_kernel(index, units, offset, max_messages, max_bytes, wanted)
         return found or self._gather(index, units, offset, max_messages, max_bytes, wanted)
 
     def _gather_in_kernel(
-        self, index: QueueIndex, units: bytes, offset: int, max_messages: int, max_bytes: int, wanted: Filter
+        self, index: QueueIndex, units: bytes, offset: int, max_messages: int, max_bytes: int, wanted: Filter | None
     ) -> Pull | None:
         """Do the work of `_gather` in the kernel. None leaves it to `_gather`: a unit or the log is unusual."""
         log = self.log
-        walk = kernel.native.walk_units(units, log.min_phy, wanted.codes, max_messages, max_bytes, NO_LIMIT)
+        walk = kernel.native.walk_units(units, log.min_phy, None if wanted is None else wanted.codes, max_messages, max_bytes, NO_LIMIT)
         if walk is None:
             return None
         starts, sizes, count, passed, _ = walk

@@ -23,7 +23,7 @@ class StoreConfig:
     max_message_size: int = 4 << 20  # maxMessageSize (body)
     sync_flush: bool = False  # flushDiskType
     flush_interval_s: float = 0.5  # flushIntervalCommitLog
-    write_back_bytes: int = 32 << 20
+    write_back_bytes: int = 64 << 20
     """The indexes are made durable once per this much log, so that a restart has little to parse again."""
     write_back_bytes_max: int = 256 << 20
     """If write-backs are slow, they still happen once per this much log."""

@@ -237,11 +237,17 @@ class QueueIndex:
         keeper = self.keeper
         if keeper is None:
             return self._file(start).read_at((offset - start) * UNIT_SIZE, (stop - offset) * UNIT_SIZE)
+        kept_block, kept = self.checks.last_sound
+        if kept_block <= offset and stop <= kept_block + BLOCK_UNITS:
+            return kept[(offset - kept_block) * UNIT_SIZE : (stop - kept_block) * UNIT_SIZE]
         first = offset - (offset - start) % BLOCK_UNITS
         count = min(stop + (start - stop) % BLOCK_UNITS, start + self._per_file, self._base) - first
         units = bytes(self._file(start).read_at((first - start) * UNIT_SIZE, count * UNIT_SIZE))
         if not self.checks.agree(first, units, count):
             units = b"".join([keeper.sound_units(self, block, min(block + BLOCK_UNITS, stop)) for block in range(first, stop, BLOCK_UNITS)])
+        # A pull has read several units. Single ones are read for searches, which go on elsewhere.
+        elif stop - offset > 1 and not count % BLOCK_UNITS:
+            self.checks.last_sound = first + count - BLOCK_UNITS, units[-BLOCK_BYTES:]
         return units[(offset - first) * UNIT_SIZE : (stop - first) * UNIT_SIZE]
 
     def units_in_memory(self, offset: int, count: int) -> bytes:

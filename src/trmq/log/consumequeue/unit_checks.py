@@ -19,6 +19,7 @@ from trmq.log.base.index_files import CHECK_FOLDER, UNIT_SIZE
 
 BLOCK_UNITS = 100
 BLOCK_BYTES = BLOCK_UNITS * UNIT_SIZE
+NO_BLOCK = -BLOCK_UNITS, b""
 _CRC_SIZE = 4
 _UNKNOWN = bytes(_CRC_SIZE)
 
@@ -31,11 +32,13 @@ def check_prefix(folder: str) -> str:
 class UnitChecks:
     """The CRCs of the queue in `folder`. The methods name a block by the queue offset of its first unit."""
 
-    __slots__ = ("_disk", "_folder", "_per_file", "_saved", "prefixes")
+    __slots__ = ("_disk", "_folder", "_per_file", "_saved", "last_sound", "prefixes")
 
     def __init__(self, disk: Disk, folder: str, units_per_file: int) -> None:
         self.prefixes: dict[int, tuple[int, int]] = {}
         """For blocks that are known only in part, or whose CRC is 0: how many units are known, and their CRC."""
+        self.last_sound = NO_BLOCK
+        """A full block that has matched its CRC, and its units. The last read has ended in it, so the next one probably begins there."""
         self._disk = disk
         self._folder = folder
         self._per_file = units_per_file
@@ -109,17 +112,20 @@ class UnitChecks:
 
     def forget_from(self, offset: int) -> None:
         """Forget the partial blocks that have units from `offset` on. The CRC of a full block is replaced when it is full again."""
+        self.last_sound = NO_BLOCK
         self.prefixes = {block: known for block, known in self.prefixes.items() if block + known[0] <= offset}
 
     def remove_file(self, start: int) -> None:
         """Remove the CRCs of the queue file that begins with unit `start`."""
         self.prefixes = {block: known for block, known in self.prefixes.items() if not start <= block < start + self._per_file}
         self._saved.pop(start, None)
+        self.last_sound = NO_BLOCK
         if self._per_file >= BLOCK_UNITS and self._disk.exists(path := self._path(start)):
             self._disk.remove(path)
 
     def read_again(self) -> None:
-        """Free the memory of the check files, so that their next use sees what the disk has."""
+        """Free the memory of what was read, so that the next use sees what the disk has."""
+        self.last_sound = NO_BLOCK
         self._saved.clear()
 
     def _load(self, start: int) -> bytearray:
