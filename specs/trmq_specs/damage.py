@@ -13,7 +13,7 @@ data: stops, kills, pauses and cuts. Another broker must have each damaged recor
 - A record that only the damaged broker has: at a lone broker, under ASYNC_MASTER, or in a manual master's tail that no slave has copied.
   Its queue waits until an operator runs `trmq ha give-up`.
 - That damage is noticed in a header or a property without a checksum. Apache's broker writes none, and a power cut may take the newest.
-- That a query by key notices a damaged time or link in an entry of the key index without a checksum, for the same reasons.
+- That a query by key notices all damage in a part of the key index without a checksum, as after an upgrade or a restore.
 - A repair while the scrubber is off and nobody reads the damaged part.
 - A repair of the log from a broker of Apache's or of an earlier release.
 - The content of a tail file. No other broker has it.

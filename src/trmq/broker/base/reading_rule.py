@@ -24,6 +24,7 @@ from trmq.log import Store, StoreService
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.config_file import if_unreadable
 from trmq.log.base.damage import Damaged
+from trmq.log.base.index_files import CHECK_FOLDER
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.runtime.durable_file import Replacement, read_file
 
@@ -43,6 +44,8 @@ def remedy(path: str = "") -> str:
     """The advice for an operator whose disk cannot read the file at `path`, which is relative to the store."""
     if (folder := path.partition("/")[0]) in DERIVED:
         return f"check the disk, {forget(folder)}, and start the broker, which builds it again"
+    if path.startswith(f"{CHECK_FOLDER}/"):
+        return f"check the disk, {forget(CHECK_FOLDER)}, and start the broker"
     if folder == "config":
         return if_unreadable(path)
     return f"copy the store to a sound disk and run `trmq store check`, or, {RESYNC}"

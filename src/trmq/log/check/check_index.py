@@ -151,7 +151,7 @@ class IndexCheck:
         for first in range(1, file.count, _CHUNK_ENTRIES):
             n = min(_CHUNK_ENTRIES, file.count - first)
             entries = bytes(handle.read_at(file.position_of(first), n * ENTRY_SIZE))
-            if not file.checks.agree(first, entries, file.begin_ms):
+            if not file.checks.entries_agree(first, entries, file.begin_ms):
                 problem = f"some of the entries {first} to {first + n - 1} contradict their checksum"
                 self._report.add("error", "index-checksum", file.path, file.position_of(first), problem, REBUILD)
                 return
@@ -196,5 +196,7 @@ class IndexCheck:
                     f"slot {number * PAGE_SLOTS + at} leads to entry {page[at]} of {file.count - 1}",
                     REBUILD,
                 )
+        if file.problem is not None:
+            self._report.add("error", "index-checksum", file.path, HEADER_SIZE, file.problem, REBUILD)
         if used != file.slots_used:
             self._report.add("warning", "index-header", file.path, 32, f"the header says {file.slots_used} slots are used, {used} are")

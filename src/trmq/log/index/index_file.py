@@ -15,8 +15,8 @@ the header. So whatever a crash leaves,
 Before a new record overwrites an entry >= N, such slots are reset and synced ("settled"). A slot is 4 aligned bytes, so no sector border
 tears it. The header lies in one sector.
 
-A look-up relies on nothing unchecked. Entries have CRCs (`entry_checks`), and a slot must lead to an entry of its own chain. A zeroed slot
-looks unused. So before a look-up believes an empty slot in the file, the used slots are counted once, and compared with the header.
+Entries and the slots of a finished file have CRCs (`check_file`). The slots of the newest file are in memory, and a start counts them.
+Without a CRC, a look-up can only check that each entry belongs to the chain that it follows.
 
 Source: ref:store#3; `IndexFile`, `IndexHeader`.
 """
@@ -34,7 +34,7 @@ from trmq import kernel
 from trmq.errors import LogError, Unreadable
 from trmq.host import File, NotInMemory
 from trmq.log.base.index_files import CorruptIndex, FileCache, first_true, slots_from_disk, slots_to_disk
-from trmq.log.index.entry_checks import BLOCK_ENTRIES, ENTRY_SIZE, EntryChecks, block_of
+from trmq.log.index.check_file import BLOCK_ENTRIES, ENTRY_SIZE, CheckFile, block_of, page_crc
 from trmq.log.index.slots import ABSENT, CLEAN, DIRTY, PAGE_SLOTS, Slots, count_used, slots_from
 
 HEADER = struct.Struct(">qqqqii")
@@ -46,8 +46,6 @@ WALK_MAX = 256
 """Entries that one step of a look-up or of `shrink` reads."""
 LOAD_SLOTS = 256 * PAGE_SLOTS
 """Slots that one step loads."""
-COUNT_PAGES = 64
-"""Pages of slots that one step of a look-up counts."""
 NEAR_BYTES = 4 << 20
 """Bytes of entries that a start reads with one call when it needs many."""
 WRITE_PAGES = 512
@@ -86,7 +84,7 @@ class IndexFile:
         self.begin_ms = self.end_ms = self.begin_phy = self.end_phy = 0
         self.slots_used = 0
         self.count = 1
-        self.checks = EntryChecks(files, path, self._read_entries)
+        self.checks = CheckFile(files, path, entries_max, self._read_entries)
         self._files = files
         self._entries_at = HEADER_SIZE + slots * 4
         self._slots = Slots(slots)
@@ -95,7 +93,6 @@ class IndexFile:
         self._saved = 1  # next index of the header on disk
         self._repair: tuple[bytes, dict[int, bytes]] | None = None  # header and slots to be durable before entries are overwritten
         self._checked: set[int] = set()  # pages of slots that `_load_page` has checked for impossible values
-        self._counted: tuple[int, array[int]] = -1, array("H")  # a generation, and the used slots that each page had in it
         self._generation = 0  # grows with each truncation, so that a paused look-up or write-back notices it
         self._left = False  # puts go to a newer file, see `leave`
         self._near: tuple[int, bytes] = 0, b""  # first entry, entries: read at once while slots are settled
@@ -123,7 +120,7 @@ class IndexFile:
 
     @property
     def written(self) -> tuple[int, int]:
-        """The generation, and the index below which entries are in the file. These do not change within a generation."""
+        """The generation, and the index below which entries are in the file. Those entries do not change within a generation."""
         return self._generation, self._written
 
     def position_of(self, index: int) -> int:
@@ -224,23 +221,28 @@ class IndexFile:
     def _walk(self, key_hash: int, begin_ms: int, end_ms: int) -> Iterator[int | NotInMemory | None]:
         """Follow the chain of the hash's slot once, and yield what `find` yields. A read is repeated after its range was yielded."""
         slot = key_hash % self.slots
-        index = yield from self._head_of(slot)
+        index = self._slots.get(slot)
         walked = 0
-        block = range(0)  # the entries in `checked`
+        while index is None:
+            try:
+                index = self._slot_on_disk(slot)
+            except NotInMemory as missing:
+                yield missing
+        at_hand = range(0)  # the indexes of the entries in `checked`
         checked = b""
         while index > 0:
             walked += 1
             if not walked % WALK_MAX:
                 yield None
             try:
-                if index < self._written and index not in block:
-                    block, checked = self._checked_block(index)
+                if index < self._written and index not in at_hand:
+                    at_hand, checked = self._checked_block(index)
             except NotInMemory as missing:
                 yield missing
                 continue
-            entry = ENTRY.unpack_from(checked, (index - block.start) * ENTRY_SIZE) if index in block else self.entry(index)
+            entry = ENTRY.unpack_from(checked, (index - at_hand.start) * ENTRY_SIZE) if index in at_hand else self.entry(index)
             entry_hash, phy, seconds, prev = entry
-            # Nearly each damaged slot leads out of its chain, as does a damaged link or hash without a CRC.
+            # Without a CRC, nearly each damaged slot, link or hash still leads out of the slot's chain.
             if entry_hash % self.slots != slot or seconds < 0 or not self.begin_phy <= phy <= self.end_phy or prev < 0:
                 raise CorruptIndex(f"{self.path}: entry {index} does not belong to the chain of slot {slot}; {REMEDY}")
             # In a file of Apache's broker, the seconds of the first entry count from the end of the previous file.
@@ -251,56 +253,16 @@ class IndexFile:
                 raise CorruptIndex(f"{self.path}: entry {index} links to entry {prev}; {REMEDY}")
             index = prev
 
-    def _head_of(self, slot: int) -> Generator[NotInMemory | None, None, int]:
-        """Return the value of a slot, without caching its page. Yields pauses, and the ranges to load."""
-        number = slot // PAGE_SLOTS
-        while (index := self._slots.get(slot)) is None:
-            try:
-                index = self._slot_on_disk(slot)
-                if index or not self.is_saved:
-                    return index
-                generation, counts = self._counted
-                if generation == self._generation:
-                    self._must_have_slots(count_used(self._page_bytes(number)), counts[number])
-                    return 0
-            except NotInMemory as missing:
-                yield missing
-            else:
-                yield from self._count_slots()
-        return index
-
-    def _count_slots(self) -> Iterator[NotInMemory | None]:
-        """Count the used slots of each page, in steps. Raises `CorruptIndex` if there are fewer than the header says."""
-        generation = self._generation
-        expected = self.slots_used  # puts during the pauses only add to it
-        pages = len(self._slots.states)
-        counts = array("H")
-        while (number := len(counts)) < pages:
-            try:
-                is_loaded = self._slots.states[number] != ABSENT
-                counts.append(self._slots.used_in(number) if is_loaded else count_used(self._page_bytes(number)))
-            except NotInMemory:
-                yield self._range_of_slots(number * PAGE_SLOTS)
-            else:
-                if not len(counts) % COUNT_PAGES:
-                    yield None
-        self._must_have_slots(sum(counts), expected)
-        self._counted = generation, counts
-
-    def _must_have_slots(self, used: int, expected: int) -> None:
-        if used < expected:
-            raise CorruptIndex(f"{self.path} has lost {expected - used} of its slots; {REMEDY}")
-
     def _checked_block(self, index: int) -> tuple[range, bytes]:
         """Read the block that has entry `index`. Returns the indexes and the bytes of its entries. Raises `CorruptIndex`."""
         first = block_of(index)
-        block = range(first, min(first + BLOCK_ENTRIES, self._written))
-        entries = self._read_entries(first, len(block))
-        if len(entries) < len(block) * ENTRY_SIZE:
+        indexes = range(first, min(first + BLOCK_ENTRIES, self._written))
+        entries = self._read_entries(first, len(indexes))
+        if len(entries) < len(indexes) * ENTRY_SIZE:
             raise CorruptIndex(f"{self.path} was truncated; {REMEDY}")
-        if not self.checks.agree(first, entries, self.begin_ms):
+        if not self.checks.entries_agree(first, entries, self.begin_ms):
             raise CorruptIndex(f"{self.path}: the entries from number {first} on contradict their checksum; {REMEDY}")
-        return block, entries
+        return indexes, entries
 
     def _read_entries(self, first: int, count: int) -> bytes:
         return bytes(self._file().read_at(self.position_of(first), count * ENTRY_SIZE))
@@ -326,17 +288,13 @@ class IndexFile:
         used = 0
         for at in range(0, self.slots if self.made else 0, LOAD_SLOTS):
             count = min(LOAD_SLOTS, self.slots - at)
-            yield self._range_of_slots(at)
+            yield NotInMemory(self._file(), HEADER_SIZE + at * 4, count * 4)
             for number in range(at // PAGE_SLOTS, (at + count + PAGE_SLOTS - 1) // PAGE_SLOTS):
                 with suppress(Unreadable):  # a put that needs this page begins a new file
                     self._load_page(number)
                     used += self._slots.used_in(number)
         if self.made and used < self.slots_used:
             self.problem = f"{self.path} has lost {self.slots_used - used} of its slots"
-
-    def _range_of_slots(self, first: int) -> NotInMemory:
-        """The range of the file that one step loads, from slot `first` on."""
-        return NotInMemory(self._file(), HEADER_SIZE + first * 4, min(LOAD_SLOTS, self.slots - first) * 4)
 
     def leave(self) -> None:
         """Note that puts go to a newer file. The slots stay in memory until a `write_back` has made them durable."""
@@ -370,13 +328,18 @@ class IndexFile:
         # The header contradicts itself or the entries.
         if not sane or self.entry(count - 1).phy != self.end_phy or self.entry(1).phy != self.begin_phy:
             self._derive_header()
-        # A look-up skips the whole file by the header's times. The CRCs confirm the first time, and the last entry gives the other.
+        # A look-up skips the whole file by the header's times. The CRCs confirm the first time, and the last entry the other.
         self._checked_block(1)
         self._checked_block(self.count - 1)
+        end_ms = self.end_ms
         self._end_at(self.count - 1)
+        self.end_ms = max(self.end_ms, end_ms)  # either may be wrong, and the later time hides no entry
         if not clean:
             changed, used = self._settle(self.entries_max, verify=True)
-            self._must_have_slots(used, self.slots_used)
+            if used < self.slots_used:
+                raise CorruptIndex(f"{self.path} has lost {self.slots_used - used} of its slots; {REMEDY}")
+            if self.problem is not None:
+                raise CorruptIndex(f"{self.problem}; {REMEDY}")
             self.slots_used = used
             if changed:
                 self._repair = self._header(), self._slots.for_disk(changed)
@@ -543,16 +506,20 @@ class IndexFile:
                     return  # truncated meanwhile
 
     def write_repair(self) -> Iterator[File | None]:
-        """Write the header and the slots that a truncation or a recovery has changed. Remove the CRCs of the dropped entries."""
+        """Write the header and the slots that a truncation or a recovery has changed."""
         if self._repair is not None:
+            yield from self._cut_checks()
             # the header first: after a crash, recovery resets the slots that are ahead of it from the intact entries
             repair_header, repair_pages = self._repair
             self._file().write_at(0, repair_header)
             yield self._file()
             yield from self._write_slots(repair_pages)
-            if (check_file := self.checks.cut(self._written)) is not None:
-                yield check_file
             self._repair = None
+
+    def _cut_checks(self) -> Iterator[File]:
+        """Durably remove the CRCs of the slots and of dropped entries, before these are written again."""
+        if (check_file := self.checks.cut(self._written)) is not None:
+            yield check_file
 
     def _write_back(self, generation: int) -> Generator[File | None, None, None]:
         """The steps of `write_back`: a pending repair, then entries, slots and header, with a sync after each.
@@ -560,6 +527,9 @@ class IndexFile:
         The header is taken before the entries and slots, so it covers nothing that is put during their pauses.
         """
         yield from self.write_repair()
+        # A truncation has removed all later files, so this finished one takes entries again.
+        if self.checks.is_sealed:
+            yield from self._cut_checks()
         count = self.count
         header = self._header()
         numbers = self._slots.dirty()
@@ -578,12 +548,22 @@ class IndexFile:
             self._saved = count
             pages = {}
             if self._left and not self._slots.has_dirty:
-                self._slots = Slots(self.slots)  # this frees their memory
-                self._counted = -1, array("H")  # pages may have gained slots since
+                yield from self._finish()
         finally:
             if generation == self._generation:
                 # If the write-back did not finish, the next one must write these pages. After a finished one, `pages` is empty.
                 self._slots.mark(pages, DIRTY)
+
+    def _finish(self) -> Iterator[None]:
+        """Seal the slots, which are durable, and free their memory. It pauses between steps."""
+        page_crcs = bytearray()
+        for number, state in enumerate(self._slots.states):
+            if number and not number % WRITE_PAGES:
+                yield None
+            page_crcs += page_crc(self._page_bytes(number) if state == ABSENT else self._slots.for_disk((number,))[number])
+        if not self._slots.has_dirty:  # else a put came during a pause
+            self.checks.seal(bytes(page_crcs))
+            self._slots = Slots(self.slots)
 
     def _write_entries(self) -> Iterator[File | None]:
         """Write the pending entries, with pauses, then yield the file."""
@@ -626,13 +606,15 @@ class IndexFile:
         return disk.exists(self.path) and disk.size_of(self.path) == self.size
 
     def _page_bytes(self, number: int) -> bytes:
-        """Read page `number` of the slots from the file. It is all zeros while the file does not exist."""
+        """Read page `number` of the slots from the file. It is all zeros while the file does not exist. Damage sets `problem`."""
         slots = min(PAGE_SLOTS, self.slots - number * PAGE_SLOTS)
         if not self.made:
             return bytes(slots * 4)
         raw = bytes(self._file().read_at(HEADER_SIZE + number * PAGE_SLOTS * 4, slots * 4))
         if len(raw) < slots * 4:
             self.problem = f"{self.path} was truncated"
+        elif not self.checks.page_agrees(number, raw):
+            self.problem = f"{self.path}: the slots from number {number * PAGE_SLOTS} on contradict their checksum"
         return raw.ljust(slots * 4, b"\0")
 
     def _read_page(self, number: int) -> array[int]:
@@ -653,10 +635,8 @@ class IndexFile:
 
     def _slot_on_disk(self, slot: int) -> int:
         """Read a slot without caching its page. An impossible value counts as empty, as in Apache."""
-        if not self.made:
-            return 0
-        raw = self._file().read_at(HEADER_SIZE + slot * 4, 4)
-        value = int.from_bytes(raw, "big", signed=True)
-        if len(raw) < 4 or not 0 <= value < self.count:
+        number, at = divmod(slot, PAGE_SLOTS)
+        value = int.from_bytes(self._page_bytes(number)[at * 4 : at * 4 + 4], "big", signed=True)
+        if not 0 <= value < self.count:
             self.problem = f"{self.path}: slot {slot} points to no entry"
         return value if 0 < value < self.count else 0

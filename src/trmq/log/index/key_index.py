@@ -99,7 +99,7 @@ class KeyIndex:
         self._wall_ms = wall_ms
         self._slots = slots
         self._entries_max = entries_max
-        self._cache = FileCache(disk, limit=16)
+        self._cache = FileCache(disk, limit=32)  # an index file and its check file take one handle each
         self._files: list[IndexFile] = []  # oldest first
         self._end = -1
         """The log offset of the last indexed record, or -1."""
@@ -345,14 +345,20 @@ class KeyIndex:
 
     # --- load, truncation and retention
 
-    def load(self, *, clean: bool, trusted_ms: int | None = None, needed: Collection[str] = ()) -> None:
+    def load(self, *, clean: bool, trusted_ms: int | None = None, needed: Collection[str] = (), trusts_checks: bool = True) -> None:
         """Open the existing files. After an unclean stop of Apache's broker, pass its checkpoint's indexMsgTimestamp as `trusted_ms`. Files
-        that end later are unreliable and are removed, as Apache does (`IndexService#load`). The files in `needed` must have entries."""
+        that end later are unreliable and are removed, as Apache does (`IndexService#load`). The files in `needed` must have entries.
+
+        Without `trusts_checks`, the CRCs are removed, because another program may have changed the files.
+        """
         names = self._disk.names(self.folder)
         for name in sorted({*names, *(path.rpartition("/")[2] for path in needed)}):
             if name.isdecimal() and len(name) == 17:
                 self._last_name = name
                 file = IndexFile(self._cache, f"{self.folder}/{name}", self._slots, self._entries_max)
+                if not trusts_checks:
+                    file.checks.remove()
+                    self._names_changed = True
                 if self.rebuild_from is None and name in names and self._load_file(file, clean, trusted_ms):
                     self._files.append(file)
                     self._end = file.end_phy
@@ -471,6 +477,8 @@ class KeyIndex:
 
     def _write_file(self, file: IndexFile, steps: Iterator[File | None]) -> Iterator[ToSync]:
         """Yield the write steps of one file. Its handle stays open while the caller syncs it."""
+        if file.problem is not None:  # a put or a truncation has met it, and these steps would hide it
+            self.note_damage(file, file.problem)
         for handle in steps:
             paths = (file.path if handle is None else handle.path,)
             self._cache.pin(paths)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from itertools import starmap
 
 from trmq.common.damage_report import DamageReport, Finding
 from trmq.errors import CorruptRecord, DiskFull, StoreMismatch, Unreadable
@@ -17,15 +18,16 @@ from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import CHECK_FOLDER, UNIT_SIZE, CorruptIndex, valid_prefix
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.consumequeue.unit_checks import BLOCK_BYTES, BLOCK_UNITS, check_prefix
-from trmq.log.index.entry_checks import BLOCK_ENTRIES, ENTRY_SIZE
+from trmq.log.index.check_file import BLOCK_ENTRIES, ENTRY_SIZE
 from trmq.log.index.index_file import HEADER_SIZE, IndexFile
 from trmq.log.index.key_index import KeyIndex
-from trmq.log.index.slots import count_used
+from trmq.log.index.slots import PAGE_SLOTS, count_used
 from trmq.log.store import Store
 
 STEP_UNITS = 50 * BLOCK_UNITS
 STEP_ENTRIES = 50 * BLOCK_ENTRIES
-STEP_SLOT_BYTES = 64 << 10
+PAGE_BYTES = 4 * PAGE_SLOTS
+STEP_SLOT_BYTES = 16 * PAGE_BYTES
 
 
 class IndexScrubber:
@@ -82,6 +84,7 @@ class IndexScrubber:
     async def _mend(self, queue: QueueIndex, first: int, end: int) -> None:
         """Let the usual read repair these units. It sees only the page cache and the open file, so the medium may still differ then."""
         changes = queue.changes
+        queue.checks.read_again()
         sound = bytes(await loaded(self._disk, partial(queue.units, first, end - first), is_patient=False))
         if sound and await self._read_medium(queue, first, end) != sound and queue.changes == changes:
             path = queue.path_of(queue.file_start(first))
@@ -117,7 +120,7 @@ class IndexScrubber:
             return file in index.files and file.written[0] == generation
 
         def looks_damaged(first: int, entries: bytes) -> bool:
-            return is_unchanged() and not file.checks.agree(first, entries, file.begin_ms)
+            return is_unchanged() and not file.checks.entries_agree(first, entries, file.begin_ms)
 
         for first in range(1, end, STEP_ENTRIES):
             if not self._is_on() or not is_unchanged():
@@ -132,17 +135,30 @@ class IndexScrubber:
             await self._rest(size)
 
     async def _check_slots(self, index: KeyIndex, file: IndexFile) -> None:
-        """Count the used slots, unless the file changes meanwhile."""
+        """Compare the slots with their seal, unless the file changes meanwhile. It may have none, so count the used ones too."""
         state = file.resting_state()
+
+        def is_unchanged() -> bool:
+            return file in index.files and file.resting_state() == state
+
+        def looks_damaged(at: int, slots: bytes) -> bool:
+            pages = {(at + start) // PAGE_BYTES: slots[start : start + PAGE_BYTES] for start in range(0, len(slots), PAGE_BYTES)}
+            return is_unchanged() and not all(starmap(file.checks.page_agrees, pages.items()))
+
         used = 0
         for at in range(0, file.slots * 4, STEP_SLOT_BYTES):
             if state is None or not self._is_on():
                 return
             size = min(STEP_SLOT_BYTES, file.slots * 4 - at)
+            slots = b""
             with suppress(Unreadable):  # such slots count as lost
-                used += count_used(await self._disk.read_uncached(file.path, HEADER_SIZE + at, size))
+                slots = await self._disk.read_uncached(file.path, HEADER_SIZE + at, size)
+            used += count_used(slots)
+            if await loaded(self._disk, partial(looks_damaged, at, slots)):
+                index.note_damage(file, f"{file.path}: slots from number {at // 4} on contradict their checksum")
+                return
             await self._rest(size)
-            if file not in index.files or file.resting_state() != state:
+            if not is_unchanged():
                 return
         if used < file.slots_used:
             index.note_damage(file, f"{file.path} has lost {file.slots_used - used} of its slots")

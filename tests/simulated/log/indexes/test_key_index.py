@@ -345,16 +345,37 @@ class TestChecksums:
         self.count(index)
         assert "from number 201 on contradict their checksum" in index.problems[0]
 
-    @pytest.mark.parametrize("is_counted", [False, True])
-    def test_a_query_notices_a_zeroed_slot_of_an_older_file(self, is_counted):
+    @pytest.mark.parametrize("head", [0, 498])  # an unused slot, and an older entry of the same key
+    @pytest.mark.parametrize("meets", ["query", "truncation"])
+    def test_a_slot_of_an_older_file_that_still_looks_right_is_noticed(self, head, meets):
         disk, index = self.filled()
-        if is_counted:
-            assert (find(index, "unknown"), index.problems) == ([], [])
-        disk.rot(index.paths[0], 40 + key_hash("T", "k") % self.SLOTS * 4, bytes(4))
-        self.count(index)
-        assert "has lost 1 of its slots" in index.problems[0]
+        disk.rot(index.paths[0], 40 + key_hash("T", "k") % self.SLOTS * 4, head.to_bytes(4))
+        if meets == "query":
+            self.count(index)
+        else:
+            index.truncate(250 * 100)
+            settle(index)
+        assert "contradict their checksum" in index.problems[0]
 
-    @pytest.mark.parametrize("byte", range(16, 24))
+    def test_a_finished_file_that_takes_entries_again_loses_its_seal(self):
+        index = index_on(disk := SimDisk())
+        for phy, ms in (0, BEGIN), (100, BEGIN - 5000):  # the clock's step begins a second file
+            index.put("T", ["k"], phy, ms)
+        settle(index)
+        index = index_on(disk)
+        index.truncate(100)
+        index.put("T", ["k"], 100, BEGIN)
+        settle(index)
+        index = index_on(disk)
+        assert (find(index, "k"), index.problems) == ([100, 0], [])
+
+    def test_the_checksums_do_not_count_after_an_earlier_release_has_changed_the_entries(self):
+        disk, index = self.filled()
+        disk.flip(index.paths[0], self.ENTRY_250 + 15)
+        index = index_on(disk, self.SLOTS, 500, trusts_checks=False)
+        assert (self.count(index), index.problems) == (510, [])
+
+    @pytest.mark.parametrize("byte", [*range(16, 24), 41, 57])
     def test_a_damaged_check_file_condemns_no_entry(self, byte):
         disk, index = self.filled()
         disk.flip(f"trmq/index-checks/{NAME}", byte)

@@ -1,15 +1,17 @@
-"""`EntryChecks`: the CRCs of the entries in one file of the key index. Apache's files have none, and keep their format.
+"""`CheckFile`: the CRCs of one file of the key index. Apache's files have none, and keep their format.
 
-A *block* is `BLOCK_ENTRIES` consecutive entries. The *check file* in `trmq/index-checks/` has the name of the index file, and 8 bytes for
-each block:
+The check file lies in `trmq/index-checks/`, under the name of the index file. All numbers are big-endian. A *block* is `BLOCK_ENTRIES`
+consecutive entries, and is named by its first index. The file begins with 8 bytes for each block:
 
-    count 1 (how many of the block's entries are covered) | crc 4 | guard 3          big-endian
+    count 1 (how many of the block's entries are covered) | crc 4 | guard 3
 
 The CRC begins with the time from which the entries count their seconds, so it covers that field of the header too. `guard` is a part of a
-CRC over the block's number, `count` and `crc`. If it is wrong, nothing is known about the block.
+CRC over the block's name, `count` and `crc`. If it is wrong, nothing is known about the block.
 
-A CRC is written just after its entries, without a sync. So a crash may take it, or leave one for entries that the crash took. The latter
-covers more entries than the file has, and is ignored. It is removed, with a sync, before these entries are written again.
+When the index file is finished, a *seal* follows the place of the last block: 4 bytes for each page of slots, and a CRC of these bytes.
+
+CRCs are written just after their data, without a sync. So a crash may take one, or leave one for entries that the crash took. The latter
+covers more entries than the file has, and is ignored. Before entries or sealed slots are written again, their CRCs are durably removed.
 """
 
 from __future__ import annotations
@@ -35,16 +37,53 @@ def block_of(index: int) -> int:
     return index - (index - 1) % BLOCK_ENTRIES
 
 
-class EntryChecks:
+def page_crc(page: bytes) -> bytes:
+    return crc32(page).to_bytes(4)
+
+
+class CheckFile:
     """The CRCs of the index file at `index_path`. `read_entries(first, count)` reads that file."""
 
-    def __init__(self, files: FileCache, index_path: str, read_entries: Callable[[int, int], bytes]) -> None:
+    def __init__(self, files: FileCache, index_path: str, entries_max: int, read_entries: Callable[[int, int], bytes]) -> None:
         self.name = index_path.rpartition("/")[2]
         self._path = f"{CHECK_FOLDER}/{self.name}"
         self._files = files
         self._read_entries = read_entries
+        self._seal_at = _position(block_of(entries_max) + BLOCK_ENTRIES)
+        self._page_crcs: bytes | None = None
+        """The CRCs of the seal, once it was read. Empty if there is no valid one."""
 
-    def agree(self, block: int, entries: bytes, begin_ms: int) -> bool:
+    # --- slots
+
+    def page_agrees(self, number: int, page: bytes) -> bool:
+        """Whether this page of slots matches the seal, or there is none. May raise `NotInMemory`."""
+        if self._page_crcs is None:
+            self._page_crcs = self._read_seal()
+        return self._page_crcs[number * 4 : number * 4 + 4] in (b"", page_crc(page))
+
+    def seal(self, page_crcs: bytes) -> None:
+        """Save the `page_crc` of each page of slots. The slots must be durable."""
+        self._page_crcs = page_crcs
+        with suppress(DiskFull):
+            self._files.get(self._path).write_at(self._seal_at, page_crcs + page_crc(page_crcs))
+
+    @property
+    def is_sealed(self) -> bool:
+        """Whether there may be a seal, which `cut` must remove before a slot is written."""
+        disk = self._files.disk
+        return bool(self._page_crcs) or (disk.exists(self._path) and disk.size_of(self._path) > self._seal_at)
+
+    def _read_seal(self) -> bytes:
+        seal = b""
+        with suppress(Unreadable):
+            if self.is_sealed:
+                file = self._files.get(self._path)
+                seal = bytes(file.read_at(self._seal_at, max(0, file.size - self._seal_at)))
+        return seal[:-4] if page_crc(seal[:-4]) == seal[-4:] else b""
+
+    # --- entries
+
+    def entries_agree(self, block: int, entries: bytes, begin_ms: int) -> bool:
         """Whether no CRC contradicts these entries, which begin with the first entry of a block. May raise `NotInMemory`."""
         starts = range(0, len(entries), BLOCK_BYTES)
         for start, (count, crc) in zip(starts, self._saved(block, len(starts)), strict=False):
@@ -74,7 +113,8 @@ class EntryChecks:
             self._files.get(self._path).write_at(position, checks)
 
     def cut(self, first: int) -> File | None:
-        """Remove the CRCs that cover an entry from `first` on. Returns the check file, if there is one: the caller must sync it."""
+        """Remove the seal, and the CRCs that cover an entry from `first` on. The caller must sync the returned file, if there is one."""
+        self._page_crcs = b""
         if not self._exists():
             return None
         block = block_of(first)
@@ -84,6 +124,7 @@ class EntryChecks:
         return file
 
     def remove(self) -> None:
+        self._page_crcs = b""
         self._files.drop(self._path)
         self._files.disk.remove(self._path)
 
