@@ -120,6 +120,8 @@ class Election:
         self.me = me
         self.members = tuple(sorted(members))
         self.preferred = preferred
+        self.saves_slowly = False
+        """Set by the shell of the preferred member: saving a vote may take longer than an election timeout."""
         self.timeouts = timeouts or Timeouts()
         self.role = Role.FOLLOWER
         self.leader: str | None = None
@@ -448,6 +450,7 @@ class Election:
             beat=beat,
             sent=sent,
             position=self.position,
+            saves_slowly=self.saves_slowly,
             eligible=self._accepts_transfer(now),
             begins=self.fitness.log_start,
         )
@@ -651,7 +654,7 @@ class Election:
                 self._outbox.append(TakeOver(self.me, answer.sender, self.term))
             return
         # A preferred member whose log begins later would make readers skip the older records.
-        is_preferred = answer.sender == self.preferred and answer.begins <= self.fitness.log_start
+        is_preferred = answer.sender == self.preferred and answer.begins <= self.fitness.log_start and not answer.saves_slowly
         should_lead = self.fitness.unfit_to_lead or answer.sender == self.follower_with_older_records(now) or is_preferred
         # A transfer stops all appends. So none begins to a follower that is far behind.
         if should_lead and self._transfer.may_begin_unasked(now) and self._followers.keeps_up(answer):

@@ -94,6 +94,8 @@ class HeartbeatAnswer(Message, tag="HeartbeatAnswer", frozen=True):
     position: Position
     eligible: bool
     begins: Int64 = 0
+    saves_slowly: bool = False
+    """It is the preferred member, but would probably lose the vote of a transfer."""
 
 
 class TakeOver(Message, tag="TakeOver", frozen=True):

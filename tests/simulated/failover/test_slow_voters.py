@@ -57,7 +57,7 @@ async def epochs_with_a_slow_preferred_voter(seed: int) -> int:
 
 @pytest.mark.slow
 async def test_a_preferred_voter_that_loses_its_votes_tries_less_and_less_often(autojump_clock, seed, monkeypatch):
-    monkeypatch.setattr(FitnessCheck, "_may_save_too_slowly", lambda *_: False)  # the voter does not know why it loses
+    monkeypatch.setattr(FitnessCheck, "may_be_slower_than", lambda *_: False)  # the voter does not know why it loses
     assert 0 < await epochs_with_a_slow_preferred_voter(seed) <= 9
 
 

@@ -98,10 +98,7 @@ class ElectedRoles:
     def _is_unfit(self) -> bool:
         config = self._broker.config
         is_preferred = config.enable_dleger_commit_log and config.preferred_leader_id == config.dleger_self_id
-        is_master = self._failover.assignment.rule is not None
-        return self._opened.fitness.avoids_role(
-            is_master=is_master, is_preferred=is_preferred, vote_s=config.voter_election_timeout_ms / 1000
-        )
+        return self._opened.fitness.avoids_role(is_master=self._failover.assignment.rule is not None, is_preferred=is_preferred)
 
     async def take_role(self) -> None:
         broker = self._broker

@@ -156,6 +156,7 @@ class GroupVote:
             await self._settle_file()
             while True:
                 self._decline_while_starting()
+                self._judge_disk()
                 with trio.move_on_at(min(election.deadline, voters.deadline)):
                     await self._failover.wake.wait()
                 self._stop_if_displaced()
@@ -192,6 +193,12 @@ class GroupVote:
             election.decline(trio.current_time() + election.timeouts.election, delay_campaign=False)
             if election.role is Role.FOLLOWER and election.deadline != self._delayed_to:
                 election.deadline = self._delayed_to = election.deadline + election.timeouts.election
+
+    def _judge_disk(self) -> None:
+        """Keep the master from handing over to the preferred voter while this one's disk would make it lose the vote."""
+        election = self._election
+        is_waiting_for_role = election.preferred == election.me and election.role is Role.FOLLOWER
+        election.saves_slowly = is_waiting_for_role and self._opened.fitness.may_be_slower_than(election.timeouts.election)
 
     def _announce(self, peers: VoterPeers, view: View) -> None:
         """Give a changed view to the connections, which pass it on to the other voters. Log the voters if they have changed."""

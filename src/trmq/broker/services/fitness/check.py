@@ -200,14 +200,12 @@ class FitnessCheck:
         """Note that a master has chosen this broker as its successor. That begins the pause of `invitations`, or doubles it."""
         self._invitations = self.invitations.after_move(frozenset()), trio.current_time()
 
-    def avoids_role(self, *, is_master: bool, is_preferred: bool, vote_s: float) -> bool:
+    def avoids_role(self, *, is_master: bool, is_preferred: bool) -> bool:
         """Whether this broker is too unfit to be the master (`Condition.UNFIT`).
 
         A `CERTAIN` ailment always counts. With any other ailment, a master first compares itself with its slaves. And a slave still accepts
         a transfer, because all brokers may have that ailment, and their master may be stopping. But the preferred voter (preferredLeaderId)
         must be fit, because it would depose a sound master. Any slave that lacks descriptors is unfit too, unless a master has invited it.
-
-        `vote_s` is the time in which a voter must win the vote of a transfer.
         """
         if self._is_unreadable() or self.lacks_room():
             return True
@@ -226,20 +224,20 @@ class FitnessCheck:
             return self._host.descriptors.are_short()
         links = self._registration.links
         is_unlisted = bool(links) and not any(link.registered for link in links)  # just after a start, that is no ailment yet
-        return is_unlisted or (self.is_in_doubt() and bool(self.reasons())) or self._may_save_too_slowly(vote_s)
+        return is_unlisted or (self.is_in_doubt() and bool(self.reasons()))
 
-    def _may_save_too_slowly(self, vote_s: float) -> bool:
-        """Whether the disk has had a slow call, and no probe has shown since that a vote would be saved in time. It starts the probes.
+    def may_be_slower_than(self, seconds: float) -> bool:
+        """Whether the disk has had a slow call, and no recent probe has taken less than `seconds`. It starts such probes.
 
-        A disk without an ailment can be too slow for that, because a vote takes several syncs.
+        A disk without an ailment can be too slow to win a vote, because saving one takes several syncs.
         """
         now = trio.current_time()
         meter = self._host.disk_meter
         if not meter.has_slow_call(meter.clock() - WINDOW_S, LATE_MIN_S):
             return False
-        if now >= self._probes_until:
-            self.probe()
-        return now >= self._probed_at + WINDOW_S or self._probe_s >= vote_s
+        if now >= self._probed_at + WINDOW_S - PROBING_S:
+            self._start("disk", self._probe_disk_once)
+        return now >= self._probed_at + WINDOW_S or self._probe_s >= seconds
 
     # --- for the operator
 
@@ -306,12 +304,16 @@ class FitnessCheck:
 
     async def _probe_disk(self) -> None:
         """Probe the disk. Repeat that as long as it is slow, until the time for probes is over."""
-        while (began := trio.current_time()) < self._probes_until:
-            has_succeeded = await self._host.probe_disk(self._store.config.commit_log_path)
-            self._probed_at = trio.current_time() if has_succeeded else -inf
-            self._probe_s = trio.current_time() - began
+        while trio.current_time() < self._probes_until:
+            await self._probe_disk_once()
             if self._probe_s < LATE_MIN_S:
                 return
+
+    async def _probe_disk_once(self) -> None:
+        began = trio.current_time()
+        has_succeeded = await self._host.probe_disk(self._store.config.commit_log_path)
+        self._probed_at = trio.current_time() if has_succeeded else -inf
+        self._probe_s = trio.current_time() - began
 
     async def _time_the_loop(self) -> None:
         """Measure how late the event loop wakes this task. An overloaded loop makes a sound disk seem slow.
