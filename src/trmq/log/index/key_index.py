@@ -345,20 +345,14 @@ class KeyIndex:
 
     # --- load, truncation and retention
 
-    def load(self, *, clean: bool, trusted_ms: int | None = None, needed: Collection[str] = (), trusts_checks: bool = True) -> None:
+    def load(self, *, clean: bool, trusted_ms: int | None = None, needed: Collection[str] = ()) -> None:
         """Open the existing files. After an unclean stop of Apache's broker, pass its checkpoint's indexMsgTimestamp as `trusted_ms`. Files
-        that end later are unreliable and are removed, as Apache does (`IndexService#load`). The files in `needed` must have entries.
-
-        Without `trusts_checks`, the CRCs are removed, because another program may have changed the files.
-        """
+        that end later are unreliable and are removed, as Apache does (`IndexService#load`). The files in `needed` must have entries."""
         names = self._disk.names(self.folder)
         for name in sorted({*names, *(path.rpartition("/")[2] for path in needed)}):
             if name.isdecimal() and len(name) == 17:
                 self._last_name = name
                 file = IndexFile(self._cache, f"{self.folder}/{name}", self._slots, self._entries_max)
-                if not trusts_checks:
-                    file.checks.remove()
-                    self._names_changed = True
                 if self.rebuild_from is None and name in names and self._load_file(file, clean, trusted_ms):
                     self._files.append(file)
                     self._end = file.end_phy

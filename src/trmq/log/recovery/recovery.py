@@ -237,8 +237,7 @@ class Recovery(Slices):
         # Retention or a truncation may have removed other files since the ledger was saved.
         spans = self.indexes.ledger.index_files
         needed = [path for path, (first, last) in spans.items() if first < self.marks.index and last >= self.log.min_phy]
-        # The ledger names no file after Apache's broker or an earlier release has run.
-        index.load(clean=clean, trusted_ms=trusted_ms, needed=needed, trusts_checks=bool(spans))
+        index.load(clean=clean, trusted_ms=trusted_ms, needed=needed)
         return index
 
     @property

@@ -369,12 +369,6 @@ class TestChecksums:
         index = index_on(disk)
         assert (find(index, "k"), index.problems) == ([100, 0], [])
 
-    def test_the_checksums_do_not_count_after_an_earlier_release_has_changed_the_entries(self):
-        disk, index = self.filled()
-        disk.flip(index.paths[0], self.ENTRY_250 + 15)
-        index = index_on(disk, self.SLOTS, 500, trusts_checks=False)
-        assert (self.count(index), index.problems) == (510, [])
-
     @pytest.mark.parametrize("byte", [*range(16, 24), 41, 57])
     def test_a_damaged_check_file_condemns_no_entry(self, byte):
         disk, index = self.filled()
