@@ -70,8 +70,11 @@ class Mending:
     async def wait(self, is_whole: Callable[[], Awaitable[bool]]) -> MendAwaited:
         """Wait for as long as P-DMG-3 allows. The caller has ended all other faults."""
         began = trio.current_time()
+        deadline = began + MENDS_S
         while True:
             flaws = self.flaws() or ([] if await is_whole() else ["the group is not whole"]) or self.flaws()
-            if not flaws or trio.current_time() > began + MENDS_S + self._scrubbing_s():
+            if trio.current_time() > deadline:  # the stores may have grown, but measuring them takes long
+                deadline = began + MENDS_S + self._scrubbing_s()
+            if not flaws or trio.current_time() > deadline:
                 return MendAwaited(self.node, tuple(flaws))
             await trio.sleep(LOOK_S)
