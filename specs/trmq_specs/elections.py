@@ -253,10 +253,9 @@ class Survival:
 
     group: GroupFormed
     promised_from: float = -math.inf  # infinite from faults that the group does not survive until it is whole again
-    faults: int = 0  # since the group was last whole, like the next three
+    faults: int = 0  # since the group was last whole, like the next two
     forgot: list[NodeStopped] = field(default_factory=list)  # the faults that took data from a broker
-    damaged: set[str] = field(default_factory=set)  # the brokers with damaged files
-    damaged_logs: set[str] = field(default_factory=set)  # those among them whose log is damaged
+    damaged: dict[str, bool] = field(default_factory=dict)  # the brokers with damaged files -> whether the log is among them
 
     def step(self, event: object) -> None:
         match event:
@@ -264,24 +263,20 @@ class Survival:
                 self.promised_from = event.at if self.promised_from == math.inf else self.promised_from
                 self.faults = 0
                 self.forgot = []
-                self.damaged = set()
-                self.damaged_logs = set()
+                self.damaged = {}
             case LogDamaged():
-                self.damaged_logs.add(event.node)
+                self.damaged[event.node] = True
             case FaultBegan() | NodeStopped():
                 self.faults += 1
                 if isinstance(event, NodeStopped) and self.takes_data(event):
                     self.forgot.append(event)
                 if isinstance(event, FaultBegan) and event.why == "damage":
-                    self.damaged.add(event.node)
+                    self.damaged.setdefault(event.node, False)
                 if not self.survives():
                     self.promised_from = math.inf
 
     def takes_data(self, stop: NodeStopped) -> bool:
-        """Whether this stop may cost a broker records: its disk is lost, or its page cache under ASYNC_FLUSH.
-
-        A crash of the operating system ("os") counts as a power cut.
-        """
+        """Whether this stop may cost a broker records: its disk is lost, or under ASYNC_FLUSH its page cache, also in a crash ("os")."""
         return stop.node in self.group.brokers and (stop.how == "disk" or (stop.how in ("os", "power") and not self.group.sync_flush))
 
     def survives(self) -> bool:
@@ -484,7 +479,7 @@ def a_majority_has_it(history: History) -> Witnesses:
         forgot |= {stop.node: stop.at for stop in model.forgot}
         if isinstance(event, SendAcknowledged) and event.began > model.promised_from:
             counted = event.holders | {node for node, at in forgot.items() if at >= event.began} | {stop.node for stop in model.forgot}
-            counted |= model.damaged_logs
+            counted |= {node for node, in_log in model.damaged.items() if in_log}
             yield event, 2 * len(counted) > len(model.group.brokers)
 
 
@@ -512,7 +507,7 @@ def members_have_everything(history: History) -> Witnesses:
     members: tuple[str, ...] = ()
     acks: list[SendAcknowledged] = []
     for event, model in with_survival(history) if any(history.all(SyncStateSetChanged)) else ():
-        excused = {stop.node for stop in model.forgot} | model.damaged_logs
+        excused = {stop.node for stop in model.forgot} | {node for node, in_log in model.damaged.items() if in_log}
         if isinstance(event, SendAcknowledged):
             acks.append(event)
             if members and event.began > model.promised_from:
