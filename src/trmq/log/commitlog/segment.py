@@ -108,14 +108,16 @@ class OpenSegments:
         self._open[segment] = None
 
 
-def load_segments(disk: Disk, folder: str, segment_size: int, proven: int | None, write_limit: int = 0) -> tuple[list[Segment], list[str]]:
+def load_segments(
+    disk: Disk, folder: str, segment_size: int, proven: int | None, write_limit: int = 0, *, any_start: bool = False
+) -> tuple[list[Segment], list[str]]:
     """List the segments of `folder` at a start, and repair what a crash has left.
 
     Returns the segments in order, and the paths of files that were removed, brought to full size, or may not be durable.
 
     `proven` is the log offset below which everything is known to be durable. Above it, a power cut may have left files short of their size,
     or missing in the middle. If `proven` is None (unknown), Apache's rule holds: only the last file may be short, and only if there is
-    nothing in it. Nothing was written at or above `write_limit` (0: unknown).
+    nothing in it. Nothing was written at or above `write_limit` (0: unknown). With `any_start`, the log may begin above `proven`.
 
     Raises `StoreMismatch` for any other length, and `CorruptRecord` for any other hole or for a durable segment that was cut off.
     """
@@ -125,7 +127,8 @@ def load_segments(disk: Disk, folder: str, segment_size: int, proven: int | None
     for name in names:
         segment = Segment(disk, folder, int(name), segment_size)
         last = name == names[-1]
-        if not (_continues(disk, segments, segment, proven, write_limit) and _repair_size(disk, segment, proven, last=last)):
+        continues = (any_start and not segments) or _continues(disk, segments, segment, proven, write_limit)
+        if not (continues and _repair_size(disk, segment, proven, last=last)):
             disk.remove(segment.path)
             changed.append(segment.path)
             continue

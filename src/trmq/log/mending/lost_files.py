@@ -103,8 +103,10 @@ async def rescue_open_files(log: CommitLog) -> None:
 def accept_lost_start(disk: Disk, config: StoreConfig) -> None:
     """Warn once of the oldest segments that a lone broker's operator has deleted."""
     if present := _bases(disk, config.commit_log_path):
-        is_ours = not Checkpoints(disk).foreign()  # Apache's retention leaves the checksums
+        checkpoints = Checkpoints(disk)
+        # Apache's retention leaves the checksums, and a power cut may take a file that was never flushed.
+        flushed = 0 if checkpoints.marks is None or checkpoints.foreign() else checkpoints.marks.flushed
         for base in _vanished_before(disk, min(present), config.segment_size):
-            if is_ours:
+            if base < flushed:
                 logger.warning(DELETED_BY_HAND, f"{config.commit_log_path}/{segment_name(base)}")
             disk.remove(checksum_path(base))

@@ -177,9 +177,8 @@ class Recovery(Slices):
         self._check_segment_size()
         self._check_file_size()
         folder = config.commit_log_path
-        segments, changed = load_segments(
-            disk, folder, config.segment_size, None if self.foreign else self.marks.flushed, self.marks.write_limit
-        )
+        proven = self.checkpoints.flushed_at_crash() if self.foreign else self.marks.flushed
+        segments, changed = load_segments(disk, folder, config.segment_size, proven, self.marks.write_limit, any_start=self.foreign)
         if changed:
             self.folders[folder] = None
         self.log = CommitLog(disk, folder, config.segment_size, segments)

@@ -207,6 +207,19 @@ async def test_an_empty_store_takes_another_segment_size(autojump_clock: object)
         assert everything(service) == {("A", 0): [b"x" * 3000]}
 
 
+@pytest.mark.parametrize("is_apaches_checkpoint_torn", [False, True])
+async def test_a_power_cut_may_leave_an_unflushed_file_empty(autojump_clock: object, is_apaches_checkpoint_torn: bool) -> None:
+    machine, starts = await filled(SMALL, count=9)
+    assert starts[-1] > SMALL.segment_size
+    machine.disk.shrink(LOG, 0)
+    if is_apaches_checkpoint_torn:
+        machine.disk.flip("checkpoint", 7)
+    async with serving(machine, SMALL) as service:
+        put(service, "A", 0, b"new")
+        service.store.commit()
+        assert everything(service) == {("A", 0): [b"new"]}
+
+
 async def test_an_empty_last_file_is_removed(autojump_clock: object) -> None:
     machine, _ = await filled(close=True)
     machine.disk.open("commitlog/00000000000000008192")
